@@ -99,6 +99,38 @@ func (e *engine) resume(p *partition, w *parked) {
 	e.admit(p, w.visit)
 }
 
+func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
+
+// startingAt returns the first visit of a delayed transaction with another start, Unix ms. The deadline
+// moves with it; the time that handlers see does not.
+func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
+	v = proto.CloneOf(v)
+	t := v.GetTxn()
+	ms = max(ms, t.GetSubmitTimeMs())
+	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), t.GetSubmitTimeMs())
+	t.NotBeforeMs = ms
+	return v
+}
+
+// The pause before a delayed transaction is tried again grows by retryPause with each attempt, ms.
+const (
+	retryPause    = 1000
+	retryPauseMax = 30_000
+)
+
+// refuseForNow refuses a visit for a reason that may pass: the database is down, or memory is full. A delayed
+// transaction has no caller who would try again, so it starts again later, unless it already has effects.
+func (e *engine) refuseForNow(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	if !isDelayed(v) || hasEffects(v) || !mayRunAgain(err.ToProto()) {
+		e.refuse(p, v, err)
+		return
+	}
+	p.touched = true
+	t := txn.Die(v)
+	e.settle(v, t)
+	e.forward(startingAt(t.Restart, e.nowMs+min(retryPause*int64(v.GetAttempt()), retryPauseMax)))
+}
+
 // maxDueLoads is how many instances that timers wait for are loaded at once.
 const maxDueLoads = 1000
 

@@ -111,8 +111,7 @@ func TestDelayedIsBounded(t *testing.T) {
 	x.wantFree()
 }
 
-// What is due finds a hold, and waits behind it like any other; or a database
-// that is away.
+// What is due finds a hold, and waits behind it like any other.
 func TestDelayedMeetsAHold(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{notBefore: x.now.Add(time.Second)}, "alpha/k0 Append", "beta/k0 Append <0")
@@ -128,27 +127,75 @@ func TestDelayedMeetsAHold(t *testing.T) {
 	wantCode(t, holder, 0)
 	wantCode(t, s, 0)
 	x.wantFree()
+}
 
-	s = x.submitAs(request{notBefore: x.now.Add(time.Second)}, "alpha/k9 Look")
-	x.work("alpha")
-	x.now = x.now.Add(time.Minute)
-	e := x.engines["alpha"].engine
-	for _, en := range x.part("alpha").instances {
-		e.cache.remove(en)
+// If no processor runs when a transaction is due, it starts late and has its full timeout from then on.
+func TestDelayedStartsLate(t *testing.T) {
+	for _, read := range []bool{false, true} { // before the processor went away
+		for took, want := range map[time.Duration]rkcyv1.Code{30 * time.Second: 0, 31 * time.Second: txn.CodeDeadlineExceeded} {
+			x := newTable(t)
+			due := x.now.Add(time.Minute)
+			s := x.submitAs(request{notBefore: due, timeout: 30 * time.Second}, "alpha/k0 Append", "beta/k0 Append <0")
+			if read {
+				x.work("alpha")
+			}
+			x.now = due.Add(time.Hour)
+			x.takeOver("alpha")
+			x.work("alpha")
+			x.work("alpha")
+			if got := x.lastVisit("beta").GetTxn().GetEffectiveTimeMs(); got != due.UnixMilli() {
+				t.Errorf("handlers see the time %d, want %d", got, due.UnixMilli())
+			}
+			x.now = x.now.Add(took)
+			x.restAll()
+			wantCode(t, s, want)
+			x.wantFree()
+		}
 	}
-	x.work("alpha")
-	refs := e.wants()
-	if len(refs) != 1 {
-		t.Fatalf("wants %v", refs)
+}
+
+// Nobody would repeat a delayed transaction, so it waits for the database, and holds nothing meanwhile.
+func TestDelayedOutlastsTheDatabase(t *testing.T) {
+	for name, c := range map[string]struct {
+		unreadable         string
+		saga, full, cancel bool
+	}{
+		"first visit":           {unreadable: "alpha"},
+		"second visit":          {unreadable: "beta"},
+		"first visit of a saga": {unreadable: "alpha", saga: true},
+		"too many changes wait": {full: true},
+		"cancelled":             {unreadable: "beta", cancel: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.unreadable = c.unreadable
+			s := x.submitAs(request{notBefore: x.now.Add(time.Minute), timeout: time.Second, saga: c.saga, key: "once"},
+				"alpha/k0 Append", "beta/k0 Append <0")
+			for range 5 {
+				if c.full {
+					x.engines["alpha"].engine.cfg.overlayBytes = -1
+				}
+				x.rest()
+				x.rest() // with what timers have asked for
+				if s.answers > 0 || len(x.part("alpha").holds) > 0 {
+					t.Fatalf("answer %v, holds %v", s.response, x.part("alpha").holds)
+				}
+				x.now = x.now.Add(time.Hour)
+				x.takeOver("alpha")
+			}
+			x.unreadable = ""
+			code, effects := rkcyv1.Code(0), 1
+			if c.cancel {
+				x.cancel(s)
+				code, effects = txn.CodeCancelled, 0
+			}
+			x.restAll()
+			wantCode(t, s, code)
+			x.wantPaths(s, effects, "alpha/k0", "beta/k0")
+			x.forget()
+			x.wantFree()
+		})
 	}
-	e.unavailable(refs[0].part, refs[0].key, txn.Errorf(txn.CodeUnavailable, "the database is away"))
-	e.begin(x.now, nil)
-	e.expire()
-	w := x.engines["alpha"]
-	w.flight = e.finish(w.writer, true)
-	x.land(w, true)
-	wantCode(t, s, txn.CodeUnavailable)
-	x.wantFree()
 }
 
 // What is due at one time is read together, and what is at hand does not wait

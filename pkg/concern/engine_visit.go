@@ -28,11 +28,11 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 			break
 		}
 	}
-	if before := v.GetTxn().GetNotBeforeMs(); before > e.nowMs && v.GetVisit() == 0 && v.GetAttempt() == 1 {
+	if before := v.GetTxn().GetNotBeforeMs(); before > e.nowMs && v.GetVisit() == 0 {
 		switch {
 		case p.cancels.until[id] >= e.nowMs: // forgotten until its time has come
 			e.refuse(p, v, errCancelled(v))
-		case p.timers.bytes > e.cfg.parkedBytes:
+		case p.timers.bytes > e.cfg.parkedBytes && v.GetAttempt() == 1:
 			e.stats.Shed++
 			e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
 				"more than %d MiB of transactions wait for their time here, the limit; try again later", e.cfg.parkedBytes>>20))
@@ -47,6 +47,9 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 // admit lets a visit go on that has arrived, or whose time has come: it runs,
 // parks, dies or is refused.
 func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
+	if isDelayed(v) && v.GetVisit() == 0 {
+		v = startingAt(v, e.nowMs)
+	}
 	id := txn.ID(v.GetTxn().GetId())
 	write, err := e.writes(p, v)
 	_, key := txn.Instance(v)
@@ -64,7 +67,7 @@ func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
 		return
 	case write && starts && e.cache.pinnedBytes > e.cfg.overlayBytes:
 		e.stats.Shed++
-		e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
+		e.refuseForNow(p, v, txn.Errorf(txn.CodeResourceExhausted,
 			"more than %d MiB of changes wait for the database, the limit of this processor; try again later", e.cfg.overlayBytes>>20))
 		return
 	case saga && !write && p.outside(v) != nil:
@@ -86,13 +89,13 @@ func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
 	case txn.Wait:
 		if starts && p.parkedBytes > e.cfg.parkedBytes {
 			e.stats.Shed++
-			e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
+			e.refuseForNow(p, v, txn.Errorf(txn.CodeResourceExhausted,
 				"more than %d MiB of transactions wait for instances that others hold, the limit here; try again later", e.cfg.parkedBytes>>20))
 			return
 		}
 		if most := e.cfg.parkedBytes / 4; starts && p.slots[key].bytes > most { // the rest is for other instances
 			e.stats.Shed++
-			e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
+			e.refuseForNow(p, v, txn.Errorf(txn.CodeResourceExhausted,
 				"more than %d MiB of transactions wait for %s %q, the limit for one instance; try again later", most>>20, p.concern.commands.def.Name, key))
 			return
 		}
@@ -213,7 +216,7 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 	case en != nil:
 		base = en.instance
 	case e.failed[instanceRef{p, key}] != nil:
-		e.refuse(p, v, errUnread(v, e.failed[instanceRef{p, key}]))
+		e.refuseForNow(p, v, errUnread(v, e.failed[instanceRef{p, key}]))
 		return
 	default:
 		e.refuse(p, v, txn.Errorf(txn.CodeInternal, "%s %q was not loaded", p.concern.commands.def.Name, key))

@@ -99,6 +99,8 @@ func appended(l, payload *list) (*list, error) {
 }
 
 type sim struct {
+	unreadable string // the Concern whose instances cannot be loaded
+
 	// Direct reads checked at responses, and what shows that the check would notice.
 	directReads, directWaits         int
 	readsPastHolds, readsPastCommits bool
@@ -543,7 +545,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	w.direct = nil
 	away := !calm && s.rng.IntN(50) == 0
 	load := func(p *partition, key string) {
-		if away {
+		if away || s.unreadable == p.concern.commands.def.Name {
 			e.unavailable(p, key, txn.Errorf(txn.CodeUnavailable, "the database is away"))
 		} else {
 			e.loaded(p, key, s.database[p.concern.commands.def.Name+"/"+key])
@@ -708,6 +710,9 @@ func (s *sim) rest() {
 			for _, p := range w.engine.order {
 				busy = busy || len(p.timers.due) > 0
 			}
+		}
+		if (end-s.clock)%50 == 0 {
+			s.persist(true) // delayed transactions wait while too many changes do
 		}
 		if s.clock > end {
 			s.fail("the system does not come to rest")

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
@@ -107,7 +106,7 @@ func clocksOfProcesses(t *testing.T) {
 	l.stop()
 
 	// A start that is due in half an hour, by the clock of its processor.
-	id, delayed := l.submitDelayed(a, 30*time.Minute)
+	ran := l.submitDelayed(a, 30*time.Minute)
 	set := func(d time.Duration, clocks ...*clock) {
 		t.Helper()
 		for _, c := range clocks {
@@ -138,8 +137,8 @@ func clocksOfProcesses(t *testing.T) {
 	}
 	waits := func(when string) {
 		t.Helper()
-		if n, err := audit.OpenHolds(t.Context(), a.stream(), a.site.platform().Names().StateTopic(counter), partitions); err != nil || n == 0 {
-			t.Errorf("%s: the delayed start is not waiting: %d (%v)", when, n, err)
+		if err := ran(); err == nil {
+			t.Errorf("%s: the delayed transaction has run too early", when)
 		}
 	}
 	want("all clocks are right", codes.OK)
@@ -157,22 +156,15 @@ func clocksOfProcesses(t *testing.T) {
 	waits("before the processors' clocks pass its time")
 	set(time.Hour, processors...)
 	want("processors an hour ahead", codes.DeadlineExceeded)
-	eventually(t, "the delayed start happens", func() error {
-		n, err := audit.OpenHolds(t.Context(), a.stream(), a.site.platform().Names().StateTopic(counter), partitions)
-		if err == nil && n > 0 {
-			err = errors.New("it waits")
-		}
-		return err
-	})
+	eventually(t, "the delayed transaction starts, half an hour late", ran)
 	set(0, processors...)
 	want("all clocks are right again", codes.OK)
-	delayed(id)
 	l.verify(a, 100, edge)
 }
 
-// submitDelayed submits an operation that is due later, and returns its id and what
-// writes down that it has run.
-func (l *load) submitDelayed(a *arena, after time.Duration) (txn.ID, func(txn.ID)) {
+// submitDelayed submits an operation that is due later, and returns a function that
+// looks for its effect in the feed. Once that is there, the operation counts as acknowledged.
+func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 	l.t.Helper()
 	cfg := a.site.platform()
 	version, err := registry.Current(l.t.Context(), a.stream(), cfg.Names())
@@ -195,15 +187,17 @@ func (l *load) submitDelayed(a *arena, after time.Duration) (txn.ID, func(txn.ID
 	for _, s := range o.steps {
 		txn.Add(b, s.typed())
 	}
-	id, err := client.Submit(l.t.Context(), b)
-	if err != nil {
+	if _, err := client.Submit(l.t.Context(), b); err != nil {
 		l.t.Fatal(err)
 	}
-	return id, func(id txn.ID) {
-		l.t.Helper()
-		// It counts as acknowledged, so the judge misses it if it did not run.
-		if err := l.finish(o, pending, nil, nil); err != nil {
-			l.t.Errorf("%v: %v", id, err)
+	return func() error {
+		f, err := readFeed(l.t.Context(), a.stream(), a.site)
+		if err != nil {
+			l.t.Fatal(err)
 		}
+		if f.ops[o.number] == nil {
+			return errors.New("it has had no effect")
+		}
+		return l.finish(o, pending, nil, nil)
 	}
 }
