@@ -28,7 +28,7 @@ type result struct {
 	Push      []pushCell     `json:"push,omitempty"`
 	Database  []phaseCell    `json:"database,omitempty"`
 	Kills     []killCell     `json:"kills,omitempty"`
-	// Sync is how long the disk takes to have a few KiB safe (fdatasync, median).
+	// Sync is how long the disk takes to have a few KiB safe (fsync, median).
 	Sync time.Duration `json:"sync_ns"`
 	// Load is the load average of the machine before and after.
 	Load   [2]float64 `json:"load_average"`

@@ -94,6 +94,9 @@ func run(ctx context.Context, o options) (err error) {
 	if err := os.Chmod(r.dir, 0o755); err != nil { //nolint:gosec // the same
 		return err
 	}
+	if r.result.Sync, err = syncTime(r.dir); err != nil {
+		return err
+	}
 	if r.pg, err = startPostgres(ctx, r.dir, r.logger); err != nil {
 		return err
 	}
@@ -122,6 +125,26 @@ func run(ctx context.Context, o options) (err error) {
 	}
 	fmt.Println("\nwritten to", file)
 	return nil
+}
+
+// syncTime returns the median time to overwrite a page in a folder and sync it, as PostgreSQL does with its log.
+func syncTime(dir string) (_ time.Duration, err error) {
+	file, err := os.CreateTemp(dir, "sync")
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, file.Close(), os.Remove(file.Name())) }()
+	page, took := make([]byte, 8<<10), make([]time.Duration, 201)
+	for i := range took {
+		began := time.Now()
+		_, err := file.WriteAt(page, 0)
+		if err = errors.Join(err, file.Sync()); err != nil {
+			return 0, err
+		}
+		took[i] = time.Since(began)
+	}
+	slices.Sort(took)
+	return took[len(took)/2], nil
 }
 
 // progress says on standard error what is done.
