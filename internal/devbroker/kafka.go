@@ -39,6 +39,9 @@ type KafkaConfig struct {
 	Brokers int
 	// HeapMB is the heap of each, in MiB. Default 512.
 	HeapMB int
+	// Optimize lets the JVM use its optimizing compiler, as in production. That takes a core for the first minutes, so
+	// it pays for benchmarks only.
+	Optimize bool
 	// Properties are settings of the brokers that replace ours.
 	Properties map[string]string
 	// Secure, where set, adds addresses with TLS, authentication and ACLs.
@@ -166,7 +169,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 	for i := range k.cfg.Brokers {
 		n := &node{
 			index: i, dir: filepath.Join(k.cfg.DataDir, "broker-"+strconv.Itoa(i)), addr: free[4*i], controller: free[4*i+1],
-			java: java, classpath: classpath, heapMB: k.cfg.HeapMB, detached: k.cfg.detached, lock: k.lock,
+			java: java, classpath: classpath, heapMB: k.cfg.HeapMB, optimize: k.cfg.Optimize, detached: k.cfg.detached, lock: k.lock,
 		}
 		if i == 0 && !strings.HasSuffix(k.cfg.Addr, ":0") {
 			n.addr = k.cfg.Addr

@@ -29,6 +29,7 @@ type node struct {
 	java       string
 	classpath  string
 	heapMB     int
+	optimize   bool
 	// detached: outlives this process.
 	detached bool
 	lock     *os.File
@@ -141,10 +142,14 @@ func (n *node) start() error {
 		return err
 	}
 	defer func() { _ = console.Close() }()
-	heap := strconv.Itoa(n.heapMB)
-	cmd := exec.Command(n.java, "-Xmx"+heap+"m", "-Djava.awt.headless=true", "-Djava.net.preferIPv4Stack=true", //nolint:gosec // our arguments
-		"-XX:+ExitOnOutOfMemoryError", "-Dlog4j2.configurationFile="+n.logConfig(),
-		"-cp", n.classpath, "kafka.Kafka", n.propertiesFile())
+	args := []string{
+		"-Xmx" + strconv.Itoa(n.heapMB) + "m", "-Djava.awt.headless=true", "-Djava.net.preferIPv4Stack=true",
+		"-XX:+ExitOnOutOfMemoryError", "-Dlog4j2.configurationFile=" + n.logConfig(), "-cp", n.classpath,
+	}
+	if !n.optimize {
+		args = append(args, "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+	}
+	cmd := exec.Command(n.java, append(args, "kafka.Kafka", n.propertiesFile())...) //nolint:gosec // our arguments
 	cmd.Dir, cmd.Stdout, cmd.Stderr = n.dir, console, console
 	cmd.ExtraFiles = []*os.File{n.lock}
 	cmd.SysProcAttr = processAttributes(n.detached)

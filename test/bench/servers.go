@@ -43,7 +43,7 @@ type broker struct {
 func startBroker(ctx context.Context, kind, dir string, logger *slog.Logger) (*broker, error) {
 	switch kind {
 	case brokerKafka:
-		k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{DataDir: filepath.Join(dir, "kafka"), HeapMB: 1024, Logger: logger})
+		k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{DataDir: filepath.Join(dir, "kafka"), HeapMB: 1024, Optimize: true, Logger: logger})
 		if err != nil {
 			return nil, err
 		}
