@@ -23,6 +23,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+const (
+	// windowBytes is fixed: to adapt it, gRPC would send a ping with nearly every call.
+	windowBytes = 1 << 20
+	// streamWorkers goroutines are reused for calls, so their stacks need not grow each time.
+	streamWorkers = 64
+)
+
 // Read asks for committed instances. Its fields are those of concern.Read.
 type Read struct {
 	Concern string
@@ -91,6 +98,7 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 	s.grpc = grpc.NewServer(grpc.Creds(creds),
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(64<<10),
 		grpc.MaxConcurrentStreams(uint32(min(cfg.MaxInFlight, math.MaxInt32))), //nolint:gosec // bounded
+		grpc.StaticStreamWindowSize(windowBytes), grpc.StaticConnWindowSize(windowBytes), grpc.NumStreamWorkers(streamWorkers),
 		grpc.ConnectionTimeout(5*time.Second),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveTime / 2, PermitWithoutStream: true}),
 		grpc.StreamInterceptor(s.intercept),
