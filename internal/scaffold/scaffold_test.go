@@ -279,7 +279,7 @@ func TestNew(t *testing.T) {
 	if err := execute(t, []string{"new", "ticket-shop"}, []string{"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t)}); err != nil {
 		t.Fatal(err)
 	}
-	env := []string{"GOFLAGS=-mod=mod"}
+	env := []string{"GOFLAGS=-mod=mod -ldflags=-w"}
 	if out := inProject(t, dir, env, "gofmt", "-l", "."); out != "" {
 		t.Errorf("not formatted: %s", out)
 	}

@@ -51,7 +51,7 @@ func newApprentice(t *testing.T) *apprentice {
 		}
 		a.env = append(a.env, name+"="+strings.TrimSpace(string(out)))
 	}
-	a.env = append(append(os.Environ(), a.env...), "HOME="+home, "GOFLAGS=-mod=mod")
+	a.env = append(append(os.Environ(), a.env...), "HOME="+home, "GOFLAGS=-mod=mod -ldflags=-w")
 	if out, code := a.shell("go build -C " + at + " -o " + filepath.Join(checkout, "build", "bin", "rkcy") + " ./cmd/rkcy"); code != 0 {
 		t.Fatal(out)
 	}

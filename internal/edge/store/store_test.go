@@ -271,10 +271,11 @@ func TestDamaged(t *testing.T) {
 	}
 	fill(t, s, 0, 40_000) // more than stays in memory
 	// As a process leaves it that is killed.
-	left := t.TempDir()
-	if err := os.CopyFS(left, os.DirFS(made)); err != nil {
-		t.Fatal(err)
-	}
+	var left string
+	await(t, "the files cannot be copied", func() bool { // one may go away meanwhile
+		left = t.TempDir()
+		return os.CopyFS(left, os.DirFS(made)) == nil
+	})
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
