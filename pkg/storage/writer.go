@@ -105,13 +105,13 @@ type Writer struct {
 
 	parts map[kafka.TopicPartition]*writerPartition
 	// away is how the target as a whole fails.
-	away setback
+	away retryState
 	// alone applies one partition at a time, to find out which one is refused.
 	alone bool
 	// parked has the instances that the target refuses, as far as is known, with the
 	// reason. Their changes are not tried, which would have others wait.
 	parked map[string]string
-	resume setback
+	resume retryState
 	// resumed is closed when an attempt to write what is parked has ended; nil: there is none.
 	resumed    chan struct{}
 	background sync.WaitGroup
@@ -120,7 +120,7 @@ type Writer struct {
 	// untold are positions that the group could not be told yet, with the number of the
 	// last change: processors go by it.
 	untold map[kafka.TopicPartition]kafka.Position
-	tell   setback
+	tell   retryState
 
 	applied atomic.Uint64
 	rows    atomic.Uint64
@@ -445,7 +445,7 @@ func (w *Writer) applyTo(ctx context.Context, parts []*writerPartition) bool {
 		w.untold[p.tp] = kafka.Watermark{Next: batches[i].Next, Number: batches[i].Number}.Position()
 		w.free(p)
 	}
-	w.tell, w.lingers = setback{}, time.Now().Add(w.cfg.Linger)
+	w.tell, w.lingers = retryState{}, time.Now().Add(w.cfg.Linger)
 	w.applied.Add(1)
 	w.rows.Add(uint64(changes)) //nolint:gosec // a length
 	w.succeeded()
@@ -462,6 +462,6 @@ func (w *Writer) commit() {
 		w.cfg.Logger.Debug("group offsets could not be committed", "group", w.cfg.Group, "error", err)
 		return
 	}
-	w.tell = setback{}
+	w.tell = retryState{}
 	clear(w.untold)
 }

@@ -49,7 +49,7 @@ func (w *Writer) refused(parts []*writerPartition, err error) {
 // park sets the changes of an instance aside from now on. The next batch does.
 func (w *Writer) park(p *writerPartition, key string, err error) {
 	w.parked[key] = err.Error()
-	w.resume = setback{}
+	w.resume = retryState{}
 	w.resume.next(resumeMax, err)
 	w.cfg.Logger.Error("an instance is parked: the target refuses its row; all others go on", "concern", w.cfg.Concern, "key", key,
 		"topic", p.tp.Topic, "partition", p.tp.Partition, "error", err)

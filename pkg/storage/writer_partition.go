@@ -42,7 +42,7 @@ type writerPartition struct {
 	// written all the same.
 	damage error
 	// held is how this partition alone fails.
-	held setback
+	held retryState
 	// oldest is when the first pending change came into the log; traced are
 	// those that are part of traces.
 	oldest time.Time
@@ -129,8 +129,8 @@ func (p *writerPartition) take(r kafka.Record) {
 // which do not count are behind.
 func (p *writerPartition) ready() bool { return p.started && p.next > p.position }
 
-// setback is a row of failures: why, and when to try again.
-type setback struct {
+// retryState is a row of failures: why, and when to try again.
+type retryState struct {
 	reason string
 	since  time.Time
 	pause  time.Duration
@@ -139,14 +139,14 @@ type setback struct {
 }
 
 // ok says that there is none.
-func (s *setback) ok() bool { return s.reason == "" }
+func (s *retryState) ok() bool { return s.reason == "" }
 
 // over says that it is time to try again.
-func (s *setback) over() bool { return s.reason == "" || !time.Now().Before(s.until) }
+func (s *retryState) over() bool { return s.reason == "" || !time.Now().Before(s.until) }
 
 // next notes one more failure, and says whether people should hear of it: not
 // of the same thing again and again.
-func (s *setback) next(longest time.Duration, err error) (news bool) {
+func (s *retryState) next(longest time.Duration, err error) (news bool) {
 	if s.ok() {
 		s.since = time.Now()
 	}
@@ -181,7 +181,7 @@ func (w *Writer) succeeded() {
 	if !w.away.ok() {
 		w.cfg.Logger.Info("storage goes on", "concern", w.cfg.Concern)
 	}
-	w.away = setback{}
+	w.away = retryState{}
 }
 
 // hold keeps a partition from going on until trying again succeeds.
@@ -196,7 +196,7 @@ func (w *Writer) free(p *writerPartition) {
 	if !p.held.ok() {
 		w.cfg.Logger.Info("a storage partition goes on", "concern", w.cfg.Concern, "topic", p.tp.Topic, "partition", p.tp.Partition)
 	}
-	p.held = setback{}
+	p.held = retryState{}
 }
 
 // report updates what Status tells, and says once that a record is damaged.
@@ -207,7 +207,7 @@ func (w *Writer) report() {
 	}
 	for _, p := range w.sorted() {
 		if p.damage != nil && len(p.pending) == 0 && p.held.reason != p.damage.Error() {
-			p.held = setback{reason: p.damage.Error()}
+			p.held = retryState{reason: p.damage.Error()}
 			w.cfg.Logger.Error("a storage partition stands still until its log is repaired and the writer is started again", "concern", w.cfg.Concern,
 				"topic", p.tp.Topic, "partition", p.tp.Partition, "offset", p.next, "error", p.damage)
 		}
