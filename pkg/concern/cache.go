@@ -132,6 +132,11 @@ func (c *cache) forgetAbsent() {
 func (c *cache) remove(e *entry) {
 	delete(e.part.instances, e.key)
 	e.part.mirror.remove(e.key)
+	c.release(e)
+}
+
+// release takes an entry off the books.
+func (c *cache) release(e *entry) {
 	c.used -= e.size()
 	if e.pinned() {
 		c.pinnedBytes -= e.size()
@@ -154,11 +159,12 @@ func (c *cache) join(o *cache) {
 	}
 }
 
-// drop forgets all instances of a partition.
+// drop forgets all instances of a partition whose mirror is closed.
 func (c *cache) drop(p *partition) {
 	for _, e := range p.instances {
-		c.remove(e)
+		c.release(e)
 	}
+	clear(p.instances)
 }
 
 func (c *cache) link(e *entry) {

@@ -52,6 +52,12 @@ func newRestorer(p *partition, watermark uint64) *restorer {
 	return r
 }
 
+// reserve makes room for instances before any is read. Growing the maps takes a seventh of a large takeover.
+func (r *restorer) reserve(instances int64) {
+	n := max(instances, 0)
+	r.p.instances, r.p.mirror.values, r.p.overlay = make(map[string]*entry, n), make(map[string]*rkcyv1.Instance, n), make([]overlayItem, 0, n)
+}
+
 // stateRecord takes one record of the state partition. Of one key the newest counts, in
 // whatever order they come: a former owner may have sent the others late.
 func (r *restorer) stateRecord(rec kafka.Record) error {
@@ -143,7 +149,6 @@ func (r *restorer) change(rec kafka.Record) error {
 	}
 	// A copy, since the record around it is as large again and would stay.
 	after.Value = bytes.Clone(after.GetValue())
-	r.cache.get(r.p, c.GetKey()) // becomes the most recently used
 	en := r.cache.put(r.p, c.GetKey(), after)
 	r.p.mirror.set(c.GetKey(), after)
 	r.p.changes = rec.Number

@@ -126,10 +126,17 @@ func (w *worker) read(ctx context.Context, tp kafka.TopicPartition, c checkpoint
 	defer reader.Close()
 	watermark := kafka.WatermarkOf(positions[storage])
 	r := newRestorer(newPartition(tp, served), watermark.Number)
-	if _, err := reader.ReadPast(ctx, state, kafka.OffsetBeginning, c.stateEnd, r.stateRecord); err != nil {
+	ends, err := w.admin.EndOffsets(ctx, []kafka.TopicPartition{state, storage})
+	if err != nil {
+		return nil, err
+	}
+	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
+	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
+	r.reserve(min(ends[storage]-watermark.Next, w.cfg.OverlayBytes/int64(2*entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
+	if _, err := reader.ReadUntil(ctx, state, kafka.OffsetBeginning, max(ends[state], c.stateEnd), r.stateRecord); err != nil {
 		return nil, fmt.Errorf("state: %w", err)
 	}
-	if _, err := reader.ReadPast(ctx, storage, watermark.Next, c.storageEnd, r.change); err != nil {
+	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, max(ends[storage], c.storageEnd), r.change); err != nil {
 		return nil, fmt.Errorf("storage: %w", err)
 	}
 	if r.p.changes < c.changes {
