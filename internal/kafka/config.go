@@ -23,6 +23,8 @@ type Config struct {
 	// SendTimeout bounds how long a record waits for its acknowledgement when
 	// the context allows longer. Default 30 s.
 	SendTimeout time.Duration
+	// Linger is how long a record waits for others to share a request with. Default: not at all.
+	Linger time.Duration
 	// MaxMessageBytes is the largest record. Default 8 MiB.
 	MaxMessageBytes int
 	Logger          *slog.Logger
@@ -97,7 +99,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 	m := kafka.ConfigMap{
 		"enable.idempotence":           true,
 		"acks":                         "all",
-		"linger.ms":                    0,
+		"linger.ms":                    int(c.Linger.Milliseconds()),
 		"message.max.bytes":            c.MaxMessageBytes,
 		"queue.buffering.max.kbytes":   256 << 10,
 		"queue.buffering.max.messages": 1_000_000,

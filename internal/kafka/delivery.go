@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,7 +26,8 @@ type Delivery struct {
 // full. It does not try again: a record that cannot be written is an error of the Delivery, and
 // later ones may arrive all the same, which is what numbers are for. Records must not be changed
 // until the Delivery has ended.
-func (p *Producer) Deliver(ctx context.Context, records []Record) *Delivery {
+func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
+	records := byPartition(lists)
 	d := &Delivery{done: make(chan struct{}), left: len(records) + 1, last: map[TopicPartition]int64{}}
 	defer func() { d.arrived(nil) }()
 	cur, err := p.current()
@@ -34,7 +36,7 @@ func (p *Producer) Deliver(ctx context.Context, records []Record) *Delivery {
 		return d
 	}
 	for i := range records {
-		m := message(&records[i])
+		m := message(records[i])
 		m.Opaque = d
 		err := cur.queue(ctx, m)
 		if i == 0 && refuses(err) {
@@ -52,6 +54,25 @@ func (p *Producer) Deliver(ctx context.Context, records []Record) *Delivery {
 		d.closed = cur.done
 	}
 	return d
+}
+
+// byPartition puts the records of each partition next to each other, so that the library sends them in one request.
+func byPartition(lists [][]Record) []*Record {
+	var groups [][]*Record
+	index := map[TopicPartition]int{}
+	for _, list := range lists {
+		for i := range list {
+			r := &list[i]
+			tp := TopicPartition{r.Topic, r.Partition}
+			at, known := index[tp]
+			if !known {
+				at = len(groups)
+				index[tp], groups = at, append(groups, nil)
+			}
+			groups[at] = append(groups[at], r)
+		}
+	}
+	return slices.Concat(groups...)
 }
 
 // queue is produce, but waits while the queue is full.

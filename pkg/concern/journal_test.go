@@ -2,6 +2,7 @@ package concern
 
 import (
 	"errors"
+	"strconv"
 	"testing"
 	"time"
 
@@ -97,5 +98,62 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 	}
 	if p.state.saved["waits"] {
 		t.Error("the state topic has a visit that does not wait any more")
+	}
+}
+
+// Batches share rounds. All the same each partition gets its records in order, also answers of which some can
+// wait and others cannot, and each checkpoint learns the offset of its own state records.
+func TestRoundsKeepOrder(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	var topics Topics
+	for _, served := range w.p.served {
+		topics = served.topics
+	}
+	answers := topics.Error // a client reads the response topic, and these are no responses
+	const batches, checkpoints = 600, 50
+	for i := range batches {
+		to := func(topic string) []kafka.Record {
+			return []kafka.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i)), Packs: topic == answers}}
+		}
+		b := &batch{effects: effects{changes: to(topics.Storage), answers: to(answers), replies: []reply{{edge: 1}}}}
+		if i%7 != 0 {
+			b.submitted = []*submission{{edge: 1, record: to(topics.Process)[0], done: make(chan submitted, 1)}}
+		}
+		if i%checkpoints == 0 {
+			b.positions, b.saved = []batchPart{{}}, to(topics.State)
+		}
+		if err := c.commit(b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for c.sending() > 0 {
+		<-c.news
+	}
+	arrived, _ := c.take()
+	if len(arrived) != batches {
+		t.Fatalf("%d batches have arrived: %v", len(arrived), c.failure())
+	}
+	for i := 0; i < batches; i += checkpoints {
+		if at, ok := arrived[i].last[kafka.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+			t.Errorf("the checkpoint of batch %d has the offsets %v", i, arrived[i].last)
+		}
+	}
+	reader, err := kafka.NewReader(w.cfg.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	for _, topic := range []string{topics.Storage, answers} {
+		next := 0
+		_, err := reader.ReadTo(t.Context(), kafka.TopicPartition{Topic: topic}, 0, func(r kafka.Record) error {
+			if string(r.Value) != strconv.Itoa(next) {
+				t.Fatalf("%s has %q in place of %d", topic, r.Value, next)
+			}
+			next++
+			return nil
+		})
+		if err != nil || next != batches {
+			t.Errorf("%s has %d records: %v", topic, next, err)
+		}
 	}
 }

@@ -275,6 +275,8 @@ type Status struct {
 	// Commits are batches in the journal, Records what came in with them. Lost counts how often
 	// a worker dropped what it had in memory, and restored its partitions.
 	Commits, Records, Lost uint64
+	// Sending is the number of committed batches whose effects are not all in the log yet.
+	Sending int
 	// Waiting is at most a second old.
 	Waiting Waiting
 }
@@ -299,6 +301,9 @@ func (p *Processor) Status() Status {
 		sum.Records += s.Records
 		sum.Lost += s.Lost
 		sum.Waiting = sum.Waiting.Add(s.Waiting)
+		if c := w.committer.Load(); c != nil {
+			sum.Sending += c.sending()
+		}
 		if w.watchdog.blocked.Load() {
 			sum.Blocked++
 		}

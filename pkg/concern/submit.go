@@ -138,10 +138,10 @@ func (b *batch) lose(err error) {
 }
 
 // tell ends the submissions of a batch that is committed, and whose messages have arrived. Each edge
-// gets what the batch has for it, once.
-func (b *batch) tell() {
+// gets what the batch has for it, once. It reports whether that were all answers.
+func (b *batch) tell() bool {
 	if len(b.submitted) == 0 {
-		return
+		return len(b.replies) == 0
 	}
 	answers := map[uint64][][]byte{}
 	for _, r := range b.replies {
@@ -152,4 +152,5 @@ func (b *batch) tell() {
 		delete(answers, s.edge)
 	}
 	b.submitted = nil
+	return len(answers) == 0
 }

@@ -25,6 +25,8 @@ const checkpointInterval = 500 * time.Millisecond
 const (
 	// sendTimeout is how long a record may take to be acknowledged before a commit counts as lost.
 	sendTimeout = 10 * time.Second
+	// bulkLinger is long enough to give the library all that a round has for a partition.
+	bulkLinger = 3 * time.Millisecond
 	// maxCommitBytes is the largest record of a journal.
 	maxCommitBytes = 64 << 20
 )
@@ -163,6 +165,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 		return fmt.Errorf("processor: %w", err)
 	}
 	defer w.fast.Close()
+	log.Linger = bulkLinger
 	if w.bulk, err = kafka.NewProducer(log); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}

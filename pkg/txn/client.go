@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -393,7 +394,7 @@ func (c *Client) InFlight() int {
 // dropped. An error means that the record is not a Response.
 func (c *Client) Deliver(value []byte) error {
 	r := &rkcyv1.Response{}
-	if err := proto.Unmarshal(value, r); err != nil {
+	if err := proto.Unmarshal(withoutTxn(value), r); err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
 	if r.GetEdge() != c.cfg.EdgeID {
@@ -418,6 +419,21 @@ func (c *Client) Deliver(value []byte) error {
 		}
 	}
 	return nil
+}
+
+// withoutTxn cuts the field txn off the end of a serialized response: decoding it costs more than all the rest.
+func withoutTxn(response []byte) []byte {
+	const txnField = 15
+	for rest := response; ; {
+		field, _, n := protowire.ConsumeField(rest)
+		switch {
+		case n < 0:
+			return response
+		case field == txnField && n == len(rest):
+			return response[:len(response)-n]
+		}
+		rest = rest[n:]
+	}
 }
 
 // Close makes every waiting Run return with an unknown outcome and refuses

@@ -33,6 +33,9 @@ func (p *Platform) Idle() {
 	defer admin.Close()
 	var before map[kafka.TopicPartition]int64
 	p.await("idle", func(ctx context.Context) (string, error) {
+		if left := p.unsent(); left != "" {
+			return left, nil
+		}
 		left, ends, err := p.unread(ctx, admin)
 		if err != nil || left != "" {
 			before = nil
@@ -47,6 +50,18 @@ func (p *Platform) Idle() {
 		}
 		return "", nil
 	})
+}
+
+// unsent says so if the log may lack changes that callers know of.
+func (p *Platform) unsent() string {
+	sends := func(m *member) bool {
+		s, _ := m.node.ProcessorStatus()
+		return s.Sending > 0
+	}
+	if sends(p.edge) || slices.ContainsFunc(p.Processors, func(x *Processor) bool { return sends(x.m) }) {
+		return "a processor still sends what it has committed"
+	}
+	return ""
 }
 
 // unread says which topics have records that those who work on them have not
@@ -148,9 +163,11 @@ func (p *Platform) definition(name string) concern.Definition {
 }
 
 // Committed returns the instances of a Concern as transactions have left them,
-// by key: what the log has, whether or not it is in the database.
+// by key: what the log has, whether or not it is in the database. It waits until processors have
+// nothing more to send, so call it when no load is running.
 func (p *Platform) Committed(name string) map[string]proto.Message {
 	p.t.Helper()
+	p.await("changes in the log", func(context.Context) (string, error) { return p.unsent(), nil })
 	return p.messages(name, p.feed(name))
 }
 
