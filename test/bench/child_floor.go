@@ -61,7 +61,7 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 			return nil
 		})
 	}()
-	err = serveChild(os.Stdin, os.Stdout, struct{}{}, nil)
+	err = serveChild(os.Stdin, os.Stdout, struct{}{}, childHooks{})
 	stop()
 	if ended := <-done; !errors.Is(ended, context.Canceled) {
 		err = errors.Join(err, ended)

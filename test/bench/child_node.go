@@ -12,6 +12,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/heap"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // nodeReady is what a node says when it serves.
@@ -40,6 +43,11 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 	watch := &restoreWatch{Handler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})}
 	about := node.Config{Application: application(), Platform: cfg.platform(), Roles: cfg.Roles, SessionTimeout: cfg.Session, Logger: slog.New(watch)}
 	about.Cluster.Tunnel.Listen = cfg.Tunnel
+	var database postgres.Reader
+	about.Application.Services = func(r txn.Runner) []edge.Service {
+		database = postgres.ReaderOf(r)
+		return application().Services(r)
+	}
 	if cfg.Telemetry != nil {
 		t, err := provider.Start(ctx, *cfg.Telemetry)
 		if err != nil {
@@ -61,8 +69,9 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 		return errors.Join(err, errors.New("the node ended by itself"))
 	case <-n.Ready():
 	}
-	err = serveChild(os.Stdin, os.Stdout, watch.ready(n), func(u *usage) {
-		u.Processor, _ = n.ProcessorStatus()
+	err = serveChild(os.Stdin, os.Stdout, watch.ready(n), childHooks{
+		usage:    func(u *usage) { u.Processor, _ = n.ProcessorStatus() },
+		snapshot: func(sql string) error { return checkSnapshot(ctx, database, sql) },
 	})
 	stop()
 	return errors.Join(err, <-done)

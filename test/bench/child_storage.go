@@ -58,7 +58,7 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 			return errors.Join(err, errors.New("the writer ended before it was done"))
 		}
 	}
-	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status().Batches}, nil)
+	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status().Batches}, childHooks{})
 	stop()
 	return errors.Join(err, <-done)
 }

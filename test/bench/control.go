@@ -25,6 +25,7 @@ import (
 type request struct {
 	Op   string `json:"op"`
 	File string `json:"file,omitempty"`
+	SQL  string `json:"sql,omitempty"`
 }
 
 // Operations of every child.
@@ -32,7 +33,8 @@ const (
 	opUsage    = "usage"     // reply with a usage
 	opCPUStart = "cpu-start" // write a CPU profile to File until opCPUStop
 	opCPUStop  = "cpu-stop"
-	opMemory   = "memory" // write the profile of allocations so far to File
+	opMemory   = "memory"   // write the profile of allocations so far to File
+	opSnapshot = "snapshot" // nodes only: SQL must be true of a snapshot
 )
 
 // reply is a line from a child. The first comes unasked, once it is ready.
@@ -53,8 +55,14 @@ type usage struct {
 	Processor concern.Status `json:"processor"`
 }
 
-// serveChild answers requests until in ends. more completes a usage.
-func serveChild(in io.Reader, out io.Writer, ready any, more func(*usage)) error {
+// childHooks are what only a node can do.
+type childHooks struct {
+	usage    func(*usage) // completes it
+	snapshot func(sql string) error
+}
+
+// serveChild answers requests until in ends.
+func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error {
 	enc := json.NewEncoder(out)
 	raw, err := json.Marshal(ready)
 	if err != nil {
@@ -70,7 +78,7 @@ func serveChild(in io.Reader, out io.Writer, ready any, more func(*usage)) error
 			return err
 		}
 		var r reply
-		if err := answer(q, &r, more); err != nil {
+		if err := answer(q, &r, hooks); err != nil {
 			r.Error = err.Error()
 		}
 		if err := enc.Encode(r); err != nil {
@@ -80,7 +88,7 @@ func serveChild(in io.Reader, out io.Writer, ready any, more func(*usage)) error
 	return lines.Err()
 }
 
-func answer(q request, r *reply, more func(*usage)) error {
+func answer(q request, r *reply, hooks childHooks) error {
 	switch q.Op {
 	case opUsage:
 		var m runtime.MemStats
@@ -89,11 +97,13 @@ func answer(q request, r *reply, more func(*usage)) error {
 		if err := u.readProcess(); err != nil {
 			return err
 		}
-		if more != nil {
-			more(u)
+		if hooks.usage != nil {
+			hooks.usage(u)
 		}
 		r.Usage = u
 		return nil
+	case opSnapshot:
+		return hooks.snapshot(q.SQL)
 	case opCPUStart:
 		f, err := os.Create(q.File)
 		if err != nil {

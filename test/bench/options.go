@@ -63,6 +63,7 @@ const (
 	wlDatabase   = "database"
 	wlTelemetry  = "telemetry"
 	wlHistory    = "history"
+	wlSnapshot   = "snapshot"
 	wlStorage    = "storage"
 	wlTakeover   = "takeover"
 	wlProcesses  = "processes"
@@ -76,7 +77,7 @@ const (
 )
 
 func knownWorkloads() []string {
-	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
+	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
 }
 
 // hotCharacters is how many characters the hot workload has, hotInFlight how

@@ -255,6 +255,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		{"database", []string{wlDatabase}, r.failing},
 		{"telemetry", []string{wlTelemetry}, r.telemetry},
 		{"history", []string{wlHistory}, r.history},
+		{"snapshot", []string{wlSnapshot}, r.snapshots},
 		{"storage", []string{wlStorage}, r.storage},
 		{"takeover", []string{wlTakeover}, r.takeover},
 		{"processes", []string{wlProcesses}, r.processes},
