@@ -38,9 +38,9 @@ type gossip struct {
 
 // counts are what the cluster has spared the log.
 type counts struct {
-	// remoteReads are instances that other nodes were asked for, nearResults ends
+	// remoteReads are instances that other nodes were asked for, resultCacheHits ends
 	// of transactions that an edge told.
-	remoteReads, nearResults atomic.Uint64
+	remoteReads, resultCacheHits atomic.Uint64
 }
 
 type try struct {

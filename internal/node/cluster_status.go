@@ -36,7 +36,7 @@ func (x resultLookup) status(ctx context.Context, id txn.ID) *adminv1.Transactio
 	if r == nil {
 		return nil
 	}
-	x.node.counts.nearResults.Add(1)
+	x.node.counts.resultCacheHits.Add(1)
 	return statusOf(id, r)
 }
 
@@ -146,7 +146,7 @@ func (x resultLookup) wait(ctx context.Context, id txn.ID, inLog func(context.Co
 				return o.status, o.err
 			}
 			if o.status != nil {
-				x.node.counts.nearResults.Add(1)
+				x.node.counts.resultCacheHits.Add(1)
 				return o.status, nil
 			}
 			if nearby--; nearby == 0 {

@@ -16,7 +16,7 @@ func (g *gauges) observeCluster(i *telemetry.Instruments) {
 		s(float64(nodes))
 	})
 	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.counts.remoteReads.Load())) })
-	i.Observe("rkcy.edge.near_results", func(s telemetry.Sample) { s(float64(n.counts.nearResults.Load())) })
+	i.Observe("rkcy.edge.result_cache_hits", func(s telemetry.Sample) { s(float64(n.counts.resultCacheHits.Load())) })
 	kept := func(name string, value func(store.Stats) float64) {
 		i.Observe(name, func(s telemetry.Sample) { s(value(n.results.stats())) })
 	}

@@ -79,7 +79,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *registry.Router, parts
 		return fmt.Errorf("edge: %w", err)
 	}
 	defer producer.Close()
-	memory := newRepeats(n.results, func() { n.counts.nearResults.Add(1) })
+	memory := newRepeats(n.results, func() { n.counts.resultCacheHits.Add(1) })
 	if n.cfg.Store.Dir != "" {
 		label, err := n.label(ctx, router.Names())
 		if err != nil {

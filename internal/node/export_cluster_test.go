@@ -6,7 +6,7 @@ func (n *Node) Claim(partitions map[string][]int32) { n.gossip.cluster.Own(parti
 // Spared returns how many instances and ends of transactions the cluster has told
 // this node, which the log would have had to.
 func (n *Node) Spared() (reads, results uint64) {
-	return n.counts.remoteReads.Load(), n.counts.nearResults.Load()
+	return n.counts.remoteReads.Load(), n.counts.resultCacheHits.Load()
 }
 
 // CloseTunnel makes the node deaf and mute to other nodes, which do not know.

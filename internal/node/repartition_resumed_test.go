@@ -104,7 +104,7 @@ func TestRepartitionPausedPartition(t *testing.T) {
 	if txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
 		t.Errorf("a paused partition goes: %v", err)
 	}
-	// A change of before, or one that met a pause on its way, may have left them.
+	// A previous change, or one that met a pause on its way, may have left them.
 	less := proto.CloneOf(v.GetConfig())
 	less.StorageTargets = []string{"other"}
 	less.Concerns = slices.DeleteFunc(less.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return c.GetName() == "character" })

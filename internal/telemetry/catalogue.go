@@ -96,7 +96,7 @@ func Catalogue() []Metric {
 		{"rkcy.edge.waiting", gauge, "{transaction}", edge, nil, "Transactions that were submitted and whose end is waited for."},
 		{"rkcy.edge.nodes", gauge, "{node}", edge, nil, "Nodes of the cluster that gossip knows, this one included; 0 without gossip."},
 		{"rkcy.edge.remote_reads", counter, "{instance}", edge, nil, "Instances that were read from the cache of another node, instead of through the log."},
-		{"rkcy.edge.near_results", counter, "{transaction}", edge, nil, "Ends of transactions that this edge or another one told, instead of the log."},
+		{"rkcy.edge.result_cache_hits", counter, "{transaction}", edge, nil, "Transaction results that were found at this edge or another one, without reading the log."},
 		{"rkcy.edge.store.bytes", gauge, "By", edge, nil, "What the local store keeps; 0 without one."},
 		{"rkcy.edge.store.hits", counter, "{value}", edge, nil, "Values that the local store had."},
 		{"rkcy.edge.store.misses", counter, "{value}", edge, nil, "Values that the local store did not have."},

@@ -210,7 +210,7 @@ func TestCrowdedSession(t *testing.T) {
 	}
 }
 
-// After a change of partitions a worker may also own process topics of before.
+// After a change of partitions a worker may also own previous process topics.
 func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
 	p := &Processor{served: map[string]*servedConcern{
 		"process.1": {retired: &retired{}}, "process.2": {topics: Topics{State: "state.2"}},

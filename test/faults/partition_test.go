@@ -86,7 +86,7 @@ func shareOut(t testing.TB, processors ...*process) {
 		sum := 0
 		for _, p := range processors {
 			all := said(p)
-			if len(all) < before[p]+2 { // the first one may be of before
+			if len(all) < before[p]+2 { // the first one may be older
 				return fmt.Errorf("%s says nothing", p.name)
 			}
 			last := all[len(all)-1]

@@ -65,7 +65,7 @@ func TestBatchResume(t *testing.T) {
 		t.Fatal(err)
 	}
 	if o := s.run(t, rpg(), args...); o.code != 2 || !strings.Contains(o.err, "--resume") {
-		t.Errorf("results of before would be lost: exit %d %s", o.code, o.err)
+		t.Errorf("previous results would be lost: exit %d %s", o.code, o.err)
 	}
 	if o := s.run(t, rpg(), "batch", "-f", requests, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "line 501 has no idempotency_key") {
 		t.Errorf("exit %d %s", o.code, o.err)

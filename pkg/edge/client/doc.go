@@ -9,7 +9,7 @@
 // A request has an idempotency key, the caller's or one that is made for it, and is
 // sent again, to the next edge if need be, until it is answered for good or its
 // context ends: it takes effect once. Watch and Subscribe go on where they were
-// when an edge is lost. Read shows what the client was told of before.
+// when an edge is lost. Read shows every transaction whose response the client has seen.
 //
 //	                     ┌ requests: gathered into batches (Gather), or as they come
 //	Client ─► edge in use ┤

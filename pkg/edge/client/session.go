@@ -60,7 +60,7 @@ func (c *Client) Join(ids ...string) {
 }
 
 // Read returns committed instances, one answer for each key in their order, without
-// a step through the log. They have in them what the client was told of before.
+// a step through the log. They include every transaction whose response the client has seen.
 func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadAnswer, error) {
 	in := &edgev1.ReadRequest{Concern: concern, Keys: keys, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: c.Session()}
 	if c.cfg.AskOwners {
@@ -71,7 +71,7 @@ func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*e
 }
 
 // List returns a page of instances. Unless the request says which consistency it wants, the page
-// has in it what the client was told of before.
+// includes every transaction whose response the client has seen.
 func (c *Client) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {
 	if in.GetConsistency() == edgev1.Consistency_CONSISTENCY_UNSPECIFIED && len(in.GetAfter()) == 0 {
 		in = proto.CloneOf(in)

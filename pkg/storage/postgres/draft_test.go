@@ -85,7 +85,7 @@ func TestDraft(t *testing.T) {
 	if err := next.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	// Rows of before, and of a program of before, are instances without the fields.
+	// Existing rows, and those of an older program, are instances without the fields.
 	put(old, 1, parseBefore(`{"id":"h2","name":"Bert"}`))
 	for id, want := range map[string]proto.Message{"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`)} {
 		found, err := next.Load(t.Context(), "hero", []string{id})
@@ -112,7 +112,7 @@ func TestDraft(t *testing.T) {
 }
 
 // A column or a table that has another name now keeps its values: a draft does not make
-// it anew, and is refused until a person has decided. Then rows of before are read.
+// it anew, and is refused until a person has decided. Then existing rows are read.
 func TestDraftOfRenamed(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int32 coins = 2; string name = 3;")
 	after, parseAfter := hero(t, "string id = 1; int64 gold = 2; string name = 3; string title = 4;")
@@ -163,7 +163,7 @@ func TestDraftOfRenamed(t *testing.T) {
 		found, err := open(m).Load(t.Context(), "hero", []string{"h1"})
 		got := m.New()
 		if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseAfter(`{"id":"h1","gold":50,"name":"Anna"}`)) {
-			t.Errorf("%s: the row of before is %v, %v", file, got, err)
+			t.Errorf("%s: the existing row is %v, %v", file, got, err)
 		}
 	}
 	finish(after, "00002_gold.sql", "--   ALTER TABLE hero RENAME COLUMN coins TO gold;", "ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
@@ -204,7 +204,7 @@ func TestDraftForOwnTable(t *testing.T) {
 	}
 }
 
-// A field that has gone leaves its column to programs of before, and rows are written
+// A field that has gone leaves its column to older programs, and rows are written
 // without it.
 func TestDraftOfRemoved(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int64 coins = 2; string name = 3;")
@@ -235,6 +235,6 @@ func TestDraftOfRemoved(t *testing.T) {
 	found, err := open(before).Load(t.Context(), "hero", []string{"h1"})
 	got := before.New()
 	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseBefore(`{"id":"h1","name":"Anna"}`)) {
-		t.Errorf("a program of before reads %v, %v\n%s", got, err, text)
+		t.Errorf("an older program reads %v, %v\n%s", got, err, text)
 	}
 }
