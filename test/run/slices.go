@@ -37,16 +37,23 @@ var platformPackages = []string{
 	"pkg/platform/...", "internal/registry", "internal/node", "internal/cli/...", "internal/admin", "internal/configset", "internal/portal/...",
 }
 
-// push is what a contributor runs before each push. Workloads are small (-short).
+// push is what a contributor runs before each push. Workloads are small (-short). Tests that mostly wait come
+// early, so that the cores are busy until the end.
 var push = slice{"push", "every package once", []call{
-	{packages: []string{"internal/node", "internal/cli", "..."}, but: inMemory, flags: []string{"-short"}},
-	{packages: []string{"test/portal", "test/features", "test/integration", "test/..."}, flags: []string{"-short"}},
+	{
+		packages: []string{"internal/node", "internal/cli", "pkg/storage/...", "pkg/platform/...", "pkg/concern", "internal/registry", "internal/kafka", "internal/scaffold", "..."},
+		but:      inMemory, flags: []string{"-short"}, env: lessGC,
+	},
+	{packages: []string{"test/portal", "test/features", "test/integration", "test/isolation", "test/..."}, flags: []string{"-short"}, env: lessGC},
+	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: inMemory, flags: []string{"-race", "-short"}},
 	// An engine has one goroutine, so simulations have no races.
 	{packages: []string{"pkg/concern"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}},
-	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
 }}
+
+// lessGC trades memory for time, in the linker and in tests.
+var lessGC = []string{"GOGC=400"}
 
 // all is everything, in parts of some minutes. Continuous integration runs one of
 // them each time.
