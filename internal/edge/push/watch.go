@@ -73,7 +73,9 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 	if err != nil {
 		return nil, err
 	}
-	known, err := h.transactions.recall(ctx, id)
+	known, err := h.transactions.recallUntil(ctx, id, time.Now(), func(known []*entry) bool {
+		return slices.ContainsFunc(known, (*entry).last) && (hasFirst(known) || time.Since(id.Time()) > lateRecords)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -86,6 +88,27 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 		}
 	}
 	return nil, nil
+}
+
+// lateRecords is how long the log may lack a request or a response that went directly between edge and processor.
+const lateRecords = time.Second
+
+func hasFirst(known []*entry) bool { return slices.ContainsFunc(known, (*entry).first) }
+
+// recallUntil is recall, repeated until it finds enough or nothing that was sent at a time can be missing any more.
+func (h *transactions) recallUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*entry) bool) ([]*entry, error) {
+	for pause := lateRecords / 16; ; pause *= 2 {
+		last := time.Since(sent) > lateRecords || pause >= lateRecords // the time may be of another clock
+		known, err := h.recall(ctx, id)
+		if err != nil || last || enough(known) {
+			return known, err
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 }
 
 // watch tells of a transaction until it has ended.
@@ -122,12 +145,12 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 		return nil
 	}
 	known := entries(recent)
-	if !slices.ContainsFunc(known, (*entry).first) {
+	if !hasFirst(known) {
 		var err error
-		if known, err = h.recall(ctx, t.id); err != nil {
+		if known, err = h.recallUntil(ctx, t.id, t.id.Time(), hasFirst); err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(known, (*entry).first) {
+		if !hasFirst(known) {
 			return h.withoutBeginning(t, known, send)
 		}
 	}
@@ -179,14 +202,12 @@ func (h *transactions) expired(known []*entry) error {
 	if slices.ContainsFunc(known, func(e *entry) bool { return e.response != nil }) {
 		return nil
 	}
+	var deadline int64 // that of a delayed transaction moves
 	for _, e := range known {
-		if !e.first() {
-			continue
-		}
-		t := e.visit.GetTxn()
-		if latest := time.UnixMilli(max(t.GetDeadlineMs(), t.GetNotBeforeMs())); time.Since(latest) > h.kept {
-			return errExpired()
-		}
+		deadline = max(deadline, e.visit.GetTxn().GetDeadlineMs())
+	}
+	if time.Since(time.UnixMilli(deadline)) > h.kept {
+		return errExpired()
 	}
 	return nil
 }

@@ -313,6 +313,29 @@ func idAt(at time.Time) []byte {
 	return out
 }
 
+// A caller can know of a transaction before the log does.
+func TestWatchWaitsForCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := newLog()
+		s := newService(t, log, nil)
+		x := newTour(rkcyv1.Mode_MODE_ISOLATED)
+		copy(x.id[:6], idAt(time.Now()))
+		w := watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()})
+		steps := make(chan int)
+		go func() {
+			list, _ := s.Steps(t.Context(), x.id)
+			steps <- len(list)
+		}()
+		time.Sleep(100 * time.Millisecond)
+		log.visit(t, 0, x.visit(1, 0, 0))
+		w.want("ACCEPTED 1.1 x y z")
+		log.answer(t, x.answer(1, nil))
+		if n := <-steps; n != 3 {
+			t.Errorf("%d steps", n)
+		}
+	})
+}
+
 func TestWatchRefused(t *testing.T) {
 	log := newLog()
 	s := newService(t, log, nil)
