@@ -434,7 +434,7 @@ func (e *engine) expire() {
 			if w.fault != nil {
 				e.reject(p, w.visit, w.fault)
 			} else {
-				e.refuse(p, w.visit, errDeadline(w.visit))
+				e.refuseForNow(p, w.visit, errDeadline(w.visit))
 			}
 			e.stats.Expired++
 			e.woken = append(e.woken, wake{p, p.slots[w.key]})

@@ -58,10 +58,16 @@ func (p *partition) outside(v *rkcyv1.Visit) *command {
 
 // callOut puts a visit aside until another service has answered.
 func (e *engine) callOut(p *partition, v *rkcyv1.Visit) {
-	if p.timers.bytes > e.cfg.parkedBytes && !txn.Undoing(v) {
+	waited := canStartAgain(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs() // so it has had its room
+	if p.timers.bytes > e.cfg.parkedBytes && !txn.Undoing(v) && !waited {
 		e.stats.Shed++
 		e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
 			"more than %d MiB of transactions wait here for other services or for their time, the limit; try again later", e.cfg.parkedBytes>>20))
+		return
+	}
+	_, key := txn.Instance(v)
+	if err := e.failed[instanceRef{p, key}]; err != nil && p.instances[key] == nil && canStartAgain(v) {
+		e.refuseForNow(p, v, errUnread(v, err))
 		return
 	}
 	w := e.wait(p, v, e.nowMs, false)

@@ -101,6 +101,12 @@ func (e *engine) resume(p *partition, w *parked) {
 
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 
+func canStartAgain(v *rkcyv1.Visit) bool { return isDelayed(v) && !hasEffects(v) }
+
+// isBehind reports whether the partition has not read all that was sent to it before the takeover. Timers wait
+// for that, since one of these records may cancel them.
+func (p *partition) isBehind() bool { return p.next < p.backlog }
+
 // startingAt returns the first visit of a delayed transaction with another start, Unix ms. The deadline
 // moves with it; the time that handlers see does not.
 func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
@@ -118,17 +124,20 @@ const (
 	retryPauseMax = 30_000
 )
 
-// refuseForNow refuses a visit for a reason that may pass: the database is down, or memory is full. A delayed
+// refuseForNow refuses a visit for a reason that may pass: the database is down, memory is full, or time is up. A delayed
 // transaction has no caller who would try again, so it starts again later, unless it already has effects.
 func (e *engine) refuseForNow(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !isDelayed(v) || hasEffects(v) || !mayRunAgain(err.ToProto()) {
+	if !canStartAgain(v) || !mayRunAgain(err.ToProto()) {
 		e.refuse(p, v, err)
 		return
 	}
 	p.touched = true
 	t := txn.Die(v)
 	e.settle(v, t)
-	e.forward(startingAt(t.Restart, e.nowMs+min(retryPause*int64(v.GetAttempt()), retryPauseMax)))
+	again := startingAt(t.Restart, e.nowMs+min(retryPause*int64(v.GetAttempt()), retryPauseMax))
+	// With a timeout that is too short it would be tried for ever.
+	again.Txn.DeadlineMs = max(again.GetTxn().GetDeadlineMs(), again.GetTxn().GetNotBeforeMs()+txn.DefaultTimeout.Milliseconds())
+	e.forward(again)
 }
 
 // maxDueLoads is how many instances that timers wait for are loaded at once.
@@ -136,6 +145,9 @@ const maxDueLoads = 1000
 
 // fire resumes the visits whose time has come.
 func (e *engine) fire(p *partition) {
+	if p.isBehind() {
+		return
+	}
 	var absent []*parked
 	for len(p.timers.due) > 0 && p.timers.due[0].dueMs <= e.nowMs && len(absent) < maxDueLoads && !e.isFull() {
 		w := p.timers.due[0]

@@ -130,9 +130,10 @@ func TestDelayedMeetsAHold(t *testing.T) {
 }
 
 // If no processor runs when a transaction is due, it starts late and has its full timeout from then on.
+// If that is not enough, it starts again.
 func TestDelayedStartsLate(t *testing.T) {
 	for _, read := range []bool{false, true} { // before the processor went away
-		for took, want := range map[time.Duration]rkcyv1.Code{30 * time.Second: 0, 31 * time.Second: txn.CodeDeadlineExceeded} {
+		for took, attempts := range map[time.Duration]uint32{30 * time.Second: 1, 31 * time.Second: 2} {
 			x := newTable(t)
 			due := x.now.Add(time.Minute)
 			s := x.submitAs(request{notBefore: due, timeout: 30 * time.Second}, "alpha/k0 Append", "beta/k0 Append <0")
@@ -148,10 +149,63 @@ func TestDelayedStartsLate(t *testing.T) {
 			}
 			x.now = x.now.Add(took)
 			x.restAll()
-			wantCode(t, s, want)
+			wantCode(t, s, 0)
+			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+			if got := s.response.GetAttempts(); got != attempts {
+				t.Errorf("after %v: %d attempts, want %d", took, got, attempts)
+			}
 			x.wantFree()
 		}
 	}
+}
+
+// What was cancelled while no processor ran does not start when one comes back.
+func TestLateStartWaitsForCancels(t *testing.T) {
+	for _, read := range []bool{false, true} { // before the processor went away
+		x := newTable(t)
+		x.send(time.Hour, "alpha/k0 Append") // so the next owner has the instance
+		s := x.submitAs(request{notBefore: x.now.Add(time.Minute)}, "alpha/k0 Append")
+		if read {
+			x.work("alpha")
+		}
+		x.cancel(s)
+		x.now = x.now.Add(72 * time.Hour)
+		x.takeOver("alpha")
+		e := x.engines["alpha"].engine
+		e.begin(x.now, nil)
+		e.expire() // before the first fetch returns
+		x.restAll()
+		wantCode(t, s, txn.CodeCancelled)
+		x.wantPaths(s, 0, "alpha/k0")
+	}
+}
+
+func TestDelayedOutlastsAHold(t *testing.T) {
+	x := newTable(t)
+	s := x.submitAs(request{notBefore: x.now.Add(time.Second), timeout: time.Second}, "alpha/k0 Append")
+	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append <0")
+	for range 5 { // nobody serves beta
+		x.work("alpha")
+		x.now = x.now.Add(time.Minute)
+	}
+	x.restAll()
+	wantCode(t, s, 0)
+	x.wantPaths(s, 1, "alpha/k0")
+	x.wantFree()
+}
+
+func TestDelayedCallOutlastsTheDatabase(t *testing.T) {
+	x := newTable(t)
+	x.unreadable = "alpha"
+	s := x.submitAs(request{notBefore: x.now.Add(time.Second), saga: true}, "alpha/k0 Pay")
+	for range 8 {
+		x.rest()
+		x.now = x.now.Add(time.Hour)
+	}
+	x.unreadable = ""
+	x.restAll()
+	wantCode(t, s, 0)
+	x.wantPaid(s, true)
 }
 
 // Nobody would repeat a delayed transaction, so it waits for the database, and holds nothing meanwhile.

@@ -28,7 +28,7 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 			break
 		}
 	}
-	if before := v.GetTxn().GetNotBeforeMs(); before > e.nowMs && v.GetVisit() == 0 {
+	if before := v.GetTxn().GetNotBeforeMs(); isDelayed(v) && v.GetVisit() == 0 && (before > e.nowMs || p.isBehind()) {
 		switch {
 		case p.cancels.until[id] >= e.nowMs: // forgotten until its time has come
 			e.refuse(p, v, errCancelled(v))
@@ -37,7 +37,7 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 			e.refuse(p, v, txn.Errorf(txn.CodeResourceExhausted,
 				"more than %d MiB of transactions wait for their time here, the limit; try again later", e.cfg.parkedBytes>>20))
 		default:
-			e.wait(p, v, before, false)
+			e.wait(p, v, max(before, v.GetTxn().GetSubmitTimeMs()), false)
 		}
 		return
 	}
@@ -60,7 +60,7 @@ func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
 		e.refuse(p, v, txn.AsError(err))
 		return
 	case deadlineOf(v) < e.nowMs:
-		e.refuse(p, v, errDeadline(v))
+		e.refuseForNow(p, v, errDeadline(v))
 		return
 	case p.cancels.until[id] >= e.nowMs && !txn.Undoing(v):
 		e.refuse(p, v, errCancelled(v))
@@ -195,7 +195,7 @@ func (e *engine) wake(p *partition, s *slot) {
 		case w.Value.restart:
 			e.forward(v)
 		case deadlineOf(v) < e.nowMs:
-			e.refuse(p, v, errDeadline(v))
+			e.refuseForNow(p, v, errDeadline(v))
 		default:
 			e.visit(p, v, s.key)
 		}

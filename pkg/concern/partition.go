@@ -20,6 +20,7 @@ type partition struct {
 	concern  *servedConcern
 	next     int64 // offset of the next record to process
 	at       int64 // offset of the last one that was
+	backlog  int64 // where the process partition ended at the takeover
 	touched  bool  // something was emitted for it in this batch
 	sequence uint64
 

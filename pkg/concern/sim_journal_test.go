@@ -268,6 +268,9 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 			s.takeOver(w, r, calm)
 			return false
 		}
+		if unread := s.read(r.restorer.p.tp, r.next); len(unread) > 0 {
+			r.restorer.p.backlog = unread[len(unread)-1].Offset + 1
+		}
 		r.restorer.finish(w.engine, r.next)
 		return true
 	})

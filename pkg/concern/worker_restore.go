@@ -126,10 +126,11 @@ func (w *worker) read(ctx context.Context, tp kafka.TopicPartition, c checkpoint
 	defer reader.Close()
 	watermark := kafka.WatermarkOf(positions[storage])
 	r := newRestorer(newPartition(tp, served), watermark.Number)
-	ends, err := w.admin.EndOffsets(ctx, []kafka.TopicPartition{state, storage})
+	ends, err := w.admin.EndOffsets(ctx, []kafka.TopicPartition{tp, state, storage})
 	if err != nil {
 		return nil, err
 	}
+	r.p.backlog = ends[tp]
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
 	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
 	r.reserve(min(ends[storage]-watermark.Next, w.cfg.OverlayBytes/int64(2*entryOverhead*w.cfg.Workers*max(len(siblings), 1))))

@@ -58,7 +58,7 @@ func (b *Builder) fault(format string, args ...any) {
 
 // NotBefore delays the start: no step runs before at, which has a resolution of
 // ms and may be months away. Handlers see that time as the effective one. If processors or the
-// database are down then, the transaction starts later. The deadline counts from its real start.
+// database are down then, the transaction starts later. Its timeout counts per attempt.
 func (b *Builder) NotBefore(at time.Time) { b.notBefore = at }
 
 // delay returns how long after now the transaction may start.
