@@ -3,6 +3,7 @@ package kafka
 import (
 	"encoding/binary"
 	"strconv"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 )
@@ -53,6 +54,9 @@ func (r *Record) LateNumber() (writer, number uint64) {
 // message returns a record as the library has it, which shares the topic.
 func message(r *Record) *kafka.Message {
 	m := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &r.Topic, Partition: r.Partition}, Key: r.Key, Value: r.Value}
+	if r.dated != 0 {
+		m.Timestamp = time.UnixMilli(r.dated)
+	}
 	if r.Number != 0 {
 		value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+8), r.Number)
 		if r.Writer != 0 {

@@ -206,7 +206,7 @@ func Pack(records []Record) []Record {
 		key, value, headers := r.Key, r.Value, r.Headers
 		if p.value == nil {
 			p.value, p.at = make([]byte, 0, p.size), len(out)
-			r.Key, r.Headers, r.Packs = []byte(packKey), nil, false
+			r.Key, r.Headers = []byte(packKey), nil
 			out = append(out, r)
 		}
 		p.value = appendPacked(p.value, key, value, headers)

@@ -43,7 +43,12 @@ type Record struct {
 	Writer uint64
 	// more: others of the same offset follow.
 	more bool
+	// dated is the time that the log gets, Unix ms; 0: that of sending.
+	dated int64
 }
+
+// Date gives a record that is sent later the time that it is to have in the log.
+func (r *Record) Date(at time.Time) { r.dated = at.UnixMilli() }
 
 // Next returns the offset to go on from once this record has been dealt with: the one
 // after it, or its own, if others follow that share it. They are always read together.

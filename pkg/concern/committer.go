@@ -116,6 +116,7 @@ func (c *committer) commit(b *batch) error {
 		failpoint.Hit(failpoint.CommitAfter)
 	}
 	s.from = c.journal.Next()
+	date(b.changes, b.saved)
 	c.mu.Lock()
 	c.left++
 	c.mu.Unlock()
@@ -163,6 +164,7 @@ func (c *committer) answer() {
 // for the next round.
 func (c *committer) respond(s *sending) {
 	s.answered = true
+	date(s.batch.answers)
 	told := s.batch.tell()
 	c.answers.mu.Lock()
 	defer c.answers.mu.Unlock()
@@ -172,10 +174,20 @@ func (c *committer) respond(s *sending) {
 	}
 }
 
+// date keeps the wait for a round out of timelines, and out of the durations in the history.
+func date(lists ...[]kafka.Record) {
+	now := time.Now()
+	for _, list := range lists {
+		for i := range list {
+			list[i].Date(now)
+		}
+	}
+}
+
 // sendAnswers needs the lock of the queue.
 func (c *committer) sendAnswers() {
 	q := &c.answers
-	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, kafka.Pack(q.unsent))), nil
+	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
 }
 
 // collect sends the remaining effects in rounds, and notes what has arrived.

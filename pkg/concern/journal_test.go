@@ -113,7 +113,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 	const batches, checkpoints = 600, 50
 	for i := range batches {
 		to := func(topic string) []kafka.Record {
-			return []kafka.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i)), Packs: topic == answers}}
+			return []kafka.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
 		b := &batch{effects: effects{changes: to(topics.Storage), answers: to(answers), replies: []reply{{edge: 1}}}}
 		if i%7 != 0 {
@@ -126,6 +126,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	committed := time.Now()
 	for c.sending() > 0 {
 		<-c.news
 	}
@@ -146,8 +147,8 @@ func TestRoundsKeepOrder(t *testing.T) {
 	for _, topic := range []string{topics.Storage, answers} {
 		next := 0
 		_, err := reader.ReadTo(t.Context(), kafka.TopicPartition{Topic: topic}, 0, func(r kafka.Record) error {
-			if string(r.Value) != strconv.Itoa(next) {
-				t.Fatalf("%s has %q in place of %d", topic, r.Value, next)
+			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
+				t.Fatalf("%s has %q of %v in place of %d", topic, r.Value, r.Time, next)
 			}
 			next++
 			return nil

@@ -3,6 +3,7 @@ package concern
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -39,6 +40,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, r kafka.Record) (an
 		return nil, kafka.ErrNotTaken
 	}
 	r.Offset, r.Time = directOffset(r.Number), p.cfg.Now()
+	r.Date(time.Now())
 	s := &submission{edge: edge, record: r, done: make(chan submitted, 1)}
 	select {
 	case at.worker.submissions <- s:
