@@ -17,6 +17,7 @@ import (
 // Who asks when the time is nearly up gets an answer or the end of the context. The
 // library once freed such a request while it worked on it, and the process was gone.
 func TestOffsetsAtTheLastMoment(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	tps := []kafka.TopicPartition{b.tp(0)}
@@ -43,6 +44,7 @@ func TestOffsetsAtTheLastMoment(t *testing.T) {
 
 // The same of groups, whose coordinators have to be found first.
 func TestGroupsAtTheLastMoment(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	var wg sync.WaitGroup
@@ -69,6 +71,7 @@ func TestGroupsAtTheLastMoment(t *testing.T) {
 // Offsets of what does not exist are refused, also if it did when somebody asked
 // before.
 func TestOffsetsOfWhatDoesNotExist(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0)}))

@@ -13,6 +13,7 @@ import (
 )
 
 func TestDeliver(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 2), within(t, time.Minute)
 	numbers := []kafka.Record{
 		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Number: 1},
@@ -45,6 +46,7 @@ func TestDeliver(t *testing.T) {
 // Whoever delivers hears of a record that cannot be written, and the next delivery is as good as
 // ever.
 func TestDeliveryFails(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	b.cfg.MaxMessageBytes = 100_000
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
@@ -63,6 +65,7 @@ func TestDeliveryFails(t *testing.T) {
 
 // More than the queue takes at once waits.
 func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	b.cfg.Extra = map[string]string{"queue.buffering.max.messages": "100"}
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
@@ -78,6 +81,7 @@ func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
 
 // A producer of the library that refuses everything is replaced before anything is lost.
 func TestDeliveryAfterAFatalError(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	b.write(ctx, t, b.record(0, "before"))
 	b.p.Break()
@@ -89,6 +93,7 @@ func TestDeliveryAfterAFatalError(t *testing.T) {
 
 // Nobody waits for a producer that is closed.
 func TestDeliveryOfAClosedProducer(t *testing.T) {
+	t.Parallel()
 	p := must[*kafka.Producer](t)(kafka.NewProducer(kafka.Config{Bootstrap: "127.0.0.1:1"}))
 	record := []kafka.Record{{Topic: "t", Value: []byte("v")}}
 	under := p.Deliver(t.Context(), record)

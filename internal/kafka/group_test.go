@@ -20,6 +20,7 @@ import (
 )
 
 func TestGroupStartsPaused(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	want := numbered(5)
@@ -123,6 +124,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 
 // A member can leave before it has seen what it was assigned.
 func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
+	t.Parallel()
 	inBothWays(t, func(t *testing.T, cooperative bool) {
 		b := newBed(t, 2)
 		b.cooperative = cooperative
@@ -142,6 +144,7 @@ func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 // A member that takes longer than the session time-out to give up its partitions holds up the
 // others, and they must not be forgotten while they wait.
 func TestMembersWaitForOneThatIsBusy(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 3)
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
@@ -158,6 +161,7 @@ func TestMembersWaitForOneThatIsBusy(t *testing.T) {
 
 // A member that is killed before it has joined gets no partitions for good.
 func TestMemberThatEndsWhileItJoins(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 2)
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
@@ -188,6 +192,7 @@ func TestMemberThatEndsWhileItJoins(t *testing.T) {
 // What stays with a member is not taken away for a moment when others come and go, and
 // what it does with it can be committed meanwhile.
 func TestCooperativeMemberKeepsPartitions(t *testing.T) {
+	t.Parallel()
 	const partitions = 4
 	b := newBed(t, partitions)
 	b.cooperative = true
@@ -219,6 +224,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 }
 
 func TestMembersThatDiffer(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("g")
@@ -243,6 +249,7 @@ func TestMembersThatDiffer(t *testing.T) {
 
 // A group has a note with each position, which others can read, too.
 func TestPositions(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 3)
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("g")
@@ -267,6 +274,7 @@ func TestPositions(t *testing.T) {
 
 // A member that others have replaced changes no position, whether it has heard of that or not.
 func TestPositionsOfAFormerOwnerAreRefused(t *testing.T) {
+	t.Parallel()
 	inBothWays(t, positionsOfAFormerOwnerAreRefused)
 }
 
@@ -309,6 +317,7 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 // While the brokers are away, a commit fails after a while. Later ones succeed once they are back,
 // and after the end nothing does.
 func TestCommitWithoutBrokers(t *testing.T) {
+	t.Parallel()
 	links := devbroker.NewLinks()
 	broker := must[*devbroker.Embedded](t)(devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: links}))
 	defer broker.Close()
@@ -338,6 +347,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 }
 
 func TestAdmin(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 3)
 	ctx := within(t, time.Minute)
 	if n := must[map[string]int](t)(b.admin.Topics(ctx))[b.topic]; n != 3 {
@@ -361,6 +371,7 @@ func TestAdmin(t *testing.T) {
 }
 
 func TestSendAndItsErrors(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	b.cfg.MaxMessageBytes = 100_000
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
@@ -384,6 +395,7 @@ func TestSendAndItsErrors(t *testing.T) {
 }
 
 func TestSendError(t *testing.T) {
+	t.Parallel()
 	for code, want := range map[confluent.ErrorCode]struct {
 		code    txn.Code
 		unknown bool
@@ -405,6 +417,7 @@ func TestSendError(t *testing.T) {
 }
 
 func TestPartitionFor(t *testing.T) {
+	t.Parallel()
 	// Values of org.apache.kafka.common.utils.Utils.murmur2.
 	for key, want := range map[string]int32{
 		"21": -973932308, "foobar": -790332482, "a-little-bit-long-string": -985981536,

@@ -36,6 +36,7 @@ func wantLost(t testing.TB, j *kafka.Journal, value string) {
 // Whoever claims a journal ends its former writer, and what that still writes counts nowhere
 // and disturbs nobody.
 func TestJournalHasOneWriter(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	a := b.claim(ctx, t)
 	began := a.Next()
@@ -74,6 +75,7 @@ func TestJournalHasOneWriter(t *testing.T) {
 // What ended a writer may have been deleted by the time that it writes again, since nobody needs
 // it any more: a process can be frozen for that long.
 func TestEndOfTheWriterIsDeleted(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	defer admin.Close()
@@ -97,6 +99,7 @@ func TestEndOfTheWriterIsDeleted(t *testing.T) {
 
 // A seal that comes when another writer is at work already changes nothing for that.
 func TestForeignSeal(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	a := b.claim(ctx, t)
 	must[int64](t)(a.Append(ctx, []byte("a1")))
@@ -119,6 +122,7 @@ func TestForeignSeal(t *testing.T) {
 
 // An append whose answer is lost may count, so the writer is at its end.
 func TestAppendWithoutAnswer(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	j := b.claim(ctx, t)
 	gone, cancel := context.WithCancel(ctx)
@@ -131,6 +135,7 @@ func TestAppendWithoutAnswer(t *testing.T) {
 
 // What was acknowledged is all there, in order, and nothing else, whenever somebody takes over.
 func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
+	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, 2*time.Minute)
 	for round := range 10 {
 		j := b.claim(ctx, t)

@@ -15,6 +15,7 @@ import (
 // What many send at once shares records of the log, and everybody who reads gets each
 // record once, whole packs at a time.
 func TestPacker(t *testing.T) {
+	t.Parallel()
 	const senders = 200
 	b, ctx := newBed(t, 2), within(t, time.Minute)
 	packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, nil))
@@ -70,6 +71,7 @@ func TestPacker(t *testing.T) {
 
 // A caller that stops waiting hears so at once; one whose producer is gone hears that.
 func TestPackerErrors(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	b.cfg.SendTimeout = time.Second // it waits that long for a topic
 	packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, nil))

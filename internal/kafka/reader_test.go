@@ -11,6 +11,7 @@ import (
 )
 
 func TestReadToEnds(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	if got, next := b.values(ctx, t, kafka.OffsetBeginning); got != nil || next != 0 {
@@ -51,6 +52,7 @@ func TestReadToEnds(t *testing.T) {
 }
 
 func TestReadToPassesOnErrors(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	b.fill(t, 3)
@@ -70,6 +72,7 @@ func TestReadToPassesOnErrors(t *testing.T) {
 }
 
 func TestFollow(t *testing.T) {
+	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
 	b.write(ctx, t, b.record(0, "past"))

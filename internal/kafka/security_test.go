@@ -14,6 +14,7 @@ import (
 // A setting that would be weaker than it looks, or could not work, is refused
 // before anything is sent, without telling secrets.
 func TestSecurityRefused(t *testing.T) {
+	t.Parallel()
 	ca := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	client := must[devtls.Files](t)(ca.Client("me"))
 	empty, full := filepath.Join(t.TempDir(), "empty"), filepath.Join(t.TempDir(), "full")
@@ -52,6 +53,7 @@ func TestSecurityRefused(t *testing.T) {
 }
 
 func TestACLsRefused(t *testing.T) {
+	t.Parallel()
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: "127.0.0.1:1"}))
 	defer admin.Close()
 	for _, acl := range []kafka.ACL{{Resource: "topics", Operation: "Read"}, {Resource: "topic", Operation: "All"}} {
@@ -64,6 +66,7 @@ func TestACLsRefused(t *testing.T) {
 
 // The library knows every kind of resource that has ACLs.
 func TestACLsOfEveryKind(t *testing.T) {
+	t.Parallel()
 	broker := must[*devbroker.Embedded](t)(devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{}))
 	defer broker.Close()
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: broker.Bootstrap()}))

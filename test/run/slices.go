@@ -78,8 +78,9 @@ var all = []slice{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
 	}}},
 	{"faults-processes", "processes are killed, frozen and replaced", chaos("-run", processes)},
-	{"faults-brokers", "brokers and networks fail", chaos("-run", brokers)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("-skip", processes+"|"+brokers)},
+	{"faults-brokers", "brokers fail", chaos("-run", brokers)},
+	{"faults-networks", "networks fail, and records come late or twice", chaos("-run", networks)},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("-skip", processes+"|"+brokers+"|"+networks)},
 	{"deployment", "known faults of dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 }
 
@@ -88,7 +89,8 @@ func raced(packages ...string) []call { return []call{{packages: packages, flags
 // Scenarios of test/faults.
 const (
 	processes = "kill|failpoints|zombie|shop|storm|storm-cooperative|clocks|upgrade"
-	brokers   = "late-append|unguarded|brokers|networks|broker-disk-full|duplicates"
+	brokers   = "brokers|broker-disk-full"
+	networks  = "late-append|unguarded|networks|duplicates"
 )
 
 func chaos(flag, scenarios string) []call {
