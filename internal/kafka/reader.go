@@ -32,21 +32,37 @@ func NewReader(cfg Config) (*Reader, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	r := &Reader{cfg: cfg}
+	return &Reader{cfg: cfg}, nil
+}
+
+// open makes the client for ReadTo. It has several threads, and many readers never need it.
+func (r *Reader) open() error {
+	if r.c != nil {
+		return nil
+	}
 	// Where the last records were deleted, the end shows only when a fetch comes back
 	// empty: let it wait briefly.
 	c, err := r.consumer(kafka.ConfigMap{
 		"enable.partition.eof": true, "fetch.wait.max.ms": 10,
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	a, err := kafka.NewAdminClientFromConsumer(c)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("stream: reader: %w", err), c.Close())
+		return errors.Join(fmt.Errorf("stream: reader: %w", err), c.Close())
 	}
-	r.c, r.admin = c, &Admin{cfg: cfg, a: a}
-	return r, nil
+	r.c, r.admin = c, &Admin{cfg: r.cfg, a: a}
+	return nil
+}
+
+// end returns the high watermark of a partition.
+func (r *Reader) end(ctx context.Context, tp TopicPartition) (int64, error) {
+	if err := r.open(); err != nil {
+		return 0, err
+	}
+	ends, err := r.admin.EndOffsets(ctx, []TopicPartition{tp})
+	return ends[tp], err
 }
 
 func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
@@ -71,17 +87,20 @@ func (r *Reader) ReadTo(ctx context.Context, tp TopicPartition, from int64, fn f
 
 // ReadPast is ReadTo, but the end is not below an offset that is known.
 func (r *Reader) ReadPast(ctx context.Context, tp TopicPartition, from, least int64, fn func(Record) error) (int64, error) {
-	ends, err := r.admin.EndOffsets(ctx, []TopicPartition{tp})
+	end, err := r.end(ctx, tp)
 	if err != nil {
 		return 0, err
 	}
-	return r.ReadUntil(ctx, tp, from, max(ends[tp], least), fn)
+	return r.ReadUntil(ctx, tp, from, max(end, least), fn)
 }
 
 // ReadUntil is ReadTo with an end that is known.
 func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int64, fn func(Record) error) (int64, error) {
 	if end == 0 || from >= end {
 		return end, nil
+	}
+	if err := r.open(); err != nil {
+		return 0, err
 	}
 	if err := assign(r.c, tp, from); err != nil {
 		return 0, err
@@ -142,11 +161,11 @@ func assign(c *kafka.Consumer, tp TopicPartition, from int64) error {
 // whatever is written after that will be seen.
 func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, started func(), fn func(Record)) error {
 	if from == OffsetEnd {
-		ends, err := r.admin.EndOffsets(ctx, []TopicPartition{tp})
+		end, err := r.end(ctx, tp)
 		if err != nil {
 			return err
 		}
-		from = ends[tp]
+		from = end
 	}
 	if r.follower == nil {
 		c, err := r.consumer(kafka.ConfigMap{})
@@ -183,7 +202,9 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 
 // Close ends the reader.
 func (r *Reader) Close() {
-	r.admin.a.Close()
+	if r.admin != nil {
+		r.admin.a.Close()
+	}
 	for _, c := range []*kafka.Consumer{r.c, r.follower} {
 		if c == nil {
 			continue
