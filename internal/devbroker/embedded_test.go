@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"os/exec"
@@ -15,6 +16,10 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/rocketcycle/rocketcycle/internal/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -186,6 +191,51 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	b.stop() // cleanly
 	b = startEmbedded(ctx, t, dir, b.addr)
 	check()
+}
+
+// A producer whose acknowledgement was lost with the broker sends its batch again.
+func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
+	ctx := within(t, 2*time.Minute)
+	dir := t.TempDir()
+	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
+	const topic = "kept-1"
+	create(ctx, t, b.addr, topic, 1)
+	ask := func(request kmsg.Request) kmsg.Response {
+		client, err := kgo.NewClient(kgo.SeedBrokers(b.addr), kgo.MaxVersions(kversion.V3_0_0()))
+		mustNot(t, err)
+		defer client.Close()
+		response, err := client.SeedBrokers()[0].Request(ctx, request)
+		mustNot(t, err)
+		return response
+	}
+	producer := ask(kmsg.NewPtrInitProducerIDRequest()).(*kmsg.InitProducerIDResponse)
+	send := func(sequences ...int32) {
+		t.Helper()
+		for _, n := range sequences {
+			batch := kmsg.RecordBatch{
+				PartitionLeaderEpoch: -1, Magic: 2, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, FirstSequence: n,
+				FirstTimestamp: time.Now().UnixMilli(), MaxTimestamp: time.Now().UnixMilli(), NumRecords: 1, Records: (&kmsg.Record{Length: 6}).AppendTo(nil),
+			}
+			raw := batch.AppendTo(nil)
+			batch.Length, batch.CRC = int32(len(raw)-12), int32(crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
+			got := ask(&kmsg.ProduceRequest{Acks: -1, Topics: []kmsg.ProduceRequestTopic{{
+				Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch.AppendTo(nil)}},
+			}}}).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+			if got.ErrorCode != 0 || got.BaseOffset != int64(n) {
+				t.Fatalf("batch %d: offset %d, error %d", n, got.BaseOffset, got.ErrorCode)
+			}
+		}
+	}
+	send(0, 1, 2, 3, 4, 5, 6)
+	b.kill()
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(2, 6, 7, 3)
+	b.stop() // what it saves now is out of date after the next kill
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(8, 9)
+	b.kill()
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(9, 10)
 }
 
 type listener struct{ assigned int }
