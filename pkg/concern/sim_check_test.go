@@ -15,6 +15,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -352,16 +353,27 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
+// A seed that failed can only be studied if it writes the same records again.
 func TestSimulationReplays(t *testing.T) {
-	run := func() Stats {
-		s, err := runSeed(t, 42, func(*sim) {})
-		if err != nil {
-			t.Fatal(err)
+	t.Parallel()
+	for seed := range uint64(max(*simSeeds/30, 2)) {
+		run := func() *sim {
+			s, err := runSeed(t, 42+seed, func(s *sim) {
+				if seed%2 == 1 {
+					s.move()
+				}
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			return s
 		}
-		return s.stats
-	}
-	if a, b := run(), run(); a != b {
-		t.Errorf("one seed, two outcomes: %+v and %+v", a, b)
+		a, b := run(), run()
+		// Values are compared by size, because protobuf writes maps in any order.
+		same := func(x, y kafka.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
+		if a.stats != b.stats || !maps.EqualFunc(a.log, b.log, func(x, y []kafka.Record) bool { return slices.EqualFunc(x, y, same) }) {
+			t.Errorf("seed %d has two outcomes: something depends on the order of a map", 42+seed)
+		}
 	}
 }
 

@@ -1,7 +1,9 @@
 package concern
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 
@@ -182,8 +184,10 @@ func heardOf(r kafka.Record) *rkcyv1.Heard {
 
 // settleAll does for every partition what a takeover begins with.
 func (s *sim) settleAll() {
-	for tp, c := range s.noted {
-		if c.writer != 0 {
+	for _, tp := range slices.SortedFunc(maps.Keys(s.noted), func(a, b kafka.TopicPartition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	}) {
+		if c := s.noted[tp]; c.writer != 0 {
 			t := s.tail(c)
 			s.append(slices.Concat(t.state, t.changes, t.messages, t.answers))
 			c = c.follow(tp, t)

@@ -670,7 +670,7 @@ func (s *sim) run(events int) {
 	s.rebalance(true)
 	// Some sagas are stuck before the end, those that only wait for a database
 	// cannot be.
-	maps.DeleteFunc(s.reluctant, func(_ txn.ID, code txn.Code) bool { return code == txn.CodeUnavailable || s.rng.IntN(2) == 0 })
+	maps.DeleteFunc(s.reluctant, func(id txn.ID, code txn.Code) bool { return code == txn.CodeUnavailable || id[15]%2 == 0 })
 	s.rest()
 	clear(s.reluctant)
 	for s.rest(); s.retryStuck(); s.rest() {
