@@ -57,13 +57,13 @@ type gateway struct {
 	*calls
 	sockets *sockets
 	serving func() bool
-	openapi []byte // nil: nothing is described
+	openapi func() []byte // nil: nothing is described
 	mux     *runtime.ServeMux
 	api     http.Handler // what is neither fixed nor a WebSocket
 }
 
 // newGateway returns what serves HTTP once the methods are known.
-func newGateway(c *calls, s *sockets, services []Service, document []byte, serving func() bool) (*gateway, error) {
+func newGateway(c *calls, s *sockets, services []Service, document func() []byte, serving func() bool) (*gateway, error) {
 	g := &gateway{calls: c, sockets: s, serving: serving, openapi: document}
 	var err error
 	if g.mux, err = g.newMux(); err != nil {

@@ -60,7 +60,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			g.noRoute(out, r, http.StatusNotFound)
 			return
 		}
-		serveFixed(out, r, g.openapi)
+		serveFixed(out, r, g.openapi())
 	case SocketPath:
 		if g.cfg.WebSocket.Disabled {
 			g.noRoute(out, r, http.StatusNotFound)

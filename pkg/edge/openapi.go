@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"sync"
 
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -14,8 +15,8 @@ import (
 type object = map[string]any
 
 // describe merges the documents of the services with that of the edge; nil if no service
-// has one.
-func describe(cfg Config, services []Service) ([]byte, error) {
+// has one. The text is written when somebody asks for it.
+func describe(cfg Config, services []Service) (func() []byte, error) {
 	merged := object{}
 	for i, service := range services {
 		if service.OpenAPI == nil {
@@ -37,7 +38,10 @@ func describe(cfg Config, services []Service) ([]byte, error) {
 	if cfg.Authenticator != nil {
 		merged["security"] = []any{object{"bearer": []any{}}, object{"key": []any{}}}
 	}
-	return json.MarshalIndent(merged, "", "  ")
+	return sync.OnceValue(func() []byte {
+		text, _ := json.MarshalIndent(merged, "", "  ") // it was read from JSON
+		return text
+	}), nil
 }
 
 var pathVariable = regexp.MustCompile(`\{[^}]*\}`)

@@ -36,10 +36,14 @@ func TestTheSwordIsGone(t *testing.T) {
 	p.shows("Transactions")
 	p.key("g")
 	p.key("h")
-	p.await("the history is there", "document.querySelector('.page.history tbody tr')")
+	// Ended transactions get there within seconds, and the page does not look again by itself.
+	p.await("the history is there", `(() => {
+		if (document.querySelector('.page.history tbody tr')) return true;
+		if (!document.querySelector('[aria-busy]')) document.querySelector('.page.history .search-form')?.requestSubmit();
+		return false;
+	})()`)
 	p.accessible("history")
 	p.narrow("history")
-	// Ended transactions get there within seconds.
 	p.await("all that he has given away is found", `(() => {
 		const form = document.querySelector('.search-form');
 		if (document.querySelectorAll('.page.history tbody tr .badge').length === 1) return true;

@@ -64,7 +64,8 @@ func run(ctx context.Context, args []string) error {
 	}
 	if os.Getenv(devpostgres.EnvPostgres) == "" {
 		s, err := devpostgres.Start(ctx, devpostgres.Config{
-			Settings: map[string]string{"max_connections": "500"}, // several packages at a time
+			// Several packages run at a time, and their databases live for seconds.
+			Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
 			Progress: func(what string) { fmt.Println(what) },
 		})
 		if err != nil {
@@ -76,11 +77,11 @@ func run(ctx context.Context, args []string) error {
 	defer r.stopKafka()
 	for _, s := range todo {
 		r.say("== %s: %s (%.0fs)\n", s.name, s.what, time.Since(r.start).Seconds())
-		// Tests wait more than they work, so two calls run at a time.
+		calls, width := s.width()
 		g, ctx := errgroup.WithContext(ctx)
-		g.SetLimit(2)
+		g.SetLimit(calls)
 		for _, c := range s.calls {
-			g.Go(func() error { return r.test(ctx, c) })
+			g.Go(func() error { return r.test(ctx, c, width) })
 		}
 		if err := g.Wait(); err != nil {
 			return err
@@ -118,7 +119,7 @@ type timing struct {
 	took time.Duration
 }
 
-func (r *runner) test(ctx context.Context, c call) error {
+func (r *runner) test(ctx context.Context, c call, width int) error {
 	env := slices.Concat(os.Environ(), r.env, c.env)
 	if c.kafka {
 		if err := r.startKafka(ctx); err != nil && !r.strict {
@@ -129,7 +130,7 @@ func (r *runner) test(ctx context.Context, c call) error {
 		}
 		env = append(env, devbroker.EnvKafka+"="+r.kafka.Bootstrap())
 	}
-	args := c.command(r.packages)
+	args := c.command(r.packages, width)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // see slices.go
 	// go does not end the tests that it has started; a signal to all of them does.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -44,7 +44,7 @@ func TestPackagesComeFirst(t *testing.T) {
 			if len(c.targets) > 0 {
 				continue
 			}
-			command := c.command([]string{"pkg/concern", "test/faults", "test/isolation"})
+			command := c.command([]string{"pkg/concern", "test/faults", "test/isolation"}, 1)
 			for _, flag := range slices.Concat(c.flags, c.choice) {
 				if i := slices.IndexFunc(command, func(word string) bool { return strings.HasPrefix(word, module) }); i > slices.Index(command, flag) {
 					t.Errorf("%s: %s precedes the packages of %q", s.name, flag, command)
@@ -65,8 +65,12 @@ func TestSlicesHaveEveryPackage(t *testing.T) {
 		got := map[string]bool{}
 		for _, s := range tier {
 			for _, c := range s.calls {
-				for _, a := range c.command(want) {
-					got[a] = got[a] || len(c.choice) == 0 // whole packages
+				// A package is tested as a whole, or another call runs what this one skips.
+				whole := len(c.choice) == 0 || c.choice[0] == "-skip" && slices.ContainsFunc(s.calls, func(other call) bool {
+					return slices.Equal(other.packages, c.packages) && slices.Equal(other.choice, []string{"-run", c.choice[1]})
+				})
+				for _, a := range c.command(want, 1) {
+					got[a] = got[a] || whole
 				}
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 )
@@ -37,20 +38,27 @@ var platformPackages = []string{
 	"pkg/platform/...", "internal/registry", "internal/node", "internal/cli/...", "internal/admin", "internal/configset", "internal/portal/...",
 }
 
-// push is what a contributor runs before each push. Workloads are small (-short). Tests that mostly wait come
-// early, so that the cores are busy until the end.
+// push is what a contributor runs before each push. Workloads are small (-short). Long calls come first, so
+// that the cores are busy until the end.
 var push = slice{"push", "every package once", []call{
-	{
-		packages: []string{"internal/node", "internal/cli", "pkg/storage/...", "pkg/platform/...", "pkg/concern", "internal/registry", "internal/kafka", "internal/scaffold", "..."},
-		but:      inMemory, flags: []string{"-short"}, env: lessGC,
-	},
-	{packages: []string{"test/portal", "test/features", "test/integration", "test/isolation", "test/..."}, flags: []string{"-short"}, env: lessGC},
+	short([]string{"internal/node", "internal/cli"}),
+	short([]string{"test/portal", "test/features"}),
+	short([]string{"internal/..."}, "internal/node", "internal/cli"),
+	short([]string{"pkg/storage/...", "pkg/platform/...", "..."}, "internal/...", "pkg/concern"),
+	short([]string{"test/integration", "test/isolation"}),
+	{packages: inMemory, flags: []string{"-race", "-short"}, env: lessGC},
+	{packages: []string{"pkg/concern"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
+	short([]string{"test/..."}, "test/portal", "test/features", "test/integration", "test/isolation"),
 	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
-	{packages: inMemory, flags: []string{"-race", "-short"}},
-	// An engine has one goroutine, so simulations have no races.
-	{packages: []string{"pkg/concern"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
+	// An engine has one goroutine, so simulations have no races.
+	{packages: []string{"pkg/concern"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
+
+// short tests packages without the race detector, except some, and those of inMemory.
+func short(packages []string, but ...string) call {
+	return call{packages: packages, but: append(but, inMemory...), flags: []string{"-short"}, env: lessGC}
+}
 
 // lessGC trades memory for time, in the linker and in tests.
 var lessGC = []string{"GOGC=400"}
@@ -125,14 +133,22 @@ func choose(names []string) (chosen []slice, err error) {
 	return chosen, nil
 }
 
-// command returns what to run, of all packages with tests. Tests wait more than they
-// work, so some packages run at a time; not too many, since a platform that waits takes a
-// twentieth of a core. Linking without DWARF takes half the time, and lint has vetted before.
-func (c call) command(packages []string) []string {
+// width returns how many calls run at a time, and how many packages of each. Tests wait more than they work,
+// so there are more packages than cores. Too many cost time: a platform that waits takes a twentieth of a core.
+func (s slice) width() (calls, packages int) {
+	if s.name == push.name {
+		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
+	}
+	return 2, 3
+}
+
+// command returns what to run, of all packages with tests, width at a time. Linking without DWARF takes half
+// the time, and lint has vetted before.
+func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
 	}
-	args := []string{goTool(), "test", "-C=" + c.dir(), "-p=3", "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-w"}
+	args := []string{goTool(), "test", "-C=" + c.dir(), fmt.Sprint("-p=", width), "-parallel=4", "-timeout=40m", "-vet=off", "-ldflags=-w"}
 	for _, pattern := range c.packages {
 		for _, name := range packages {
 			if matches(name, []string{pattern}) && !matches(name, c.but) && !slices.Contains(args, module+name) {
