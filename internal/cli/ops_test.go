@@ -330,7 +330,6 @@ func TestOperations(t *testing.T) {
 	// player that it has visited, and another waits for that.
 	stopEdge()
 	stopCharacters()
-	s.want(t, 0, []string{"no transaction holds"}, "txn", "list")
 	s.want(t, 1, []string{"nobody serves the partitions [0 1] of character"}, "status")
 	create := func(id string) func(*txn.Builder) {
 		return func(b *txn.Builder) {
@@ -347,6 +346,7 @@ func TestOperations(t *testing.T) {
 			return nil
 		})
 	}
+	shows("no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))
 	shows(holder, "txn", "list", "--state", "holds")
 	waiter := s.submit(t, 10*time.Minute, create("c3"))

@@ -53,6 +53,7 @@ type GroupConfig struct {
 type Group struct {
 	cfg      Config
 	c        *kafka.Consumer
+	settings kafka.ConfigMap // of c
 	group    GroupConfig
 	listener Listener
 	owned    []kafka.TopicPartition
@@ -60,6 +61,8 @@ type Group struct {
 	revoked []TopicPartition
 	closing bool
 	expect  int // how many records the next poll may return
+	// resumed: partitions were resumed, and the library may not have noticed.
+	resumed atomic.Bool
 	// refused is since when the group does not take this member, which assigns
 	// otherwise than the others.
 	refused time.Time
@@ -134,11 +137,12 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	if g.InstanceID != "" {
 		settings["group.instance.id"] = g.InstanceID
 	}
-	c, err := kafka.NewConsumer(cfg.consumer(settings))
+	settings = *cfg.consumer(settings)
+	c, err := kafka.NewConsumer(&settings)
 	if err != nil {
 		return nil, fmt.Errorf("stream: group %s: %w", g.Group, err)
 	}
-	group := &Group{cfg: cfg, c: c, group: g, listener: listener}
+	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener}
 	if err := c.SubscribeTopics(g.Topics, group.rebalance); err != nil {
 		return nil, errors.Join(fmt.Errorf("stream: group %s: %w", g.Group, err), group.Close())
 	}
@@ -250,6 +254,9 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 				return nil, nil
 			}
 		}
+		if g.resumed.Swap(false) {
+			g.wake()
+		}
 		event := g.c.Poll(timeout)
 		if g.revoked != nil {
 			records = slices.DeleteFunc(records, func(r Record) bool {
@@ -353,7 +360,16 @@ func (g *Group) Resume(tps ...TopicPartition) error {
 	if err := g.c.Resume(theirPartitions(tps)); err != nil {
 		return fmt.Errorf("stream: resume: %w", err)
 	}
+	g.resumed.Store(true)
 	return nil
+}
+
+// wake makes the library fetch resumed partitions now; by itself it sleeps for up to a second. It has no call
+// for that, but it wakes its threads when it is given credentials, also the same ones or empty ones.
+func (g *Group) wake() {
+	user, _ := g.settings["sasl.username"].(string)
+	password, _ := g.settings["sasl.password"].(string)
+	_ = g.c.SetSaslCredentials(user, password) // at worst it sleeps on
 }
 
 func positions(asked []TopicPartition, got []kafka.TopicPartition) map[TopicPartition]Position {

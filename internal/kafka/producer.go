@@ -60,7 +60,16 @@ func newIdempotent(cfg Config) (*idempotent, error) {
 	}
 	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{})}
 	i.wg.Go(i.events)
+	i.wg.Go(func() { connect(p) })
 	return i, nil
+}
+
+// connect saves a new producer half a second. The library asks for a producer id after that time, or when metadata
+// arrive while it has a connection. The first answer does not count: it ends the bootstrap connection.
+func connect(p *kafka.Producer) {
+	for range 2 {
+		_, _ = p.GetMetadata(nil, false, 200) // at worst the timer does it
+	}
 }
 
 // reporter is told what became of a message.

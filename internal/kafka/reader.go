@@ -11,9 +11,9 @@ import (
 // Special offsets to read from.
 const (
 	// OffsetBeginning is the first record that the log still has.
-	OffsetBeginning int64 = -2
+	OffsetBeginning = int64(kafka.OffsetBeginning)
 	// OffsetEnd is where the next record will be.
-	OffsetEnd int64 = -1
+	OffsetEnd = int64(kafka.OffsetEnd)
 )
 
 // Reader reads partitions outside of any group. It is used by one goroutine.
@@ -102,6 +102,11 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 	if err := r.open(); err != nil {
 		return 0, err
 	}
+	if from == OffsetBeginning { // see firstOffset
+		if err := r.admin.locate(ctx, []TopicPartition{tp}); err != nil {
+			return 0, err
+		}
+	}
 	if err := assign(r.c, tp, from); err != nil {
 		return 0, err
 	}
@@ -141,15 +146,18 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 	}
 }
 
+// firstOffset returns where a new client starts. Until it knows the leader of a partition, it waits half a
+// second before it looks for the beginning. Offset 0 leads to the same record.
+func firstOffset(from int64) int64 {
+	if from == OffsetBeginning {
+		return 0
+	}
+	return from
+}
+
 func assign(c *kafka.Consumer, tp TopicPartition, from int64) error {
 	at := theirPartitions([]TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
-	switch from {
-	case OffsetBeginning:
-		at[0].Offset = kafka.OffsetBeginning
-	case OffsetEnd:
-		at[0].Offset = kafka.OffsetEnd
-	}
 	if err := c.Assign(at); err != nil {
 		return fmt.Errorf("stream: assign %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
@@ -175,7 +183,7 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 		r.follower = c
 	}
 	c := r.follower
-	if err := assign(c, tp, from); err != nil {
+	if err := assign(c, tp, firstOffset(from)); err != nil {
 		return err
 	}
 	defer func() { _ = c.Unassign() }()

@@ -64,7 +64,7 @@ func (r *Reader) readMany(ctx context.Context, from, until map[TopicPartition]in
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {
 		if _, open := g.left[tp]; open || until == nil { // else what is there was read already
-			tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(offset)})
+			tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(firstOffset(offset))})
 		}
 	}
 	if err := c.Assign(tps); err != nil {
