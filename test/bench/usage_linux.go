@@ -2,12 +2,17 @@ package main
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // readProcess fills in what the operating system knows of this process.
@@ -111,4 +116,44 @@ func loadAverage() float64 {
 	first, _, _ := strings.Cut(string(raw), " ")
 	load, _ := strconv.ParseFloat(first, 64)
 	return load
+}
+
+// splitCores runs f while PostgreSQL has one half of the cores, and other processes have the other half.
+func splitCores(postgres int, others []int, f func() error) error {
+	var all unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &all); err != nil {
+		return err
+	}
+	if all.Count() < 2 {
+		return errors.ErrUnsupported
+	}
+	var halves [2]unix.CPUSet
+	for core, n := 0, 0; n < all.Count(); core++ {
+		if all.IsSet(core) {
+			halves[2*n/all.Count()].Set(core)
+			n++
+		}
+	}
+	pin := func(rest, database *unix.CPUSet) error {
+		threads, err := filepath.Glob("/proc/[0-9]*/task/*")
+		for _, path := range threads {
+			var pid, thread int
+			_, _ = fmt.Sscanf(path, "/proc/%d/task/%d", &pid, &thread)
+			cores := rest
+			if pid == postgres || statOf(pid).parent == postgres {
+				cores = database
+			} else if !slices.Contains(others, pid) {
+				continue
+			}
+			if e := unix.SchedSetaffinity(thread, cores); !errors.Is(e, unix.ESRCH) {
+				err = errors.Join(err, e)
+			}
+		}
+		return err
+	}
+	err := pin(&halves[0], &halves[1])
+	if err == nil {
+		err = f()
+	}
+	return errors.Join(err, pin(&all, &all))
 }

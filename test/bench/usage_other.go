@@ -3,6 +3,7 @@
 package main
 
 import (
+	"errors"
 	"runtime"
 	"time"
 )
@@ -24,3 +25,5 @@ func cpuOf(int) time.Duration { return 0 }
 func cpuOfFamily(int) time.Duration { return 0 }
 
 func loadAverage() float64 { return 0 }
+
+func splitCores(int, []int, func() error) error { return errors.ErrUnsupported }
