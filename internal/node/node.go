@@ -33,6 +33,7 @@ type Node struct {
 	ready    chan struct{}
 	presence *presence
 	moves    *moves
+	readers  readerPool
 	auth     *auth.Authenticator // nil: everybody is let in
 	gossip   *gossip
 	push     *push.Service
@@ -112,6 +113,7 @@ func (n *Node) GRPCAddr() string {
 // version does not fit the application.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.closeTargets()
+	defer n.readers.close()
 	if n.server != nil {
 		defer n.server.Close()
 	}

@@ -22,6 +22,46 @@ import (
 // snapshotReaders is how many storage partitions are read at once for a snapshot.
 const snapshotReaders = 4
 
+// readerPool keeps the readers of one snapshot for the next: connecting costs more than reading.
+type readerPool struct {
+	mu     sync.Mutex
+	idle   []*kafka.Reader
+	closed bool
+}
+
+func (p *readerPool) get(log kafka.Config) (*kafka.Reader, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.idle) == 0 {
+		return kafka.NewReader(log)
+	}
+	r := p.idle[0]
+	p.idle = p.idle[1:]
+	return r, nil
+}
+
+// put takes a reader back. One that has failed is not used again.
+func (p *readerPool) put(r *kafka.Reader, failure error) {
+	p.mu.Lock()
+	keep := failure == nil && !p.closed && len(p.idle) < snapshotReaders
+	if keep {
+		p.idle = append(p.idle, r)
+	}
+	p.mu.Unlock()
+	if !keep {
+		r.Close()
+	}
+}
+
+func (p *readerPool) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, r := range p.idle {
+		r.Close()
+	}
+	p.idle, p.closed = nil, true
+}
+
 // serviceRunner is what services get: it runs transactions, and reads the database.
 type serviceRunner struct {
 	*lateRunner
@@ -129,15 +169,17 @@ func moved(err error) error {
 
 // changes reads those of a storage partition from a watermark on to a number, if they lie before a cut.
 func (n *Node) changes(ctx context.Context, tp kafka.TopicPartition, from kafka.Watermark, last, cut uint64) (out []*rkcyv1.Change, err error) {
-	reader, err := kafka.NewReader(n.cfg.log())
+	reader, err := n.readers.get(n.cfg.log())
 	if err != nil {
 		return nil, err
 	}
-	defer reader.Close()
+	defer func() { n.readers.put(reader, err) }()
 	var order kafka.Sequence
 	order.Begin(from.Number)
 	for next, number := from.Next, from.Number; number < last; {
-		next, err = reader.ReadPast(ctx, tp, next, next+1, func(r kafka.Record) error {
+		// Each change has a record, so the log gets at least that long.
+		end := next + int64(last-number) //nolint:gosec // far below 2^63
+		next, err = reader.ReadUntil(ctx, tp, next, end, func(r kafka.Record) error {
 			if number >= last || !order.Take(&r) {
 				return nil
 			}

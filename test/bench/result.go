@@ -24,6 +24,7 @@ type result struct {
 	Options   options        `json:"options"`
 	Cells     []cell         `json:"cells"`
 	Storage   []storageCell  `json:"storage,omitempty"`
+	Snapshots []ratio        `json:"snapshots,omitempty"`
 	Takeovers []takeoverCell `json:"takeovers,omitempty"`
 	Push      []pushCell     `json:"push,omitempty"`
 	Database  []phaseCell    `json:"database,omitempty"`

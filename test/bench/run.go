@@ -264,7 +264,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	}
 	for _, part := range parts {
 		// What shows how work grows is measured once, on the first broker.
-		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
+		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlSnapshot, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
 		}
@@ -384,6 +384,9 @@ func (g *gameRun) play(ctx context.Context) (err error) {
 		return err
 	}
 	n := r.o.Characters
+	if err := g.warm(ctx); err != nil {
+		return err
+	}
 	for _, inFlight := range r.o.InFlight {
 		for _, one := range []struct {
 			workload string
@@ -427,6 +430,16 @@ func (g *gameRun) play(ctx context.Context) (err error) {
 		}
 	}
 	return checkSums(ctx, c, n)
+}
+
+// warm trades for a while. A platform uses other code of Apache Kafka than the bare commit does, and
+// the JVM takes half a core while it compiles that.
+func (g *gameRun) warm(ctx context.Context) error {
+	if g.kind != brokerKafka {
+		return nil
+	}
+	_, err := load(ctx, hotInFlight, g.o.Seed, 0, g.o.BrokerWarm/2, nil, tradeOp(g.client, g.o.Characters))
+	return err
 }
 
 // gameRun measures cells on one node.

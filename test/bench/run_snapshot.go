@@ -4,27 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
-	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
-// Cells of the snapshot workload, by what runs beside the trades.
-const (
-	snapshotNone  = wlSnapshot + " none"
-	snapshotOpen  = wlSnapshot + " open"
-	snapshotSum   = wlSnapshot + " sum"
-	snapshotPlain = wlSnapshot + " plain sum" // the same query without a snapshot
-	// apart ends the names of cells in which PostgreSQL has its own cores, as it has in production.
-	apart = " apart"
-)
-
-// snapshots measures trades while one snapshot of a large table follows the other. Every sum must be exact.
+// snapshots measures trades during snapshots of a large table. Every sum must be exact.
 func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 	cfg, err := r.nodeConfig(ctx, "snapshot", kind, bootstrap, node.AllRoles())
 	if err != nil {
@@ -39,31 +32,25 @@ func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 		return err
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	if _, err := conn.Exec(ctx, "VACUUM ANALYZE character"); err != nil { // or autovacuum does it during a cell
+	if _, err := conn.Exec(ctx, "VACUUM ANALYZE character"); err != nil { // or autovacuum does it meanwhile
 		return err
 	}
 	return r.with(ctx, cfg, kind, func(g *gameRun) error {
-		queries := map[string]func() error{
-			snapshotOpen:  func() error { return g.querySnapshot("SELECT true FROM pg_sleep(2)") },
-			snapshotSum:   func() error { return g.querySnapshot(sum) },
-			snapshotPlain: func() error { return conn.QueryRow(ctx, sum).Scan(nil) },
+		if err := g.warm(ctx); err != nil {
+			return err
 		}
-		measure := func(times int, suffix string, names ...string) error {
-			for range times {
-				for _, name := range names {
-					if err := g.tradeBeside(ctx, name+suffix, queries[name]); err != nil {
-						return err
-					}
-				}
-				slices.Reverse(names) // a broker gets faster with time
-			}
-			return nil
-		}
-		if err := measure(rounds, "", snapshotOpen, snapshotNone, snapshotSum, snapshotPlain); err != nil {
+		open := func() error { return g.querySnapshot("SELECT true FROM pg_sleep(1)") }
+		exact := func() error { return g.querySnapshot(sum) }
+		plain := func() error { return conn.QueryRow(ctx, sum).Scan(nil) }
+		if err := errors.Join(
+			g.tradeBeside(ctx, "an open snapshot", 20, 0.9, open),
+			g.tradeBeside(ctx, "the sum of a snapshot, shared cores", 8, 0, exact),
+			g.tradeBeside(ctx, "a plain sum, shared cores", 8, 0, plain),
+		); err != nil {
 			return err
 		}
 		err := splitCores(r.pgPID, []int{os.Getpid(), r.at.pid, g.node.cmd.Process.Pid}, func() error {
-			return measure(choose(r.o.Quick, 1, 7), apart, snapshotNone, snapshotSum)
+			return g.tradeBeside(ctx, "the sum of a snapshot, PostgreSQL on its own cores", 40, 0.9, exact)
 		})
 		if errors.Is(err, errors.ErrUnsupported) {
 			r.logger.Warn("snapshots are measured on shared cores only: PostgreSQL cannot have its own here")
@@ -78,23 +65,43 @@ func (g *gameRun) querySnapshot(sql string) error {
 	return err
 }
 
-// tradeBeside measures trades while a query runs again and again, if there is one.
-func (g *gameRun) tradeBeside(ctx context.Context, name string, query func() error) error {
-	trading, stop := context.WithCancel(ctx)
-	checked := make(chan error, 1)
-	go func() {
-		var err error
-		for query != nil && err == nil && trading.Err() == nil {
-			err = query()
-		}
-		checked <- err
-	}()
-	c, err := g.measure(ctx, g.kind, sysRocketcycle, name, hotInFlight, nil, tradeOp(g.client, g.o.Characters))
-	stop()
-	if err = errors.Join(err, <-checked); err == nil {
-		g.progress(c)
+// tradeBeside compares the rate of trades during a query with that in the second after it. Many short
+// pairs cancel out the changing speed of the machine.
+func (g *gameRun) tradeBeside(ctx context.Context, what string, pairs int, target float64, query func() error) error {
+	var trades atomic.Int64
+	var trading errgroup.Group
+	stop, trade := make(chan struct{}), tradeOp(g.client, g.o.Characters)
+	trading.Go(func() error {
+		_, err := loadUntil(ctx, hotInFlight, stop, func(ctx context.Context, caller int, rnd *rand.Rand) error {
+			defer trades.Add(1)
+			return trade(ctx, caller, rnd)
+		})
+		return err
+	})
+	pause := func() error {
+		sleep(ctx, time.Second)
+		return ctx.Err()
 	}
-	return err
+	var count, seconds [2]float64 // with and without
+	pairs = choose(g.o.Quick, 1, pairs)
+	err := pause()
+	for i := 0; i < 2*pairs && err == nil; i++ {
+		before, began := trades.Load(), time.Now()
+		err = choose(i%2 == 0, query, pause)()
+		count[i%2] += float64(trades.Load() - before)
+		seconds[i%2] += time.Since(began).Seconds()
+	}
+	close(stop)
+	if err = errors.Join(err, trading.Wait()); err != nil {
+		return err
+	}
+	with, without := count[0]/seconds[0], max(count[1], 1)/seconds[1]
+	note := fmt.Sprintf("%.0f/s and %.0f/s; %d queries of %.2f s", with, without, pairs, seconds[0]/float64(pairs))
+	g.result.Snapshots = append(g.result.Snapshots, ratio{
+		Broker: g.kind, Name: "trade during " + what + ": rate / without", Value: with / without, Target: target, Note: note,
+	})
+	_, _ = fmt.Fprintf(os.Stderr, "%-10s trades with and without %s: %s\n", g.kind, what, note)
+	return nil
 }
 
 // checkSnapshot returns an error unless a query of a snapshot returns true.
@@ -108,16 +115,10 @@ func checkSnapshot(ctx context.Context, database postgres.Reader, sql string) er
 	})
 }
 
-// judgeSnapshots compares the cells, by the median of the rounds.
 func (r *result) judgeSnapshots(broker string, add func(ratio)) {
-	rate := func(name string) float64 { return r.median(broker, name, func(c cell) float64 { return c.Rate }) }
-	compare := func(what, with, without string, target float64) {
-		if rate(without) > 0 {
-			add(ratio{Broker: broker, Name: "trade, " + what + ": rate / without", Value: rate(with) / rate(without), Target: target})
+	for _, s := range r.Snapshots {
+		if s.Broker == broker {
+			add(s)
 		}
 	}
-	compare("a snapshot is always open", snapshotOpen, snapshotNone, 0.9)
-	compare("sums of snapshots, PostgreSQL on its own cores", snapshotSum+apart, snapshotNone+apart, 0.9)
-	compare("sums of snapshots, shared cores", snapshotSum, snapshotNone, 0)
-	compare("plain sums, shared cores", snapshotPlain, snapshotNone, 0)
 }
