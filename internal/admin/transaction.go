@@ -287,6 +287,12 @@ func (s *Service) retry(ctx context.Context, id txn.ID) (*adminv1.TransactionSta
 	}
 	defer f.close()
 	before, err := f.status(ctx)
+	if err == nil && f.last != nil && !ended(before.GetState()) {
+		// It was answered as stuck. The state topic shows that after the next checkpoint.
+		soon, cancel := context.WithTimeout(ctx, 3*time.Second)
+		defer cancel()
+		before, err = f.awaitUntil(ctx, soon)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -292,7 +292,7 @@ func TestACLs(t *testing.T) {
 		return err
 	})
 	g.as("admin")
-	g.want(t, 0, nil, "status")
+	g.shows(t, "", "status")
 	g.want(t, 0, nil, "errors", "list")
 	g.want(t, 0, nil, "audit")
 	refused, log := g.denied(log)

@@ -52,6 +52,7 @@ func TestOperators(t *testing.T) {
 
 	s.want(t, 0, []string{"Concern character", "bad release"}, "pause", "character", "--reason", "bad release")
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "pause", "player", "1", "--reason", "hot")
+	s.shows(t, "bad release", "status") // storage workers join after the node is ready
 	s.want(t, 0, []string{"Concern character", "bad release"}, "status")
 	s.want(t, 0, []string{"warning", "paused: Concern character"}, "doctor", "--data-dir", t.TempDir())
 	s.want(t, 0, []string{"partition 1 of Concern player"}, "resume", "character", "--reason", "mended")

@@ -337,25 +337,16 @@ func TestOperations(t *testing.T) {
 			txn.Bind(b, player, "id", txn.Add(b, rpgv1.CharacterCreate(&rpgv1.Character{Id: id, PlayerId: "p1", Fullname: id})), "player_id")
 		}
 	}
-	shows := func(id string, args ...string) {
-		t.Helper()
-		eventually(t, strings.Join(args, " "), func() error {
-			if r := s.game(t.Context(), append(args, "-f", s.file)...); r.code != 0 || !strings.Contains(r.out, id) {
-				return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
-			}
-			return nil
-		})
-	}
-	shows("no transaction holds", "txn", "list")
+	s.shows(t, "no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))
-	shows(holder, "txn", "list", "--state", "holds")
+	s.shows(t, holder, "txn", "list", "--state", "holds")
 	waiter := s.submit(t, 10*time.Minute, create("c3"))
-	shows(waiter, "txn", "list", "--state", "parked", "--concern", "player", "--key", "p1")
+	s.shows(t, waiter, "txn", "list", "--state", "parked", "--concern", "player", "--key", "p1")
 	timed := s.submit(t, 10*time.Minute, func(b *txn.Builder) {
 		b.NotBefore(time.Now().Add(5 * time.Minute))
 		txn.Add(b, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p2", Active: true}, "active"))
 	})
-	shows(timed, "txn", "list", "--state", "timed")
+	s.shows(t, timed, "txn", "list", "--state", "timed")
 	s.want(t, 0, []string{"no transaction holds"}, "txn", "list", "--older-than", "1h")
 	s.want(t, 2, []string{`did you mean "parked"`}, "txn", "list", "--state", "parkd")
 	if r := s.want(t, 0, []string{holder, waiter, timed}, "txn", "list"); strings.Index(r.out, waiter) > strings.Index(r.out, holder) {
@@ -389,8 +380,8 @@ func TestOperations(t *testing.T) {
 	// What the database does not have yet.
 	stopStorage()
 	made := s.submit(t, 5*time.Minute, func(b *txn.Builder) { txn.Add(b, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p3", Username: "carl"})) })
-	shows(made, "instance", "show", "player", "p3")
-	s.want(t, 0, []string{"of the change feed", "there is no row"}, "instance", "show", "player", "p3")
+	s.shows(t, "of the change feed", "instance", "show", "player", "p3")
+	s.want(t, 0, []string{made, "there is no row"}, "instance", "show", "player", "p3")
 	s.want(t, 1, []string{"nobody brings changes of player into storage target main"}, "status")
 
 	// When characters are served again, all of that ends.
@@ -448,4 +439,15 @@ func TestDoctorWithoutServers(t *testing.T) {
 	if strings.Contains(r.out, "\uFFFD") {
 		t.Errorf("what pgx says has tabs: %s", r.out)
 	}
+}
+
+// shows repeats a command until it succeeds and prints a text.
+func (s *servers) shows(t *testing.T, text string, args ...string) {
+	t.Helper()
+	eventually(t, strings.Join(args, " "), func() error {
+		if r := s.game(t.Context(), append(args, "-f", s.file)...); r.code != 0 || !strings.Contains(r.out, text) {
+			return fmt.Errorf("exit code %d: %s %s", r.code, r.out, r.err)
+		}
+		return nil
+	})
 }

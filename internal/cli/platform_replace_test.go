@@ -67,6 +67,7 @@ func TestReplace(t *testing.T) {
 	if _, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Errorf("create again: %v", err)
 	}
+	s.shows(t, "anna", "instance", "show", "player", "p1")
 	s.want(t, 0, []string{"version 1", "anna"}, "instance", "show", "player", "p1")
 	stop()
 	replaced := decodeJSON[struct {

@@ -152,8 +152,13 @@ func TestConsumer(t *testing.T) {
 		}
 		return failing.FindStringSubmatch(strings.Join(s.GetProblems(), "\n"))
 	}
-	eventually(t, "the status names the change", func() bool { return find() != nil })
-	skip.Id = find()[1]
+	eventually(t, "the status names the change", func() bool {
+		found := find()
+		if found != nil {
+			skip.Id = found[1]
+		}
+		return found != nil
+	})
 	if _, err := operators.Skip(t.Context(), skip); err != nil {
 		t.Fatal(err)
 	}

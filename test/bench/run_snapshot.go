@@ -50,7 +50,10 @@ func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 			return err
 		}
 		err := splitCores(r.pgPID, []int{os.Getpid(), r.at.pid, g.node.cmd.Process.Pid}, func() error {
-			return g.tradeBeside(ctx, "the sum of a snapshot, PostgreSQL on its own cores", 40, 0.9, exact)
+			return errors.Join(
+				g.tradeBeside(ctx, "a plain sum, PostgreSQL on its own cores", 30, 0, plain),
+				g.tradeBeside(ctx, "the sum of a snapshot, PostgreSQL on its own cores", 40, 0.9, exact),
+			)
 		})
 		if errors.Is(err, errors.ErrUnsupported) {
 			r.logger.Warn("snapshots are measured on shared cores only: PostgreSQL cannot have its own here")

@@ -47,11 +47,7 @@ func state(t *testing.T, p *peer, id string) adminv1.TransactionStatus_State {
 // await asks until a transaction is in a state.
 func await(t *testing.T, p *peer, id string, want adminv1.TransactionStatus_State) {
 	t.Helper()
-	for got := state(t, p, id); got != want; got = state(t, p, id) {
-		if t.Context().Err() != nil {
-			t.Fatalf("%v is %v", id, got)
-		}
-	}
+	eventually(t, id+" is "+want.String(), func() bool { return state(t, p, id) == want })
 }
 
 // A transaction that starts later is seen through every edge, survives its

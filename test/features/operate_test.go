@@ -100,15 +100,18 @@ func TestPauseOfAConcern(t *testing.T) {
 			}
 		}
 	}
-	before := s.GetProblems()
-	if len(before) > 0 {
-		t.Errorf("problems: %q", before)
-	}
+	eventually(t, "a pause is no problem", func() bool { // storage workers join after the node is ready
+		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
+		return err == nil && len(s.GetProblems()) == 0
+	})
 	// What is accepted meanwhile waits.
 	done := make(chan error, 1)
 	long, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
 	go func() { _, err := p.FundCharacter(long, fund(1000)); done <- err }()
+	if !refused(p) || len(done) > 0 {
+		t.Fatal("a request has not waited")
+	}
 	if _, err := o.Resume(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "mended"}); err != nil {
 		t.Fatal(err)
 	}
@@ -133,6 +136,15 @@ func TestPauseOfAConcern(t *testing.T) {
 	}
 }
 
+// awaitChanges waits until the log has n changes of an instance. They follow the answer.
+func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key string, n int) {
+	t.Helper()
+	eventually(t, "the log has the changes of "+key, func() bool {
+		h, err := o.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: concern, Key: key})
+		return err == nil && len(h.GetChanges()) >= n
+	})
+}
+
 // A storage target that is paused gets nothing until it goes on.
 func TestPauseOfATarget(t *testing.T) {
 	t.Parallel()
@@ -155,6 +167,7 @@ func TestPauseOfATarget(t *testing.T) {
 		return err == nil && !slices.ContainsFunc(s.GetStorage(), func(s *adminv1.StorageStatus) bool { return len(s.GetMembers()) > 0 || !s.GetPaused() })
 	})
 	w.cast(p)
+	awaitChanges(t, o, "character", "c1", 1)
 	if v := view(); v.GetSource() != "feed" || len(v.GetDatabases()) != 1 || !slices.Equal(v.GetDatabases()[0].GetDiffers(), []string{"there is no row"}) {
 		t.Errorf("paused: %v", v)
 	}
@@ -165,6 +178,7 @@ func TestPauseOfATarget(t *testing.T) {
 	if _, err := p.FundCharacter(t.Context(), fund(5)); err != nil {
 		t.Fatal(err)
 	}
+	awaitChanges(t, o, "character", "c1", 2)
 	h, err := o.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "character", Key: "c1"})
 	if err != nil || len(h.GetChanges()) != 2 || h.GetIncomplete() || h.GetChanges()[0].GetVersion() != 2 || len(h.GetChanges()[0].GetChanges()) == 0 {
 		t.Errorf("history: %v %v", h, err)

@@ -74,6 +74,7 @@ func TestRecordsOnEveryWay(t *testing.T) {
 			t.Errorf("keys %q", keys)
 		}
 	}
+	awaitChanges(t, p.operator(t), "character", "c2", 1)
 	ask("1", true)
 	var keys []string
 	for {

@@ -243,6 +243,7 @@ func TestRedriveOnceByMany(t *testing.T) {
 					t.Error(err)
 					return
 				}
+				time.Sleep(200 * time.Millisecond)
 			}
 		})
 	}

@@ -211,7 +211,12 @@ func TestSourceIsTakenOver(t *testing.T) {
 	must(o.Pause(t.Context(), characters))
 	pay()
 	await("in use", inUse(2))
+	gone := func(kafka.Position) bool {
+		groups, err := admin.DescribeGroups(t.Context(), []string{group})
+		return err == nil && len(groups[group].Members) == 0
+	}
 	must(o.Pause(t.Context(), source)) // which leaves the group, as an edge does that stops
+	await("gone", gone)
 	must(o.Resume(t.Context(), characters))
 	w.ahead.Add(int64(time.Hour))
 	must(o.Resume(t.Context(), source))
@@ -222,10 +227,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 	pay()
 	await("in use again", inUse(3))
 	must(o.Pause(t.Context(), source))
-	await("gone", func(kafka.Position) bool {
-		groups, err := admin.DescribeGroups(t.Context(), []string{group})
-		return err == nil && len(groups[group].Members) == 0
-	})
+	await("gone again", gone)
 	w.ahead.Add(int64(23 * time.Hour))
 	must(o.Resume(t.Context(), characters))
 	must(o.Resume(t.Context(), source))

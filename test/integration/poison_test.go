@@ -45,12 +45,18 @@ func TestServersUndecodableRecord(t *testing.T) {
 	for _, value := range bad {
 		put(value)
 	}
-	create(t, p.client(), key) // in the same partition, behind them
-	found := quarantined(s, "player")
-	if len(found) != len(bad) {
-		t.Fatalf("%d records in the error topic, want %d: %v", len(found), len(bad), found)
+	create(t, p.client(), key) // in the same partition; it may overtake them
+	await := func(want int) {
+		t.Helper()
+		eventually(t, "records are quarantined", func() error {
+			if found := quarantined(s, "player"); len(found) != want {
+				return fmt.Errorf("%d records in the error topic, want %d: %v", len(found), want, found)
+			}
+			return nil
+		})
 	}
-	for i, q := range found {
+	await(len(bad))
+	for i, q := range quarantined(s, "player") {
 		if q.GetReason() == "" || q.GetTopic() != s.names().ProcessTopic("player") || q.GetPartition() != at || q.GetOffset() != int64(i) ||
 			string(q.GetKey()) != key || string(q.GetValue()) != string(bad[i]) {
 			t.Errorf("record %d is quarantined as %v", i, q)
@@ -62,9 +68,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 	for i := range 10 {
 		revise(t, p.client(), key, fmt.Sprint("again", i))
 	}
-	if n := len(quarantined(s, "player")); n != len(bad)+1 {
-		t.Errorf("%d records in the error topic, want %d", n, len(bad)+1)
-	}
+	await(len(bad) + 1)
 	s.awaitPlayer(key, "again9", 11)
 	p.stop()
 }
