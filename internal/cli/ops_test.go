@@ -442,7 +442,7 @@ func TestDoctorWithoutServers(t *testing.T) {
 }
 
 // shows repeats a command until it succeeds and prints a text.
-func (s *servers) shows(t *testing.T, text string, args ...string) {
+func (s servers) shows(t *testing.T, text string, args ...string) {
 	t.Helper()
 	eventually(t, strings.Join(args, " "), func() error {
 		if r := s.game(t.Context(), append(args, "-f", s.file)...); r.code != 0 || !strings.Contains(r.out, text) {

@@ -68,6 +68,10 @@ func TestStuckSagaIsRetried(t *testing.T) {
 		t.Fatalf("the saga is not stuck: %v", err)
 	}
 	id := e.Details[txn.DetailTxnID]
+	// A retry can come before the state topic shows the saga.
+	if at, err := p.txns.RetryTransaction(ctx, &adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
+		t.Fatalf("a retry at once: %v, %v", at, err)
+	}
 	w.wantGold(p, 60, 100)
 	p.stop()
 	p = w.start(node.AllRoles())
