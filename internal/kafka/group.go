@@ -480,7 +480,10 @@ const leaveGrace = 15 * time.Second
 // session.
 func (g *Group) leave() error {
 	done := make(chan error, 1)
-	go func() { done <- g.c.Close() }()
+	go func() {
+		g.c.Poll(0) // answers an assignment that has arrived already
+		done <- g.c.Close()
+	}()
 	grace := time.NewTimer(leaveGrace)
 	defer grace.Stop()
 	select {
