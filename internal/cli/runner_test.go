@@ -219,7 +219,7 @@ func eventually(t *testing.T, what string, check func() error) {
 func TestRunnerProcess(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0",
+	g := start(t, "run", "--runner", "process", "--update", "-f", s.file, "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--portal", "127.0.0.1:0",
 		"--session-timeout", "1s").awaitReady()
 	if err := g.create("before"); err != nil {
 		t.Fatal(err)
