@@ -12,6 +12,9 @@ import (
 // bytes, if there is one.
 const headerNumber = "n"
 
+// headerSerial is the header that has Record.Lane and Record.Serial, eight bytes each.
+const headerSerial = "serial"
+
 // headerOnce is the header that has the id of a record that counts once, eight bytes.
 const headerOnce = "once"
 
@@ -64,6 +67,10 @@ func message(r *Record) *kafka.Message {
 		}
 		m.Headers = append(m.Headers, kafka.Header{Key: headerNumber, Value: value})
 	}
+	if r.Serial != 0 {
+		value := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, r.Lane), r.Serial)
+		m.Headers = append(m.Headers, kafka.Header{Key: headerSerial, Value: value})
+	}
 	for _, h := range r.Headers {
 		m.Headers = append(m.Headers, kafka.Header{Key: h.Key, Value: h.Value})
 	}
@@ -76,6 +83,10 @@ func record(m *kafka.Message) Record {
 		Key: m.Key, Value: m.Value, Time: m.Timestamp,
 	}
 	for _, h := range m.Headers {
+		if h.Key == headerSerial && len(h.Value) == 16 {
+			r.Lane, r.Serial = binary.BigEndian.Uint64(h.Value), binary.BigEndian.Uint64(h.Value[8:])
+			continue
+		}
 		if h.Key == headerNumber {
 			number, n := binary.Uvarint(h.Value)
 			if n > 0 {

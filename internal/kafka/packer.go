@@ -49,6 +49,8 @@ type lane struct {
 	// writer and number are those of the last record that an owner was asked to take.
 	writer, number uint64
 	paused         time.Time // until when no owner is asked
+	// id and serial are those of the last record that went to the log without a number.
+	id, serial uint64
 }
 
 type letter struct {
@@ -69,7 +71,7 @@ func NewPacker(cfg Config, owner Owner) (*Packer, error) {
 // Send implements txn.Sender, as Producer.Send does.
 func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	r := Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
-	if !packable(key, value) {
+	if value == nil { // a pack cannot hold a tombstone
 		return p.p.send(ctx, r)
 	}
 	tp := TopicPartition{topic, partition}
@@ -131,19 +133,30 @@ func (p *Packer) send(l *lane, r Record, n int) error {
 		r.Writer, r.Number = l.writer, l.number+1
 		err := p.owner(ctx, r)
 		if errors.Is(err, ErrNotTaken) {
-			r.Writer, r.Number = 0, 0
-			return p.p.send(ctx, r)
+			return p.p.send(ctx, l.stamp(r))
 		}
 		if l.number++; err == nil {
 			return nil
 		}
 		l.paused = time.Now().Add(ownerPause)
+	} else {
+		r = l.stamp(r)
 	}
 	err := p.p.send(ctx, r)
 	if err != nil {
 		l.writer = 0 // whoever reads later records would wait for this one
 	}
 	return err
+}
+
+// stamp gives a record that no owner has taken the next serial, in place of a number.
+func (l *lane) stamp(r Record) Record {
+	if time.Since(WriterTime(l.id)) > laneLife {
+		l.id = newWriter(time.Now(), 1)
+	}
+	l.serial++
+	r.Writer, r.Number, r.Lane, r.Serial = 0, 0, l.id, l.serial
+	return r
 }
 
 // take returns as many letters as may share a record.

@@ -46,6 +46,9 @@ func TestPacker(t *testing.T) {
 			if r.Offset != next {
 				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
 			}
+			if !kafka.IsEdge(r.Lane) || r.Serial != uint64(r.Offset)+1 { //nolint:gosec // positive
+				t.Errorf("offset %d has lane %x and serial %d", r.Offset, r.Lane, r.Serial)
+			}
 			next = r.Next()
 			seen[string(r.Value)]++
 			return nil

@@ -41,6 +41,10 @@ type Record struct {
 	// sequence, whoever continues it.
 	Number uint64
 	Writer uint64
+	// Lane and Serial number the requests that a Packer appends without a Number. The library may append a record
+	// twice: it starts a new epoch when another record times out, and brokers know no duplicates across epochs.
+	// Serials of a lane grow, with gaps where a send has failed.
+	Lane, Serial uint64
 	// more: others of the same offset follow.
 	more bool
 	// dated is the time that the log gets, Unix ms; 0: that of sending.

@@ -13,7 +13,7 @@ import (
 
 // heard has the last message that a partition has taken from each writer of a journal.
 // Processors send a message again if it may not have arrived, so it can come twice, or after a
-// later one, which then comes again, too. What edges send has no number. A redriven record has an
+// later one, which then comes again, too. The lanes of edges are writers, too. A redriven record has an
 // id of its own, which is here as a writer without a number.
 type heard map[uint64]lastHeard
 
@@ -38,7 +38,25 @@ const (
 )
 
 // hear reports whether a record is to be worked on.
-func (p *partition) hear(r *kafka.Record) bool { return p.follows(r) && p.first(r) && !p.wasLate(r) }
+func (p *partition) hear(r *kafka.Record) bool {
+	return p.follows(r) && p.advances(r) && p.first(r) && !p.wasLate(r)
+}
+
+// advances reports whether a request is later than all that were taken from its lane. A lane sends one
+// record at a time, so an earlier one is a duplicate, or its edge has given it up.
+func (p *partition) advances(r *kafka.Record) bool {
+	now, last := lastHeard{r.Serial, r.Offset}, p.heard[r.Lane]
+	switch {
+	case r.Serial == 0:
+	case r.Serial <= last.number:
+		return now == last
+	case p.concern != nil && p.concern.retired != nil: // it has no state topic; a Mover has no Concern
+		p.heard[r.Lane] = now
+	default:
+		p.remember(r, r.Lane, now)
+	}
+	return true
+}
 
 // wasLate reports whether a record that came to a partition of the past had been taken there.
 func (p *partition) wasLate(r *kafka.Record) bool {

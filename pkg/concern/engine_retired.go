@@ -79,6 +79,11 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 // given up, and is a duplicate. What an edge has numbered may be one.
 func (e *engine) passOn(p *partition, r kafka.Record) {
 	switch {
+	case !p.advances(&r):
+		e.stats.Duplicates++
+		return
+	case r.Serial != 0:
+		r.Headers = append(slices.Clone(r.Headers), kafka.Late(r.Lane, r.Serial))
 	case r.Number == 0:
 	case kafka.IsEdge(r.Writer):
 		r.Headers = append(slices.Clone(r.Headers), kafka.Late(r.Writer, r.Number))

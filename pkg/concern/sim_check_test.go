@@ -389,6 +389,7 @@ func TestSimulationFinds(t *testing.T) {
 		"no seal":                       func(s *sim) { s.sealOff = true },
 		"no check of offsets":           func(s *sim) { s.orderOff = true },
 		"messages that come twice":      func(s *sim) { s.numbersOff = true },
+		"requests that come twice":      func(s *sim) { s.serialsOff = true },
 		"messages that come too early":  func(s *sim) { s.gapsOff = true },
 		"answers before messages":       func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
 		"reads that overtake markers":   func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },

@@ -380,6 +380,9 @@ func (s *sim) readPartition(r *simRestore, c checkpoint) {
 // deafen switches off what recognizes messages that come again, or too early.
 func (s *sim) deafen(in *input) {
 	r := &in.record
+	if s.serialsOff {
+		r.Serial = 0
+	}
 	last := in.part.heard[r.Writer]
 	if s.numbersOff && r.Number <= last.number && r.Offset != last.offset || s.gapsOff && r.Number > last.number+1 {
 		r.Number = 0

@@ -158,6 +158,8 @@ func (s *sim) send(x *simTxn) {
 type simLane struct {
 	writer, number uint64
 	waiting        *kafka.Record
+	// logged is the last record that got a serial. The Kafka client may append it again.
+	logged kafka.Record
 }
 
 // give sends a first record to the owner of its partition, or to who takes himself for it, or appends it
@@ -172,6 +174,10 @@ func (s *sim) give(record kafka.Record) {
 	}
 	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
 	if s.indirect || l.waiting != nil || len(record.Headers) > 0 || len(owners) == 0 || s.rng.IntN(3) == 0 {
+		if !s.table && len(record.Headers) == 0 && s.moving.retired[record.Topic] == "" {
+			record.Lane, record.Serial = l.writer|1<<30, l.logged.Serial+1
+			l.logged = record
+		}
 		s.append([]kafka.Record{record})
 		return
 	}
@@ -190,6 +196,9 @@ func (s *sim) giveUp(all bool) {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	}) {
 		l := s.lanes[tp]
+		if l.logged.Serial != 0 && s.rng.IntN(100) == 0 {
+			s.append([]kafka.Record{l.logged})
+		}
 		if l.waiting != nil && (all || s.rng.IntN(10) == 0) {
 			s.append([]kafka.Record{*l.waiting})
 			l.waiting = nil

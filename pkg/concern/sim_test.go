@@ -171,7 +171,7 @@ type sim struct {
 	sealOff, orderOff, numbersOff, gapsOff, earlyAnswers bool
 	// indirect: nothing comes without the log.
 	indirect, overtakingOff bool
-	cutsOff                 bool
+	cutsOff, serialsOff     bool
 	earlyCalls, forgetful   bool
 	// cut is the last one, knownCut the last that an answer knew.
 	cut, knownCut uint64
