@@ -550,7 +550,8 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 	b := &batch{number: e.building, effects: e.out}
 	f := flight{number: e.building}
 	for _, p := range e.order {
-		if p.touched {
+		// A duplicate can change the state, too: one that was forwarded uses up a number of its writer.
+		if p.touched || len(p.state.dirty.keys) > 0 {
 			p.touched = false
 			emit := e.stateEmitter(p, &b.state)
 			p.state.flush(emit)

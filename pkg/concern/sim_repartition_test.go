@@ -223,6 +223,25 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 	return s.moving.moves, s.check()
 }
 
+// A duplicate that a retired topic forwards is dropped. The journal must still get its number, or the
+// next owner drops all later messages of that writer.
+func TestForwardedDuplicateKeepsItsNumber(t *testing.T) {
+	s := newSim(t, 1)
+	s.workers = s.workers[:1]
+	s.rebalance(true)
+	w := s.workers[0]
+	s.restore(w)
+	const edge, forwarder = 1, 2
+	p := w.engine.order[0]
+	p.heard[edge] = lastHeard{number: 5}
+	w.engine.process(w.engine.decode(kafka.Record{
+		Topic: p.tp.Topic, Partition: p.tp.Partition, Writer: forwarder, Number: 1, Headers: []kafka.Header{kafka.Late(edge, 5)},
+	}))
+	if b := w.engine.finish(w.writer, true); w.engine.stats.Duplicates != 1 || len(b.state) != 1 || string(b.state[0].Key) != heardKey(forwarder) {
+		t.Errorf("%d duplicates, and the journal gets %v", w.engine.stats.Duplicates, b.state)
+	}
+}
+
 // Numbers of partitions change while transactions, sagas and timers are in
 // flight: everything that holds without that holds.
 func TestSimulationRepartition(t *testing.T) {

@@ -379,7 +379,9 @@ func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
 		tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		r.Offset, r.Time = s.end(tp), s.now
 		if s.verbose {
-			s.say("  %s", describeRecord(r))
+			for _, one := range kafka.Unpack(r) {
+				s.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Number)
+			}
 		}
 		last[tp] = r.Offset
 		s.log[tp] = append(s.log[tp], r)

@@ -82,6 +82,8 @@ var all = []slice{
 	}},
 	{"simulation", "10,000 seeds of the simulation", []call{{
 		packages: []string{"pkg/concern"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
+	}, {
+		packages: []string{"pkg/concern"}, choice: []string{"-run", "^TestSimulationRe(partition|plays)$"}, flags: []string{"-sim.seeds=2000"},
 	}}},
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
