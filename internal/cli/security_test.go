@@ -214,7 +214,8 @@ func TestSecuredEdge(t *testing.T) {
 	t.Setenv("GAME_API_KEY_FILE", key["viewer"])
 	ask(0, []string{"anna"}, "edge", "read", "player", "id=p1")
 	// An edge answers what the brokers do, with the same exit codes.
-	ask(0, []string{"no transaction holds"}, "txn", "list", "--older-than", "1h") // the list can be a checkpoint behind
+	s.shows(t, "no transaction holds", "txn", "list") // the list can be a checkpoint behind
+	ask(0, []string{"no transaction holds"}, "txn", "list")
 	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
 		ask(3, []string{"NOT_FOUND", "the log has nothing of transaction"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
 	}
