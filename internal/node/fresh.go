@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
@@ -26,7 +27,7 @@ const (
 )
 
 type (
-	positions  = map[storage.Partition]uint64 // numbers of last changes
+	positions  = map[storage.Partition]*rkcyv1.Response // answers to AskPosition
 	watermarks = map[storage.Partition]kafka.Watermark
 )
 
@@ -94,8 +95,8 @@ func (f *fresh) reach(ctx context.Context, name string, want positions) error {
 	for {
 		have, err := c.watermarks.do(ctx, func(ctx context.Context) (watermarks, error) { return f.target.Watermarks(ctx, ask) })
 		missing := uint64(0)
-		for p, number := range want {
-			if at := have[p].Number; at < number {
+		for p, position := range want {
+			if at, number := have[p].Number, position.GetChanges(); at < number {
 				missing += number - at
 			}
 		}
@@ -115,7 +116,7 @@ func (f *fresh) reach(ctx context.Context, name string, want positions) error {
 	}
 }
 
-// positions returns where the partitions of a Concern are, behind all that was in their logs.
+// positions returns where the partitions of a Concern are, behind all that was answered.
 func (n *Node) positions(ctx context.Context, name string) (positions, error) {
 	client := n.runner.client.Load()
 	if client == nil {
@@ -123,7 +124,8 @@ func (n *Node) positions(ctx context.Context, name string) (positions, error) {
 	}
 	for {
 		v, _, changed := n.moves.look()
-		out, _, err := ask(ctx, client, registry.NewRouter(v.GetConfig()), 0, name)
+		router := registry.NewRouter(v.GetConfig())
+		out, err := ask(ctx, client, router, 0, partitionsOf(router, name))
 		if txn.CodeOf(err) != txn.CodeAborted {
 			return out, err
 		}
@@ -135,29 +137,34 @@ func (n *Node) positions(ctx context.Context, name string) (positions, error) {
 	}
 }
 
-// ask asks all partitions of some Concerns for their positions, and tells them of a cut. before is the
-// last cut that one of them knew.
-func ask(ctx context.Context, client *txn.Client, router *registry.Router, cut uint64, names ...string) (out positions, before uint64, err error) {
-	var mu sync.Mutex
-	out = positions{}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(freshAsks)
+func partitionsOf(router *registry.Router, names ...string) (out []storage.Partition) {
 	for _, name := range names {
-		topic, generation := router.Names().ProcessTopic(name), router.Names().Generation(name)
 		for i := range router.Partitions(name) {
-			g.Go(func() error {
-				number, known, err := client.Position(ctx, topic, i, cut)
-				if err != nil {
-					return fmt.Errorf("positions of %s: %w", name, err)
-				}
-				mu.Lock()
-				defer mu.Unlock()
-				out[storage.Partition{Concern: name, Generation: generation, Partition: i}], before = number, max(before, known)
-				return nil
-			})
+			out = append(out, storage.Partition{Concern: name, Generation: router.Names().Generation(name), Partition: i})
 		}
 	}
-	return out, before, g.Wait()
+	return out
+}
+
+// ask asks partitions for their positions, and tells them of a cut.
+func ask(ctx context.Context, client *txn.Client, router *registry.Router, cut uint64, partitions []storage.Partition) (positions, error) {
+	var mu sync.Mutex
+	out := positions{}
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(freshAsks)
+	for _, p := range partitions {
+		g.Go(func() error {
+			position, err := client.Position(ctx, router.Names().ProcessTopic(p.Concern), p.Partition, cut)
+			if err != nil {
+				return fmt.Errorf("positions of %s: %w", p.Concern, err)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			out[p] = position
+			return nil
+		})
+	}
+	return out, g.Wait()
 }
 
 func (c *freshConcern) has(ids []string) bool {

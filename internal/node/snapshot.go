@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -95,14 +94,9 @@ func (f *fresh) read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx
 		}
 	case storage.Snapshot:
 		router := registry.NewRouter(v.GetConfig())
-		var partitions []storage.Partition
-		for _, name := range names {
-			for i := range router.Partitions(name) {
-				partitions = append(partitions, storage.Partition{Concern: name, Generation: router.Names().Generation(name), Partition: i})
-			}
-		}
+		partitions := partitionsOf(router, names...)
 		return f.target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error) {
-			return f.node.tail(ctx, router, names, marks)
+			return f.node.tail(ctx, router, partitions, marks)
 		}, fn)
 	default:
 		return txn.Errorf(txn.CodeInvalidArgument, "there is no storage.Seen %d", seen)
@@ -116,7 +110,7 @@ func errNoDatabase() error {
 
 // tail returns the changes before a cut that a database lacks: it was read before the cut was made,
 // so it has nothing that lies behind.
-func (n *Node) tail(ctx context.Context, router *registry.Router, names []string, marks map[storage.Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error) {
+func (n *Node) tail(ctx context.Context, router *registry.Router, partitions []storage.Partition, marks watermarks) (map[string][]*rkcyv1.Change, error) {
 	if failpoint.Off(failpoint.SnapshotTail) {
 		return nil, nil
 	}
@@ -124,20 +118,7 @@ func (n *Node) tail(ctx context.Context, router *registry.Router, names []string
 	if client == nil {
 		return nil, errStarting()
 	}
-	cut, before := client.NewCut(), uint64(0)
-	for {
-		var err error
-		if _, before, err = ask(ctx, client, router, cut, names...); err != nil {
-			return nil, moved(err)
-		}
-		if before <= cut { // nobody has made a later one meanwhile
-			break
-		}
-		cut = client.NewCut()
-	}
-	// Whatever was decided before the cut has told its partitions by now. They are behind that when
-	// they answer once more.
-	ends, _, err := ask(ctx, client, router, 0, names...)
+	cut, ends, err := makeCut(ctx, client, router, partitions)
 	if err != nil {
 		return nil, moved(err)
 	}
@@ -145,12 +126,12 @@ func (n *Node) tail(ctx context.Context, router *registry.Router, names []string
 	out := map[string][]*rkcyv1.Change{}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(snapshotReaders)
-	for _, p := range slices.Collect(maps.Keys(ends)) {
-		if ends[p] <= marks[p].Number {
+	for p, end := range ends {
+		if end.GetChanges() <= marks[p].Number {
 			continue
 		}
 		g.Go(func() error {
-			changes, err := n.changes(ctx, kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}, marks[p], ends[p], cut)
+			changes, err := n.changes(ctx, kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}, marks[p], end.GetChanges(), cut)
 			mu.Lock()
 			defer mu.Unlock()
 			out[p.Concern] = append(out[p.Concern], changes...)
@@ -158,6 +139,32 @@ func (n *Node) tail(ctx context.Context, router *registry.Router, names []string
 		})
 	}
 	return out, g.Wait()
+}
+
+// makeCut returns a new cut, and positions that count all changes before it.
+func makeCut(ctx context.Context, client *txn.Client, router *registry.Router, partitions []storage.Partition) (uint64, positions, error) {
+	for {
+		cut := client.NewCut()
+		ends, err := ask(ctx, client, router, cut, partitions)
+		if err != nil {
+			return 0, nil, err
+		}
+		var held []storage.Partition
+		latest := cut
+		for p, end := range ends {
+			latest = max(latest, end.GetCut())
+			if end.GetHeld() {
+				held = append(held, p)
+			}
+		}
+		if latest > cut { // somebody else has made one meanwhile
+			continue
+		}
+		// All commit markers from before the cut are in the log by now. Only holds wait for them.
+		later, err := ask(ctx, client, router, 0, held)
+		maps.Copy(ends, later)
+		return cut, ends, err
+	}
 }
 
 func moved(err error) error {

@@ -355,7 +355,6 @@ func (e *engine) process(in *input) {
 		e.passOn(p, in.record)
 		return
 	case !p.hear(&in.record):
-		// The journal need not know: it would be dropped again.
 		in.early = !p.repeats(&in.record)
 		e.stats.Duplicates++
 		return
@@ -487,8 +486,11 @@ func (e *engine) isFull() bool { return e.outBytes >= fullBytes }
 // isTouched reports whether the batch being built has anything. It can without a record that was
 // read: visits wake up, and deadlines pass.
 func (e *engine) isTouched() bool {
-	return slices.ContainsFunc(e.order, func(p *partition) bool { return p.touched })
+	return slices.ContainsFunc(e.order, (*partition).isTouched)
 }
+
+// isTouched also counts changed state: even a duplicate, if it was forwarded, uses up a number of its writer.
+func (p *partition) isTouched() bool { return p.touched || len(p.state.dirty.keys) > 0 }
 
 // effects are records to be sent once a batch is committed.
 type effects struct {
@@ -550,8 +552,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 	b := &batch{number: e.building, effects: e.out}
 	f := flight{number: e.building}
 	for _, p := range e.order {
-		// A duplicate can change the state, too: one that was forwarded uses up a number of its writer.
-		if p.touched || len(p.state.dirty.keys) > 0 {
+		if p.isTouched() {
 			p.touched = false
 			emit := e.stateEmitter(p, &b.state)
 			p.state.flush(emit)

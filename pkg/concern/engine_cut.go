@@ -31,7 +31,6 @@ func (e *engine) cutAt(cut uint64) {
 func (p *partition) noteCut(cut uint64) {
 	if p.concern.retired == nil && cut > p.state.live[stateCut].GetCut().GetNumber() {
 		p.state.set(stateCut, cutRecord(cut))
-		p.touched = true
 	}
 }
 
@@ -39,5 +38,5 @@ func (p *partition) noteCut(cut uint64) {
 func (e *engine) position(p *partition, ask *rkcyv1.AskPosition) {
 	before := e.cut
 	e.cutAt(ask.GetCut())
-	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, Cut: before}, nil)
+	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, Cut: before, Held: len(p.holds) > 0}, nil)
 }

@@ -394,6 +394,7 @@ func TestSimulationFinds(t *testing.T) {
 		"answers before messages":       func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
 		"reads that overtake markers":   func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
 		"cuts that are not passed on":   func(s *sim) { s.cutsOff = true },
+		"cuts that ignore holds":        func(s *sim) { s.heldOff = true },
 		"state without stamps":          func(s *sim) { s.stampsOff = true },
 		"calls before the commit":       func(s *sim) { s.earlyCalls = true },
 		"calls of who is gone":          func(s *sim) { s.forgetful = true },

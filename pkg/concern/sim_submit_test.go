@@ -2,6 +2,7 @@ package concern
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -239,11 +240,7 @@ func (s *sim) redriveAgain() {
 // tried again.
 func (s *sim) interfere() {
 	if s.rng.IntN(3) == 0 {
-		s.cut++ // of which the others hear by what follows
-		c := simConcerns[s.rng.IntN(len(simConcerns))]
-		s.append([]kafka.Record{{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c)), Value: s.marshal(&rkcyv1.ProcessRecord{
-			Kind: &rkcyv1.ProcessRecord_AskPosition{AskPosition: &rkcyv1.AskPosition{Id: make([]byte, 16), ReplyTo: &rkcyv1.ReplyTo{}, Cut: s.cut}},
-		})}})
+		s.askPosition()
 		return
 	}
 	if len(s.order) == 0 || s.plain {
@@ -267,6 +264,42 @@ func (s *sim) tellAll(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
 		for p := range s.count(c) {
 			s.append([]kafka.Record{{Topic: s.topic(c), Partition: p, Value: s.marshal(r)}})
+		}
+	}
+}
+
+// simAsk is a question for the position of a partition.
+type simAsk struct {
+	tp     kafka.TopicPartition
+	clock  int
+	answer *rkcyv1.Response
+}
+
+// askPosition tells one partition of a new cut. The others hear of it by what follows.
+func (s *sim) askPosition() {
+	c := simConcerns[s.rng.IntN(len(simConcerns))]
+	tp := kafka.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
+	s.asks = append(s.asks, simAsk{tp: tp, clock: s.clock})
+	cut := uint64(len(s.asks))
+	ask := &rkcyv1.AskPosition{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, Cut: cut}
+	s.give(kafka.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_AskPosition{AskPosition: ask},
+	})})
+}
+
+// checkPosition fails if an earlier position should have counted a change that is committed only now.
+func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
+	for i, ask := range s.asks {
+		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Number <= ask.answer.GetChanges() ||
+			ask.tp != (kafka.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
+			continue
+		}
+		id := txn.ID(c.GetTxnId())
+		if x := s.txns[id]; x.answers > 0 && x.answered < ask.clock {
+			s.fail("position %d lacks a change of %v, which was answered before", i+1, id)
+		}
+		if c.GetCut() <= uint64(i) && (!ask.answer.GetHeld() || s.heldOff) {
+			s.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
 		}
 	}
 }

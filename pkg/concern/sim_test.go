@@ -2,6 +2,7 @@ package concern
 
 import (
 	"bytes"
+	"encoding/binary"
 	"flag"
 	"fmt"
 	"log/slog"
@@ -170,11 +171,12 @@ type sim struct {
 	holdsOff, entriesOff, snapshotMarkOff, stampsOff     bool
 	sealOff, orderOff, numbersOff, gapsOff, earlyAnswers bool
 	// indirect: nothing comes without the log.
-	indirect, overtakingOff bool
-	cutsOff, serialsOff     bool
-	earlyCalls, forgetful   bool
-	// cut is the last one, knownCut the last that an answer knew.
-	cut, knownCut uint64
+	indirect, overtakingOff      bool
+	cutsOff, heldOff, serialsOff bool
+	earlyCalls, forgetful        bool
+	// asks have made the cuts 1, 2, …; knownCut is the last that an answer knew.
+	asks     []simAsk
+	knownCut uint64
 	// readers: half of all transactions read one instance, also as sagas, which wait for no hold.
 	readers bool
 }
@@ -401,6 +403,7 @@ func (s *sim) remember(r kafka.Record) {
 	s.unmarshal(r.Value, c)
 	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	s.feed[tp] = append(s.feed[tp], c)
+	s.checkPosition(r, c)
 	at := concern + "/" + c.GetKey()
 	st := state{by: txn.ID(c.GetTxnId())}
 	if c.GetAfter().GetVersion() > 0 {
@@ -445,6 +448,7 @@ func (s *sim) respond(value []byte) {
 	s.unmarshal(value, r)
 	s.knownCut = max(s.knownCut, r.GetCut())
 	if r.GetPartition() != nil {
+		s.asks[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].answer = r
 		return
 	}
 	x := s.txns[txn.ID(r.GetTxnId())]

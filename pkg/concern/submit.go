@@ -67,6 +67,9 @@ func isDirect(r *kafka.Record) bool { return r.Offset < -1 }
 // which a read has to see an instance, how a transaction with the same idempotency key ended. What
 // cannot be worked on is looked at there, too.
 func (e *engine) overtakes(in *input) bool {
+	if in.fault == nil && in.other.GetAskPosition() != nil {
+		return len(in.part.holds) > 0 // a marker changes nothing without a hold
+	}
 	if in.fault != nil || in.visit == nil {
 		return true
 	}
