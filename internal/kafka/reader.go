@@ -56,6 +56,14 @@ func (r *Reader) open() error {
 	return nil
 }
 
+// openFollower returns the client for reads without an end.
+func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
+	if r.follower == nil {
+		r.follower, err = r.consumer(kafka.ConfigMap{})
+	}
+	return r.follower, err
+}
+
 // end returns the high watermark of a partition.
 func (r *Reader) end(ctx context.Context, tp TopicPartition) (int64, error) {
 	if err := r.open(); err != nil {
@@ -175,14 +183,10 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 		}
 		from = end
 	}
-	if r.follower == nil {
-		c, err := r.consumer(kafka.ConfigMap{})
-		if err != nil {
-			return err
-		}
-		r.follower = c
+	c, err := r.openFollower()
+	if err != nil {
+		return err
 	}
-	c := r.follower
 	if err := assign(c, tp, firstOffset(from)); err != nil {
 		return err
 	}

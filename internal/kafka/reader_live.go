@@ -22,11 +22,12 @@ const (
 // An offset that the log no longer has counts as OffsetBeginning. It has one
 // connection to each broker, for as long as it runs.
 func Live(ctx context.Context, cfg Config, from, until map[TopicPartition]int64, fn func([]Record) error) error {
-	cfg = cfg.WithDefaults()
-	if err := cfg.Validate(); err != nil {
+	r, err := NewReader(cfg)
+	if err != nil {
 		return err
 	}
-	return (&Reader{cfg: cfg}).readMany(ctx, from, until, 0, fn)
+	defer r.Close()
+	return r.readMany(ctx, from, until, 0, fn)
 }
 
 // FollowMany is Live for whoever has time: it gathers records for a moment before it gives
@@ -51,23 +52,24 @@ func (r *Reader) readMany(ctx context.Context, from, until map[TopicPartition]in
 	if g.done() {
 		return nil
 	}
-	settings := kafka.ConfigMap{}
+	var err error
 	if until != nil {
-		settings["enable.partition.eof"], settings["fetch.wait.max.ms"] = true, 10
+		err = r.open()
+		g.c = r.c
+	} else {
+		g.c, err = r.openFollower()
 	}
-	c, err := r.consumer(settings)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = c.Close() }()
-	g.c = c
+	defer func() { _ = g.c.Unassign() }()
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {
 		if _, open := g.left[tp]; open || until == nil { // else what is there was read already
 			tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(firstOffset(offset))})
 		}
 	}
-	if err := c.Assign(tps); err != nil {
+	if err := g.c.Assign(tps); err != nil {
 		return fmt.Errorf("stream: assign %d partitions: %w", len(tps), err)
 	}
 	for ctx.Err() == nil && !g.done() {

@@ -18,33 +18,30 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// snapshotReaders is how many storage partitions are read at once for a snapshot.
-const snapshotReaders = 4
-
-// readerPool keeps the readers of one snapshot for the next: connecting costs more than reading.
+// readerPool keeps the reader of one snapshot for the next: connecting costs more than reading.
 type readerPool struct {
 	mu     sync.Mutex
-	idle   []*kafka.Reader
+	idle   *kafka.Reader
 	closed bool
 }
 
 func (p *readerPool) get(log kafka.Config) (*kafka.Reader, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.idle) == 0 {
+	if p.idle == nil {
 		return kafka.NewReader(log)
 	}
-	r := p.idle[0]
-	p.idle = p.idle[1:]
+	r := p.idle
+	p.idle = nil
 	return r, nil
 }
 
 // put takes a reader back. One that has failed is not used again.
 func (p *readerPool) put(r *kafka.Reader, failure error) {
 	p.mu.Lock()
-	keep := failure == nil && !p.closed && len(p.idle) < snapshotReaders
+	keep := failure == nil && !p.closed && p.idle == nil
 	if keep {
-		p.idle = append(p.idle, r)
+		p.idle = r
 	}
 	p.mu.Unlock()
 	if !keep {
@@ -55,8 +52,8 @@ func (p *readerPool) put(r *kafka.Reader, failure error) {
 func (p *readerPool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, r := range p.idle {
-		r.Close()
+	if p.idle != nil {
+		p.idle.Close()
 	}
 	p.idle, p.closed = nil, true
 }
@@ -122,23 +119,18 @@ func (n *Node) tail(ctx context.Context, router *registry.Router, partitions []s
 	if err != nil {
 		return nil, moved(err)
 	}
-	var mu sync.Mutex
-	out := map[string][]*rkcyv1.Change{}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(snapshotReaders)
+	tails := map[kafka.TopicPartition]*storageTail{}
 	for p, end := range ends {
-		if end.GetChanges() <= marks[p].Number {
-			continue
-		}
-		g.Go(func() error {
-			changes, err := n.changes(ctx, kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}, marks[p], end.GetChanges(), cut)
-			mu.Lock()
-			defer mu.Unlock()
-			out[p.Concern] = append(out[p.Concern], changes...)
-			return err
-		})
+		tp := kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}
+		tails[tp] = &storageTail{concern: p.Concern, read: marks[p], last: end.GetChanges()}
 	}
-	return out, g.Wait()
+	reader, err := n.readers.get(n.cfg.log())
+	if err != nil {
+		return nil, err
+	}
+	changes, err := readTails(ctx, reader, tails, cut)
+	n.readers.put(reader, err)
+	return changes, err
 }
 
 // makeCut returns a new cut, and positions that count all changes before it.
@@ -174,35 +166,49 @@ func moved(err error) error {
 	return err
 }
 
-// changes reads those of a storage partition from a watermark on to a number, if they lie before a cut.
-func (n *Node) changes(ctx context.Context, tp kafka.TopicPartition, from kafka.Watermark, last, cut uint64) (out []*rkcyv1.Change, err error) {
-	reader, err := n.readers.get(n.cfg.log())
-	if err != nil {
-		return nil, err
-	}
-	defer func() { n.readers.put(reader, err) }()
-	var order kafka.Sequence
-	order.Begin(from.Number)
-	for next, number := from.Next, from.Number; number < last; {
-		// Each change has a record, so the log gets at least that long.
-		end := next + int64(last-number) //nolint:gosec // far below 2^63
-		next, err = reader.ReadUntil(ctx, tp, next, end, func(r kafka.Record) error {
-			if number >= last || !order.Take(&r) {
-				return nil
+// storageTail is the part of a storage partition that a snapshot needs.
+type storageTail struct {
+	concern string
+	read    kafka.Watermark
+	last    uint64 // number of its last change
+}
+
+// readTails returns the changes that lie before a cut, by Concern.
+func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
+	ctx, cancel := context.WithTimeout(ctx, txn.DefaultTimeout)
+	defer cancel()
+	out := map[string][]*rkcyv1.Change{}
+	take := func(records []kafka.Record) error {
+		for _, r := range records {
+			t := tails[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+			t.read.Next = r.Next()
+			if r.Number != t.read.Number+1 || r.Number > t.last {
+				continue
 			}
-			number = r.Number
+			t.read.Number = r.Number
 			c, err := changewire.Unmarshal(r.Value)
 			if err != nil {
-				return fmt.Errorf("%s[%d]@%d: %w", tp.Topic, tp.Partition, r.Offset, err)
+				return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 			}
 			if c.GetCut() < cut {
-				out = append(out, c)
+				out[t.concern] = append(out[t.concern], c)
 			}
-			return nil
-		})
-		if err != nil {
+		}
+		return nil
+	}
+	for ctx.Err() == nil {
+		from, until := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}
+		for tp, t := range tails {
+			if t.read.Number < t.last { // each change has a record; duplicates make it more
+				from[tp], until[tp] = t.read.Next, t.read.Next+int64(t.last-t.read.Number) //nolint:gosec // far below 2^63
+			}
+		}
+		if len(from) == 0 {
+			return out, nil
+		}
+		if err := reader.FollowMany(ctx, from, until, take); err != nil {
 			return nil, err
 		}
 	}
-	return out, nil
+	return nil, txn.Errorf(txn.CodeUnavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())
 }

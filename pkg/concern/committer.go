@@ -25,7 +25,7 @@ const (
 const (
 	roundTime     = 20 * time.Millisecond
 	roundTimeEach = time.Millisecond
-	roundTimeMax  = 100 * time.Millisecond
+	roundTimeMax  = 200 * time.Millisecond
 	roundCredit   = time.Second
 )
 

@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -405,6 +406,9 @@ func TestSimulationFinds(t *testing.T) {
 			for seed := uint64(1); seed <= 1000; seed++ {
 				if _, err := runSeed(t, seed, off); err != nil {
 					t.Logf("seed %d: %.300v", seed, err)
+					if strings.HasPrefix(err.Error(), "panic") {
+						t.Error("it crashed before a check could notice")
+					}
 					return
 				}
 			}

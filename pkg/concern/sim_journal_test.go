@@ -377,8 +377,8 @@ func (s *sim) readPartition(r *simRestore, c checkpoint) {
 	}
 }
 
-// deafen switches off what recognizes messages that come again, or too early.
-func (s *sim) deafen(in *input) {
+// dropNumbers switches off what recognizes messages that come again, or too early.
+func (s *sim) dropNumbers(e *engine, in *input) {
 	r := &in.record
 	if s.serialsOff {
 		r.Serial = 0
@@ -386,6 +386,9 @@ func (s *sim) deafen(in *input) {
 	last := in.part.heard[r.Writer]
 	if s.numbersOff && r.Number <= last.number && r.Offset != last.offset || s.gapsOff && r.Number > last.number+1 {
 		r.Number = 0
+		again := e.decode(*r) // a duplicate was not decoded
+		again.submission = in.submission
+		*in = *again
 	}
 }
 

@@ -568,7 +568,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	e.begin(s.now, nil)
 	s.call(w, calm)
 	for _, in := range inputs {
-		s.deafen(in)
+		s.dropNumbers(e, in)
 		if s.entriesOff {
 			clear(in.part.claims.entries)
 		}

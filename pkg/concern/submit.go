@@ -14,6 +14,8 @@ type submission struct {
 	edge   uint64
 	record kafka.Record
 	done   chan submitted
+	// asksOnly: it has only questions for the position, which nobody looks for in the log.
+	asksOnly bool
 }
 
 // submitted is what became of a submission.
@@ -91,13 +93,14 @@ func (e *engine) hop(in *input) {
 // decodeSubmitted adds what was submitted to the inputs. The last input of a submission has it.
 func (w *worker) decodeSubmitted(inputs []*input, s *submission) []*input {
 	w.builtBytes += len(s.record.Value)
+	s.asksOnly = true
 	for _, r := range kafka.Unpack(s.record) {
 		in := w.engine.decode(r)
 		if in == nil {
 			s.end(nil, kafka.ErrNotTaken)
 			return inputs
 		}
-		inputs = append(inputs, in)
+		inputs, s.asksOnly = append(inputs, in), s.asksOnly && in.other.GetAskPosition() != nil
 	}
 	inputs[len(inputs)-1].submission = s
 	return inputs
@@ -126,9 +129,11 @@ func (w *worker) refuse(tps []kafka.TopicPartition) {
 // copies returns the submitted records for the log, so that whoever looks there sees them, too. Their
 // numbers make them repeats.
 func (b *batch) copies() []kafka.Record {
-	out := make([]kafka.Record, len(b.submitted))
-	for i, s := range b.submitted {
-		out[i] = s.record
+	out := make([]kafka.Record, 0, len(b.submitted))
+	for _, s := range b.submitted {
+		if !s.asksOnly {
+			out = append(out, s.record)
+		}
 	}
 	return out
 }
