@@ -38,7 +38,7 @@ test-all: ## everything that takes longer, in slices; SLICE=kafka-core for one, 
 
 .PHONY: simulate
 simulate: ## the deterministic simulation, 10,000 seeds
-	$(GO) test ./pkg/concern -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m
+	$(GO) test ./internal/processor -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m
 
 DURATION ?= 5m
 SEED ?=

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 )
 
 //go:embed platform.yaml
@@ -48,6 +49,7 @@ func application() platform.Application {
 		},
 		Migrations:   db.Migrations(),
 		PlatformFile: platformFile,
+		Embedded:     embedded.Servers{},
 	}
 	app.Commands = []*cobra.Command{sim.NewCommand(app.Mappings())}
 	return app

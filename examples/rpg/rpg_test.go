@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -174,7 +175,7 @@ func TestTradesSurvive(t *testing.T) {
 	cast(within(t), t, client, characters)
 	p.Inject(rpgv1.CharacterConcern, "CreditFunds", func(ctx concern.Context) error {
 		if ctx.Key() == "c3" {
-			return txn.Errorf(txn.CodeFailedPrecondition, "c3 takes nothing")
+			return txn.Errorf(errcode.FailedPrecondition, "c3 takes nothing")
 		}
 		return nil
 	})

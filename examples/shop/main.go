@@ -18,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 )
 
 //go:embed platform.yaml
@@ -52,6 +53,7 @@ func application(partners partner.Client) platform.Application {
 		},
 		Migrations:   db.Migrations(),
 		PlatformFile: platformFile,
+		Embedded:     embedded.Servers{},
 		Commands:     []*cobra.Command{fake()},
 	}
 }

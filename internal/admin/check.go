@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -164,7 +165,7 @@ func first(errs ...error) error {
 }
 
 func invalid(field, format string, args ...any) error {
-	return txn.Errorf(txn.CodeInvalidArgument, "%s: %s", field, fmt.Sprintf(format, args...))
+	return txn.Errorf(errcode.InvalidArgument, "%s: %s", field, fmt.Sprintf(format, args...))
 }
 
 // transactionID refuses what is not an id; "" is none.
@@ -241,7 +242,7 @@ const (
 func PageSize(size int32) (int, error) {
 	switch {
 	case size < 0 || size > MaxPage:
-		return 0, txn.Errorf(txn.CodeInvalidArgument, "page_size is %d; allowed are 1 to %d", size, MaxPage)
+		return 0, txn.Errorf(errcode.InvalidArgument, "page_size is %d; allowed are 1 to %d", size, MaxPage)
 	case size == 0:
 		return DefaultPage, nil
 	}
@@ -257,7 +258,7 @@ func pageBounds(size int32, token string) (from, to int, err error) {
 	}
 	if token != "" {
 		if from, err = strconv.Atoi(token); err != nil || from < 0 || from > math.MaxInt32 {
-			return 0, 0, txn.Errorf(txn.CodeInvalidArgument, "page_token is not one that was given out")
+			return 0, 0, txn.Errorf(errcode.InvalidArgument, "page_token is not one that was given out")
 		}
 	}
 	return from, from + wanted, nil

@@ -6,7 +6,7 @@
 //	status, err := s.GetStatus(ctx, &adminv1.GetStatusRequest{})
 //
 // Whatever changes something is written to the audit log on the platform topic before
-// it is done, and how it ended afterwards. Errors have CodeUnavailable while the
+// it is done, and how it ended afterwards. Errors have errcode.Unavailable while the
 // brokers are away.
 //
 // The package knows topics and the published configuration. It must not know edges

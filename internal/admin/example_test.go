@@ -6,19 +6,21 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 // Pauses a Concern of a platform that runs on local brokers.
 func ExampleService_Pause() {
-	_ = func(ctx context.Context, cfg registry.Config) error {
+	_ = func(ctx context.Context, cfg platformfile.Config) error {
 		log := kafka.Config{Bootstrap: "127.0.0.1:9092"}
 		version, err := registry.Current(ctx, log, cfg.Names())
 		if err != nil {
 			return err
 		}
-		s := admin.New(admin.Config{Log: log, Router: registry.NewRouter(version.GetConfig())})
+		s := admin.New(admin.Config{Log: log, Router: topology.NewRouter(version.GetConfig())})
 		_, err = s.Pause(ctx, &adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "player"}, Reason: "bad release"})
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -114,7 +114,7 @@ func (s *Service) places(ctx context.Context, concern, key string) (list []place
 	}
 	names := s.Router.Names()
 	of := func(generation uint32, partitions int32) place {
-		return place{generation: generation, at: kafka.TopicPartition{Topic: names.Of(concern, registry.KindStorage, generation), Partition: kafka.PartitionFor([]byte(key), partitions)}}
+		return place{generation: generation, at: kafka.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: kafka.PartitionFor([]byte(key), partitions)}}
 	}
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {

@@ -11,7 +11,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -21,8 +24,8 @@ func (s *Service) checkInstance(concern, key string) error {
 	if _, err := s.concern(concern); err != nil {
 		return err
 	}
-	if err := txn.CheckKey(key); err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+	if err := txnplan.CheckKey(key); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return nil
 }
@@ -33,7 +36,7 @@ func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRe
 		return nil, err
 	}
 	if s.List == nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "the primary database is needed to list instances, and cannot be asked here")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the primary database is needed to list instances, and cannot be asked here")
 	}
 	if err := s.Types.searchable(in.GetConcern(), in.GetFilter()+" "+in.GetOrderBy()); err != nil {
 		return nil, err
@@ -71,8 +74,8 @@ func (t Types) searchable(concern, text string) error {
 			if f == nil {
 				break
 			}
-			if txn.Sensitive(f) {
-				return txn.Errorf(txn.CodePermissionDenied, "%s is sensitive, so it cannot be searched here; if it is meant as a value, put it in quotes", path)
+			if sensitive.Field(f) {
+				return txn.Errorf(errcode.PermissionDenied, "%s is sensitive, so it cannot be searched here; if it is meant as a value, put it in quotes", path)
 			}
 			d = f.Message()
 		}
@@ -144,9 +147,9 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	}
 	switch nothing := committed == nil && len(waiting) == 0 && change.offset < 0; {
 	case nothing && !known:
-		return nil, txn.Errorf(txn.CodeUnavailable, "what was read of the change feed has nothing of %s %q, and the primary database cannot be asked here", concern, key)
+		return nil, txn.Errorf(errcode.Unavailable, "what was read of the change feed has nothing of %s %q, and the primary database cannot be asked here", concern, key)
 	case nothing:
-		return nil, txn.Errorf(txn.CodeNotFound, "%s %q does not exist", concern, key)
+		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
 	}
 	return out, nil
 }
@@ -226,8 +229,8 @@ func paths(a, b any, say func(path, a, b string) string) []string {
 }
 
 func masksDiffer(a, b any) bool {
-	one, ok := a.(txn.Mask)
-	other, too := b.(txn.Mask)
+	one, ok := a.(sensitive.Mask)
+	other, too := b.(sensitive.Mask)
 	return ok && too && one != other
 }
 

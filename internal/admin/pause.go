@@ -5,9 +5,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -46,7 +51,7 @@ func (s *Service) Resume(ctx context.Context, in *adminv1.PauseRequest) (*adminv
 	if len(paused) == 0 {
 		paused = []string{"nothing"}
 	}
-	return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s is not paused; paused is %s", text, strings.Join(paused, ", "))
+	return nil, txn.Errorf(errcode.FailedPrecondition, "%s is not paused; paused is %s", text, strings.Join(paused, ", "))
 }
 
 func (s *Service) pause(ctx context.Context, reason, action string, scope *rkcyv1.PauseScope) (*adminv1.PauseResponse, error) {
@@ -84,11 +89,11 @@ func (s *Service) checkScope(scope *rkcyv1.PauseScope) error {
 	if t := scope.GetTarget(); t != "" {
 		var known []string
 		for _, k := range p.GetConcerns() {
-			known = append(known, registry.Readers(p, k)...)
+			known = append(known, topology.Readers(p, k)...)
 		}
 		slices.Sort(known)
 		if known = slices.Compact(known); !slices.Contains(known, t) {
-			return txn.Errorf(txn.CodeInvalidArgument, "platform %s has no storage target or consumer %q%s; it has %s", p.GetName(), t,
+			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or consumer %q%s; it has %s", p.GetName(), t,
 				suggest.Hint(t, known), strings.Join(known, ", "))
 		}
 		return nil
@@ -104,7 +109,7 @@ func (s *Service) checkScope(scope *rkcyv1.PauseScope) error {
 		return err
 	}
 	if n := scope.GetPartition(); n >= k.GetPartitions() {
-		return txn.Errorf(txn.CodeInvalidArgument, "Concern %s has no partition %d; it has 0 to %d", k.GetName(), n, k.GetPartitions()-1)
+		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; it has 0 to %d", k.GetName(), n, k.GetPartitions()-1)
 	}
 	return nil
 }
@@ -119,6 +124,50 @@ func (s *Service) concern(name string) (*rkcyv1.ConcernConfig, error) {
 		}
 		known = append(known, k.GetName())
 	}
-	return nil, txn.Errorf(txn.CodeInvalidArgument, "platform %s has no Concern %q%s; it has %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
-		With(txn.DetailConcern, name)
+	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; it has %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
+		With(errdetail.Concern, name)
+}
+
+// Skip implements adminv1.PlatformServiceServer.
+func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.SkipResponse, error) {
+	if err := Check(in); err != nil {
+		return nil, err
+	}
+	failing, err := s.failing(ctx, in.GetConsumer())
+	if err != nil {
+		return nil, err
+	}
+	at := slices.IndexFunc(failing, func(c *adminv1.SkippableChange) bool { return c.GetId() == in.GetId() })
+	if at < 0 {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "consumer %q does not fail at change %q; the status names those at which it does", in.GetConsumer(), in.GetId())
+	}
+	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetConsumer(), in.GetId()), nil); err != nil {
+		return nil, err
+	}
+	return &adminv1.SkipResponse{Failing: slices.Delete(failing, at, at+1)}, nil
+}
+
+// failing returns the first change of each partition that a consumer fails at.
+func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.SkippableChange, err error) {
+	brokers, err := kafka.NewAdmin(s.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer brokers.Close()
+	names := s.Router.Names()
+	for _, c := range s.Router.Config().GetConcerns() {
+		if topology.ConsumerOf(c, name) == nil {
+			continue
+		}
+		at, err := brokers.GroupPositions(ctx, names.StorageGroup(c.GetName(), name), partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions()))
+		if err != nil {
+			return nil, unavailable(err)
+		}
+		for _, p := range at {
+			if note, _ := consumer.ParseNote(p.Note); note.Failing > 0 {
+				out = append(out, &adminv1.SkippableChange{Concern: c.GetName(), Key: note.Key, Id: note.ID, Error: note.Error})
+			}
+		}
+	}
+	return out, nil
 }

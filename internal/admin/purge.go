@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -38,7 +39,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 		age := retention
 		if olderThan > 0 {
 			if age = olderThan; kind != "error" && (retention < 0 || age < retention) {
-				faults = append(faults, fmt.Sprintf("topic %s keeps records for %v, so those older than %v cannot go", topic, registry.RetentionText(retention.Milliseconds()), age))
+				faults = append(faults, fmt.Sprintf("topic %s keeps records for %v, so those older than %v cannot go", topic, quantity.RetentionText(retention.Milliseconds()), age))
 			}
 		}
 		out = append(out, purgeable{topic: topic, partitions: partitions, age: age, group: group})
@@ -55,7 +56,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 		add("response", names.ResponseTopic(), config.GetEdgeSlots(), time.Hour, "")
 	}
 	if len(faults) > 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s", strings.Join(faults, "; "))
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s", strings.Join(faults, "; "))
 	}
 	return out, nil
 }

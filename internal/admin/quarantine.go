@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -154,7 +155,7 @@ func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*a
 	case err != nil && !errors.Is(err, errEnough):
 		return nil, unavailable(err)
 	case found == nil:
-		return nil, txn.Errorf(txn.CodeNotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), in.GetOffset())
+		return nil, txn.Errorf(errcode.NotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), in.GetOffset())
 	}
 	return found, nil
 }

@@ -10,8 +10,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,14 +24,14 @@ import (
 type lab struct {
 	t *testing.T
 	*Service
-	names    registry.Names
+	names    topology.Names
 	producer *kafka.Producer
 }
 
 func newLab(t *testing.T) *lab {
 	t.Helper()
 	log := kafkatest.Config(t)
-	update, err := registry.PrepareUpdate(t.Context(), log, registry.Config{File: &platformv1.File{
+	update, err := rollout.PrepareUpdate(t.Context(), log, platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("inspect")), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("thing"), Partitions: new(int32(1))}, {Name: new("other"), Partitions: new(int32(1))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new("postgres://nobody@127.0.0.1/none")}}},
@@ -40,7 +43,7 @@ func newLab(t *testing.T) *lab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	router := registry.NewRouter(published.GetConfig())
+	router := topology.NewRouter(published.GetConfig())
 	l := &lab{t: t, Service: New(Config{Log: log, Router: router, Types: types()}), names: router.Names()}
 	if l.producer, err = kafka.NewProducer(log); err != nil {
 		t.Fatal(err)
@@ -118,7 +121,7 @@ func TestQuarantined(t *testing.T) {
 	if err != nil || one.GetDone() != doneDiscarded || one.GetRecord() == nil || decoded != 1 {
 		t.Errorf("one: %+v, %v, decoded %d", one, err, decoded)
 	}
-	for offset, code := range map[int64]txn.Code{-1: txn.CodeInvalidArgument, all + 1: txn.CodeNotFound, all + 100: txn.CodeNotFound} { // behind them are notes
+	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // behind them are notes
 		if none, err := l.GetError(t.Context(), &adminv1.GetErrorRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
 			t.Errorf("at %d: %+v, %v", offset, none, err)
 		}

@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -67,7 +68,7 @@ func (d *Decoder) Brief(r kafka.Record) *Record {
 }
 
 func (d *Decoder) remember(t *rkcyv1.Transaction) {
-	id, err := txn.IDFromBytes(t.GetId())
+	id, err := protocol.IDFromBytes(t.GetId())
 	if err != nil {
 		return
 	}
@@ -84,24 +85,24 @@ func (d *Decoder) remember(t *rkcyv1.Transaction) {
 // Decode returns what a record says. It never fails: one that cannot be decoded says so.
 func (d *Decoder) Decode(r kafka.Record) *Record {
 	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteOn: -1}
-	_, _, concern, kind, _, ok := registry.ParseTopic(r.Topic)
+	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
 		e.What, e.Text = "undecodable", "the topic is not one of a platform"
 		return e
 	}
 	e.Kind = string(kind)
-	if kind != registry.KindResponse && kind != registry.KindPlatform && kind != registry.KindConfig {
+	if kind != topology.KindResponse && kind != topology.KindPlatform && kind != topology.KindConfig {
 		e.Concern = concern
 	}
 	switch kind {
-	case registry.KindProcess:
+	case topology.KindProcess:
 		m := &rkcyv1.ProcessRecord{}
 		if d.unmarshal(e, r.Value, m) {
 			d.process(e, m)
 		}
-	case registry.KindState:
+	case topology.KindState:
 		d.state(e, r)
-	case registry.KindStorage:
+	case topology.KindStorage:
 		m := &rkcyv1.Change{}
 		if d.unmarshal(e, r.Value, m) {
 			e.What, e.TxnId, e.Key = "change", idText(m.GetTxnId()), m.GetKey()
@@ -111,17 +112,17 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 			}
 			d.expand(e, m, nil)
 		}
-	case registry.KindError:
+	case topology.KindError:
 		m := &rkcyv1.Quarantined{}
 		if d.unmarshal(e, r.Value, m) {
 			d.quarantine(e, m)
 		}
-	case registry.KindResponse:
+	case topology.KindResponse:
 		m := &rkcyv1.Response{}
 		if d.unmarshal(e, r.Value, m) {
 			d.response(e, m)
 		}
-	case registry.KindPlatform:
+	case topology.KindPlatform:
 		if string(r.Key) != "config" {
 			d.platformRecord(e, r)
 			break
@@ -131,7 +132,7 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 			e.What, e.Text = "version", fmt.Sprintf("%d, by %s", m.GetVersion(), m.GetAuthor())
 			d.expand(e, m, nil)
 		}
-	case registry.KindConfig:
+	case topology.KindConfig:
 		m := &rkcyv1.ConfigVersion{}
 		if d.unmarshal(e, r.Value, m) {
 			e.What, e.Text = "version", fmt.Sprintf("%d: %d instances of %s, by %s", m.GetVersion(), len(m.GetInstances()), m.GetConcern(), m.GetAuthor())
@@ -281,8 +282,8 @@ func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
 		e.What = "refusal"
 	}
 	e.Text = outcomeText(m)
-	id, _ := txn.IDFromBytes(m.GetTxnId())
-	if original, err := txn.IDFromBytes(m.GetOriginalTxnId()); err == nil {
+	id, _ := protocol.IDFromBytes(m.GetTxnId())
+	if original, err := protocol.IDFromBytes(m.GetOriginalTxnId()); err == nil {
 		e.Text += ", as " + original.String()
 		id = original
 	}
@@ -413,7 +414,7 @@ func stateKeyText(key []byte) (text, id string) {
 }
 
 func idText(b []byte) string {
-	id, err := txn.IDFromBytes(b)
+	id, err := protocol.IDFromBytes(b)
 	if err != nil {
 		return ""
 	}
@@ -422,7 +423,7 @@ func idText(b []byte) string {
 
 // text returns bytes that are usually text.
 func text(b []byte) string {
-	if id, err := txn.IDFromBytes(b); err == nil && !utf8.Valid(b) {
+	if id, err := protocol.IDFromBytes(b); err == nil && !utf8.Valid(b) {
 		return id.String()
 	}
 	return strings.ToValidUTF8(string(b), "\uFFFD")

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -25,7 +25,7 @@ func types() Types {
 	return Types{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: own, Result: own}}
 }
 
-func topic(kind registry.Kind) string { return registry.TopicName("p", "e", "thing", kind, 1) }
+func topic(kind topology.Kind) string { return topology.TopicName("p", "e", "thing", kind, 1) }
 
 func entry(t testing.TB, owner string) []byte {
 	return marshal(t, &rkcyv1.UniqueEntry{Value: "v", Owner: owner})
@@ -49,22 +49,22 @@ func TestDecodeBytes(t *testing.T) {
 		Txn: transaction, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{Value: entry(t, "result"), Version: 4}},
 	}}}
 	for _, c := range []struct {
-		kind  registry.Kind
+		kind  topology.Kind
 		value proto.Message
 		what  string
 		key   string
 		words []string
 	}{
-		{registry.KindProcess, visit, "visit", "b", []string{`"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
-		{registry.KindResponse, &rkcyv1.Response{TxnId: id[:], Results: []*rkcyv1.StepResult{{Value: entry(t, "answered")}}}, "answer", "", []string{`"owner":"answered"`}},
-		{registry.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "refusal", "", []string{"gone"}},
-		{registry.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
-		{registry.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
-		{registry.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{TxnId: id[:], Key: "a", Pending: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "hold", "a", []string{`"owner":"pending"`}},
-		{registry.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, StateStuck, "b", []string{`"owner":"payload"`}},
-		{registry.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "quarantined", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
-		{registry.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
-		{registry.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
+		{topology.KindProcess, visit, "visit", "b", []string{`"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
+		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Results: []*rkcyv1.StepResult{{Value: entry(t, "answered")}}}, "answer", "", []string{`"owner":"answered"`}},
+		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "refusal", "", []string{"gone"}},
+		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
+		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{TxnId: id[:], Key: "a", Pending: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "hold", "a", []string{`"owner":"pending"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, StateStuck, "b", []string{`"owner":"payload"`}},
+		{topology.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "quarantined", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
+		{topology.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
+		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
 		e := d.Decode(kafka.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
 		raw, err := json.Marshal(e.GetRecord().AsInterface())
@@ -84,14 +84,14 @@ func TestDecodeBytes(t *testing.T) {
 
 // Every kind of record can be decoded, as each release has written it.
 func TestDecodeRecorded(t *testing.T) {
-	files, err := filepath.Glob("../../pkg/concern/testdata/wire/*.pb")
+	files, err := filepath.Glob("../../internal/processor/testdata/wire/*.pb")
 	if err != nil || len(files) < 10 {
 		t.Fatalf("%d recorded records, %v", len(files), err)
 	}
 	for _, file := range files {
-		kind := map[string]registry.Kind{
-			"process": registry.KindProcess, "state": registry.KindState, "change": registry.KindStorage, "response": registry.KindResponse,
-			"quarantined": registry.KindError, "platform": registry.KindPlatform, "version": registry.KindPlatform, "config": registry.KindConfig,
+		kind := map[string]topology.Kind{
+			"process": topology.KindProcess, "state": topology.KindState, "change": topology.KindStorage, "response": topology.KindResponse,
+			"quarantined": topology.KindError, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
 			continue // a payload

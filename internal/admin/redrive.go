@@ -14,7 +14,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -34,7 +37,7 @@ func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
 	in = proto.CloneOf(in)
 	in.Limit = cmp.Or(in.GetLimit(), defaultBulk)
 	in.Rate = cmp.Or(in.GetRate(), defaultRate)
-	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), txn.DefaultTimeout.Milliseconds())
+	in.DeadlineMs = cmp.Or(in.GetDeadlineMs(), protocol.DefaultTimeout.Milliseconds())
 	return in
 }
 
@@ -59,8 +62,8 @@ func pick(in *adminv1.RedriveRequest, all []*quarantined) ([]*quarantined, error
 		out = append(out, q)
 	}
 	if len(missing) > 0 {
-		return nil, txn.Errorf(txn.CodeNotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), missing[0]).
-			With(txn.DetailConcern, in.GetConcern())
+		return nil, txn.Errorf(errcode.NotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), missing[0]).
+			With(errdetail.Concern, in.GetConcern())
 	}
 	slices.SortFunc(out, (*quarantined).compare)
 	return out, nil
@@ -261,7 +264,7 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
-			return nil, txn.Errorf(txn.CodeDeadlineExceeded, "the time is over before record %s was sent", r.place())
+			return nil, txn.Errorf(errcode.DeadlineExceeded, "the time is over before record %s was sent", r.place())
 		}
 	}
 	d.last = time.Now()
@@ -350,8 +353,8 @@ func (d *redriver) awaitEnd(ctx context.Context, r, earlier *quarantined, id txn
 	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_REFUSED:
 	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its answer was deleted
 	default:
-		return txn.Errorf(txn.CodeFailedPrecondition, "record %s is older, shares an instance, and was redriven as transaction %v, whose end is not known: it is %s",
-			earlier.place(), id, StateText(state)).With(txn.DetailConcern, r.concern), nil
+		return txn.Errorf(errcode.FailedPrecondition, "record %s is older, shares an instance, and was redriven as transaction %v, whose end is not known: it is %s",
+			earlier.place(), id, StateText(state)).With(errdetail.Concern, r.concern), nil
 	}
 	return nil, nil
 }
@@ -365,7 +368,7 @@ func (d *redriver) end(ctx context.Context, id txn.ID, limit time.Duration) (adm
 		return 0, nil, err
 	}
 	if s.GetError() != nil {
-		return s.GetState(), txn.FromProto(s.GetError()), nil
+		return s.GetState(), protocol.ErrorFromProto(s.GetError()), nil
 	}
 	return s.GetState(), nil, nil
 }

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -16,7 +16,7 @@ import (
 // that a processor takes, at a place that there is.
 func FuzzErrorLog(f *testing.F) {
 	for _, pattern := range []string{"quarantined*.pb", "process*.pb"} {
-		files, err := filepath.Glob("../../pkg/concern/testdata/wire/" + pattern)
+		files, err := filepath.Glob("../../internal/processor/testdata/wire/" + pattern)
 		if err != nil || len(files) == 0 {
 			f.Fatalf("no recordings: %v", err)
 		}
@@ -65,8 +65,8 @@ func FuzzErrorLog(f *testing.F) {
 				if err := proto.Unmarshal(out.Value, pr); err != nil {
 					t.Error(err)
 				}
-				if v := pr.GetVisit(); v != nil && txn.CheckVisit(v) != nil {
-					t.Errorf("%v would be quarantined again: %v", v, txn.CheckVisit(v))
+				if v := pr.GetVisit(); v != nil && protocol.CheckVisit(v) != nil {
+					t.Errorf("%v would be quarantined again: %v", v, protocol.CheckVisit(v))
 				}
 			}
 		}

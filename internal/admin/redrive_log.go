@@ -10,8 +10,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,13 +33,13 @@ type quarantined struct {
 	visit *rkcyv1.Visit
 	other *rkcyv1.ProcessRecord
 	fault error
-	age   txn.Age
+	age   protocol.Age
 	on    []instance
 }
 
 // newQuarantined reads what is in a quarantined record.
 func newQuarantined(concern string, offset int64, q *rkcyv1.Quarantined) *quarantined {
-	r := &quarantined{concern: concern, offset: offset, q: q, age: txn.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
+	r := &quarantined{concern: concern, offset: offset, q: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
 		r.visit = &rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}
 		r.check()
@@ -51,7 +53,7 @@ func newQuarantined(concern string, offset int64, q *rkcyv1.Quarantined) *quaran
 		}
 		return r
 	}
-	r.age = txn.AgeOf(r.visit.GetTxn())
+	r.age = protocol.AgeOf(r.visit.GetTxn())
 	for _, s := range r.visit.GetTxn().GetSteps() {
 		if at := (instance{s.GetConcern(), s.GetKey()}); !slices.Contains(r.on, at) {
 			r.on = append(r.on, at)
@@ -61,11 +63,11 @@ func newQuarantined(concern string, offset int64, q *rkcyv1.Quarantined) *quaran
 }
 
 func (r *quarantined) check() {
-	if err := txn.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
+	if err := protocol.CheckWire(r.visit.GetTxn()); err != nil && !failpoint.Off(failpoint.WireCheck) {
 		r.fault = err
 		return
 	}
-	r.fault = txn.CheckVisit(r.visit)
+	r.fault = protocol.CheckVisit(r.visit)
 }
 
 // read reads the record as it was on its process topic.
@@ -84,14 +86,14 @@ func (r *quarantined) read() {
 		r.check()
 		return
 	case *rkcyv1.ProcessRecord_Marker:
-		_, r.fault = txn.IDFromBytes(k.Marker.GetTxnId())
+		_, r.fault = protocol.IDFromBytes(k.Marker.GetTxnId())
 	case *rkcyv1.ProcessRecord_Cancel:
-		_, r.fault = txn.IDFromBytes(k.Cancel.GetTxnId())
+		_, r.fault = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.ProcessRecord_Retry:
-		_, r.fault = txn.IDFromBytes(k.Retry.GetTxnId())
+		_, r.fault = protocol.IDFromBytes(k.Retry.GetTxnId())
 	case *rkcyv1.ProcessRecord_Outcome, *rkcyv1.ProcessRecord_Related:
 	default:
-		r.fault = txn.Errorf(txn.CodeInvalidArgument, "a record of a kind that is not known here")
+		r.fault = txn.Errorf(errcode.InvalidArgument, "a record of a kind that is not known here")
 	}
 	if r.fault == nil {
 		r.other = pr
@@ -146,7 +148,7 @@ func (r *quarantined) shares(o *quarantined) (instance, bool) {
 
 // errorLog is what the error topics have, up to where they were read.
 type errorLog struct {
-	names  registry.Names
+	names  topology.Names
 	topics map[string]string // Concern by topic
 	next   map[string]int64  // by topic
 	all    []*quarantined
@@ -161,7 +163,7 @@ type numbered struct {
 }
 
 func newErrorLog(p *rkcyv1.PlatformConfig) *errorLog {
-	l := &errorLog{names: registry.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, at: map[string]map[int64]*quarantined{}, had: map[numbered]*quarantined{}}
+	l := &errorLog{names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, at: map[string]map[int64]*quarantined{}, had: map[numbered]*quarantined{}}
 	for _, c := range p.GetConcerns() {
 		l.topics[l.names.ErrorTopic(c.GetName())] = c.GetName()
 		l.at[c.GetName()] = map[int64]*quarantined{}

@@ -11,8 +11,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,7 +23,7 @@ import (
 // plan decides what may be done with quarantined records. It is pure: the log and
 // the time come in.
 type plan struct {
-	router  *registry.Router
+	router  *topology.Router
 	now     time.Time
 	timeout time.Duration // of a transaction that starts again
 }
@@ -49,7 +52,7 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 }
 
 // redriveMemory is how long after its beginning a redrive can be repeated. Processors remember
-// for 48 h what they have taken (pkg/concern/engine_heard.go); clocks may differ.
+// for 48 h what they have taken (internal/processor/engine_dedupe.go); clocks may differ.
 const redriveMemory = 24 * time.Hour
 
 // once returns the header by which processors know a record that comes again. The id is the same
@@ -73,14 +76,14 @@ func (r *quarantined) errDone() *txn.Error {
 	case r.begun():
 		what = "a redrive was begun by %s, and is not confirmed yet: %s; if it was interrupted, redrive the record again, which does nothing twice"
 	}
-	return txn.Errorf(txn.CodeFailedPrecondition, what, r.done.GetAuthor(), r.done.GetReason()).With(txn.DetailConcern, r.concern)
+	return txn.Errorf(errcode.FailedPrecondition, what, r.done.GetAuthor(), r.done.GetReason()).With(errdetail.Concern, r.concern)
 }
 
 // prepare returns what is to be sent for a record, or why it cannot be redriven at
 // all.
 func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 	refuse := func(format string, args ...any) (*sending, *txn.Error) {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, format, args...).With(txn.DetailConcern, r.concern)
+		return nil, txn.Errorf(errcode.FailedPrecondition, format, args...).With(errdetail.Concern, r.concern)
 	}
 	if r.done != nil && !r.begun() {
 		return nil, r.errDone()
@@ -127,14 +130,14 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 // again starts a transaction that had no effect from its first step, as a new one of
 // the same age.
 func (p plan) again(r *quarantined) (*sending, *txn.Error) {
-	was := txn.Submitted(r.visit.GetTxn())
+	was := protocol.Submitted(r.visit.GetTxn())
 	t := proto.CloneOf(was)
 	id := RedrivenID(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.ReplyTo = &rkcyv1.ReplyTo{} // nobody waits, but the answer can be looked up
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
-	concern, key := txn.Instance(v)
+	concern, key := protocol.Instance(v)
 	topic, partition, err := p.router.Route(concern, key)
 	if err != nil {
 		return nil, txn.AsError(err)
@@ -146,7 +149,7 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 	}
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeInternal, "transaction: %w", err)
+		return nil, txn.Errorf(errcode.Internal, "transaction: %w", err)
 	}
 	return &sending{
 		records: []kafka.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: value, Headers: r.once(p.router.Names().ErrorTopic(r.concern))}},
@@ -165,11 +168,11 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	switch {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
-		if concern, key = txn.Instance(r.visit); r.visit.GetClaim() {
-			concern, key = p.router.IdempotencyHome(), txn.HomeKey(r.visit.GetTxn().GetIdempotency().GetKey())
+		if concern, key = protocol.Instance(r.visit); r.visit.GetClaim() {
+			concern, key = p.router.IdempotencyHome(), protocol.HomeKey(r.visit.GetTxn().GetIdempotency().GetKey())
 		}
 	case r.other.GetOutcome() != nil:
-		key = txn.HomeKey(r.other.GetOutcome().GetKey())
+		key = protocol.HomeKey(r.other.GetOutcome().GetKey())
 	case r.other.GetRelated() != nil:
 		key = r.other.GetRelated().GetParent()
 	default: // a marker, a cancel, a retry: it is about a transaction, and may come twice
@@ -200,7 +203,7 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 func (p plan) toSource(r *quarantined) (*sending, *txn.Error) {
 	value, err := proto.Marshal(r.q)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeInternal, "record: %w", err)
+		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
 	names := p.router.Names()
 	return &sending{records: []kafka.Record{{Topic: names.SourceTopic(), Key: r.q.GetKey(), Value: value, Headers: r.once(names.ErrorTopic(r.concern))}}}, nil
@@ -221,8 +224,8 @@ func (p plan) turn(all []*quarantined, r *quarantined) (after []*quarantined, he
 			if o.begun() {
 				how = "which was begun and not confirmed, or both together"
 			}
-			return nil, txn.Errorf(txn.CodeFailedPrecondition,
-				"record %s is older and is on %s %q, too: redrive that one first, %s", o.place(), at.concern, at.key, how).With(txn.DetailConcern, r.concern)
+			return nil, txn.Errorf(errcode.FailedPrecondition,
+				"record %s is older and is on %s %q, too: redrive that one first, %s", o.place(), at.concern, at.key, how).With(errdetail.Concern, r.concern)
 		case o.done != nil && !o.done.GetDiscarded():
 			after = append(after, o)
 		}
@@ -233,7 +236,7 @@ func (p plan) turn(all []*quarantined, r *quarantined) (after []*quarantined, he
 // became returns the transaction that a redriven record has become; false if it has none
 // whose end could be known.
 func (r *quarantined) became() (txn.ID, bool) {
-	if id, err := txn.IDFromBytes(r.done.GetTxnId()); err == nil {
+	if id, err := protocol.IDFromBytes(r.done.GetTxnId()); err == nil {
 		return id, true
 	}
 	if r.visit == nil {
@@ -246,7 +249,7 @@ func (r *quarantined) became() (txn.ID, bool) {
 func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (kafka.Record, error) {
 	value, err := proto.Marshal(&rkcyv1.Quarantined{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
-		return kafka.Record{}, txn.Errorf(txn.CodeInvalidArgument, "the note on the record: %w", err)
+		return kafka.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
 	}
 	return kafka.Record{Topic: p.router.Names().ErrorTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
 }

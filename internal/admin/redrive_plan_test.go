@@ -11,8 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -26,7 +28,7 @@ func testConfig() *rkcyv1.PlatformConfig {
 var quarantineTime = time.UnixMilli(1_800_000_000_000)
 
 func testPlan() plan {
-	return plan{router: registry.NewRouter(testConfig()), now: quarantineTime.Add(time.Hour), timeout: time.Minute}
+	return plan{router: topology.NewRouter(testConfig()), now: quarantineTime.Add(time.Hour), timeout: time.Minute}
 }
 
 // transaction makes one with a visit to each instance, submitted so many ms after
@@ -111,7 +113,7 @@ func TestRefusedStartsAgainAsNew(t *testing.T) {
 			t.Fatal(err)
 		}
 		v := pr.GetVisit()
-		if err := txn.CheckVisit(v); err != nil {
+		if err := protocol.CheckVisit(v); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		got := v.GetTxn()
@@ -132,12 +134,12 @@ func TestWhatIsNotRedriven(t *testing.T) {
 	broken := refused(transaction(0, "alpha/a"))
 	broken.Txn.Visits = nil
 	next := transaction(0, "alpha/a")
-	next.Wire = txn.WireVersion + 1
+	next.Wire = protocol.WireVersion + 1
 	for name, c := range map[string]struct {
 		q    *rkcyv1.Quarantined
 		want string
 	}{
-		"of the next version": {refused(next), fmt.Sprintf("needs version %d of the protocol", txn.WireVersion+1)},
+		"of the next version": {refused(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
 		"undone":              {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_UNDOING}, "undone"},
 		"compensating":        {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_COMPENSATING}, "txn retry"},
 		"cut off":             {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_CUT_OFF}, "twice"},
@@ -157,7 +159,7 @@ func TestWhatIsNotRedriven(t *testing.T) {
 	}
 	r := newQuarantined("alpha", 0, refused(transaction(0, "alpha/a")))
 	r.done = &rkcyv1.Redrive{Author: "ann", Reason: "mended", Sent: true}
-	if _, err := p.prepare(r); err == nil || err.Code != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: mended") {
+	if _, err := p.prepare(r); err == nil || err.Code != errcode.FailedPrecondition || !strings.Contains(err.Error(), "redriven by ann: mended") {
 		t.Error(err)
 	}
 	r.done.Discarded = true
@@ -190,11 +192,11 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 		id   txn.ID
 	}{
 		"a visit":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
-		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, Claim: true})), one("beta", txn.HomeKey("k")), txn.ID(own.GetId())},
+		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, Claim: true})), one("beta", protocol.HomeKey("k")), txn.ID(own.GetId())},
 		"a marker":                        {unread("m", marker), []kafka.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unread("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
-			one("alpha", txn.HomeKey("k")), txn.ID{}},
+			one("alpha", protocol.HomeKey("k")), txn.ID{}},
 		"what a parent is told": {unread("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
 			one("alpha", "p"), txn.ID{}},
 	} {

@@ -9,7 +9,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -18,18 +20,18 @@ import (
 type ward struct {
 	*testing.T
 	*Service
-	names    registry.Names
+	names    topology.Names
 	producer *kafka.Producer
 }
 
 func newWard(t *testing.T) *ward {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg, err := registry.Parse([]byte("name: "+kafkatest.Name("redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
+	cfg, err := platformfile.Parse([]byte("name: "+kafkatest.Name("redrive")+"\nconcerns: [{name: alpha, partitions: 1}]\n"), "test.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := registry.PrepareUpdate(t.Context(), log, cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), log, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +39,7 @@ func newWard(t *testing.T) *ward {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &ward{T: t, Service: New(Config{Log: log, Router: registry.NewRouter(v.GetConfig()), Author: who}), names: cfg.Names()}
+	w := &ward{T: t, Service: New(Config{Log: log, Router: topology.NewRouter(v.GetConfig()), Author: who}), names: cfg.Names()}
 	if w.producer, err = kafka.NewProducer(log); err != nil {
 		t.Fatal(err)
 	}

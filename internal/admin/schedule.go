@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -36,7 +37,7 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 		return nil, err
 	}
 	if open := registry.OpenRun(state.Schedule(in.GetSchedule())); open != nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "schedule %s runs since %s; one run ends before the next one begins",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "schedule %s runs since %s; one run ends before the next one begins",
 			in.GetSchedule(), time.UnixMilli(max(open.GetBegunMs(), open.GetPlannedMs())).UTC().Format(time.RFC3339))
 	}
 	scope := &rkcyv1.PauseScope{Schedule: in.GetSchedule(), Partition: -1}
@@ -60,7 +61,7 @@ func checkNamed[M interface{ GetName() string }](platform, kind string, list []M
 	if slices.Contains(known, name) {
 		return nil
 	}
-	return txn.Errorf(txn.CodeInvalidArgument, "platform %s has no %s %q%s", platform, kind, name, suggest.Hint(name, known))
+	return txn.Errorf(errcode.InvalidArgument, "platform %s has no %s %q%s", platform, kind, name, suggest.Hint(name, known))
 }
 
 // schedules returns how all of them are.
@@ -73,7 +74,7 @@ func (s *Service) schedules(state *registry.State) (out []*adminv1.ScheduleStatu
 		if len(x.GetRuns()) > 0 {
 			last := x.GetRuns()[0]
 			if x.LastMs = last.GetPlannedMs(); last.GetError() != nil {
-				x.State, x.Error = "failed", txn.CodeName(last.GetError().GetCode())+": "+last.GetError().GetMessage()
+				x.State, x.Error = "failed", errcode.Name(last.GetError().GetCode())+": "+last.GetError().GetMessage()
 			}
 		}
 		if _, next := state.Due(c, now); !next.IsZero() {

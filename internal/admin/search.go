@@ -10,7 +10,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,7 +31,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 		return nil, err
 	}
 	if s.History == nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "ended transactions are in the primary database, whose address is not known here; ask the portal, or a program that has it")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "ended transactions are in the primary database, whose address is not known here; ask the portal, or a program that has it")
 	}
 	q := history.Query{
 		Request: in.GetRequest(), Caller: in.GetCaller(), States: in.GetStates(), Error: in.GetError(),
@@ -109,7 +112,7 @@ func placeOf(token string) (p history.Place, err error) {
 		p.ID, err = txn.ParseID(id)
 	}
 	if err != nil {
-		return p, txn.Errorf(txn.CodeInvalidArgument, "page_token is not one that was given out")
+		return p, txn.Errorf(errcode.InvalidArgument, "page_token is not one that was given out")
 	}
 	return p, nil
 }
@@ -138,7 +141,7 @@ func (s *Service) commands(concern, command string, keyed bool) (out []history.C
 func endedActivity(e history.Ended) *adminv1.Activity {
 	a := &adminv1.Activity{
 		TxnId: e.ID.String(), State: e.State, SubmittedMs: ms(e.ID.Time()), EndedMs: ms(e.Ended), Attempts: e.Answer.GetAttempts(), Error: e.Answer.GetError(),
-		Saga: txn.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // few
+		Saga: txnplan.IsSaga(e.Txn), StepCount: int32(len(e.Txn.GetSteps())), Request: e.Txn.GetRequest(), Caller: e.Txn.GetCaller(), //nolint:gosec // few
 	}
 	for _, s := range e.Txn.GetSteps()[:min(len(e.Txn.GetSteps()), maxSteps)] {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand()})
@@ -159,15 +162,15 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 	if state != StateRefused && state != StateStuck {
 		return out
 	}
-	details, saga := failure.GetDetails(), txn.IsSaga(t)
-	at, _ := strconv.Atoi(details[txn.DetailStep])
+	details, saga := failure.GetDetails(), txnplan.IsSaga(t)
+	at, _ := strconv.Atoi(details[errdetail.Step])
 	failed := slices.IndexFunc(t.GetSteps(), func(s *rkcyv1.Step) bool {
-		return s.GetCommand() == details[txn.DetailCommand] && s.GetKey() == details[txn.DetailKey] && s.GetConcern() == details[txn.DetailConcern]
+		return s.GetCommand() == details[errdetail.Command] && s.GetKey() == details[errdetail.Key] && s.GetConcern() == details[errdetail.Concern]
 	})
 	if saga && at > 0 && failed >= 0 {
 		failed = at - 1
 	}
-	kept := strings.Split(details[txn.DetailKept], ",")
+	kept := strings.Split(details[errdetail.Kept], ",")
 	reached := false // where it failed, or did not go on
 	for _, visit := range t.GetVisits() {
 		here := slices.ContainsFunc(visit.GetSteps(), func(i uint32) bool { return int(i) == failed || saga && int(i) == at-1 })
@@ -244,7 +247,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 		}
 	}
 	if t.GetState() == StateStuck {
-		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[txn.DetailRefusal] + "."
+		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[errdetail.Refusal] + "."
 	}
 	return text
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,9 +20,9 @@ func TestOutcomes(t *testing.T) {
 	for i := range visits {
 		visits[i] = &rkcyv1.VisitPlan{Steps: []uint32{uint32(i)}} //nolint:gosec // few
 	}
-	at := map[string]string{txn.DetailConcern: "purse", txn.DetailKey: "4", txn.DetailCommand: "Pay", txn.DetailStep: "4"}
+	at := map[string]string{errdetail.Concern: "purse", errdetail.Key: "4", errdetail.Command: "Pay", errdetail.Step: "4"}
 	with := func(more ...string) map[string]string {
-		out := map[string]string{txn.DetailKept: "2"}
+		out := map[string]string{errdetail.Kept: "2"}
 		for k, v := range at {
 			out[k] = v
 		}
@@ -45,15 +45,15 @@ func TestOutcomes(t *testing.T) {
 		},
 		"too late": {rkcyv1.Mode_MODE_ISOLATED, StateRefused, nil, []string{"without effect", "without effect", "without effect", "without effect", "without effect"}, "Buy, asked by key:shop, was refused: it is empty."},
 		"saga": {
-			rkcyv1.Mode_MODE_SAGA, StateRefused, with(txn.DetailSaga, txn.SagaCompensated), []string{"undone", "kept", "undone", "failed", "not run"},
+			rkcyv1.Mode_MODE_SAGA, StateRefused, with(errdetail.Saga, errdetail.SagaCompensated), []string{"undone", "kept", "undone", "failed", "not run"},
 			"Buy, asked by key:shop, was refused at step 4: it is empty. Steps 1, 3 were undone. Step 2 was done, and stays.",
 		},
 		"saga that was too late": {
-			rkcyv1.Mode_MODE_SAGA, StateRefused, map[string]string{txn.DetailStep: "2"}, []string{"undone", "not run", "not run", "not run", "not run"},
+			rkcyv1.Mode_MODE_SAGA, StateRefused, map[string]string{errdetail.Step: "2"}, []string{"undone", "not run", "not run", "not run", "not run"},
 			"Buy, asked by key:shop, was refused: it is empty. Step 1 was undone.",
 		},
 		"stuck saga": {
-			rkcyv1.Mode_MODE_SAGA, StateStuck, with(txn.DetailRefusal, "the shop is closed"), []string{"to be undone", "kept", "to be undone", "failed", "not run"}, "It waits for somebody to try again: the shop is closed.",
+			rkcyv1.Mode_MODE_SAGA, StateStuck, with(errdetail.Refusal, "the shop is closed"), []string{"to be undone", "kept", "to be undone", "failed", "not run"}, "It waits for somebody to try again: the shop is closed.",
 		},
 		"running": {rkcyv1.Mode_MODE_ISOLATED, StateRunning, nil, make([]string, 5), "Buy, asked by key:shop, has not ended; it is running."},
 	} {

@@ -6,8 +6,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +20,7 @@ import (
 type Config struct {
 	Log kafka.Config
 	// Router knows the published version. It is kept up to date by its owner.
-	Router *registry.Router
+	Router *topology.Router
 	// Types decode the records of an application. Without them its messages are shown
 	// as bytes.
 	Types Types
@@ -24,9 +28,9 @@ type Config struct {
 	Databases []Database
 	// Read makes the configuration of a platform file that is to be published, or says
 	// why it does not fit the application.
-	Read func(file string) (registry.Config, error)
+	Read func(file string) (platformfile.Config, error)
 	// Repartition runs an update that changes numbers of partitions. nil: it is refused.
-	Repartition func(ctx context.Context, u *registry.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error)
+	Repartition func(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error)
 	// Author names who acts, for the audit log. Default: the client id.
 	Author func(context.Context) string
 	// Now is the clock. Default: time.Now.
@@ -81,7 +85,7 @@ func New(cfg Config) *Service {
 func (s *Service) state(ctx context.Context) (*registry.State, error) {
 	state, err := registry.Read(ctx, s.Log, s.Router.Names())
 	if err == nil && state.Current == nil {
-		err = txn.Errorf(txn.CodeNotFound, "nothing is published")
+		err = txn.Errorf(errcode.NotFound, "nothing is published")
 	}
 	return state, err
 }
@@ -101,5 +105,5 @@ func unavailable(err error) error {
 	if kafka.IsDenied(err) {
 		return err
 	}
-	return txn.Errorf(txn.CodeUnavailable, "%w", err)
+	return txn.Errorf(errcode.Unavailable, "%w", err)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/consumer"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -167,10 +168,10 @@ func (l *looker) measure(ctx context.Context) error {
 		}
 		storage := partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions())
 		usable := l.usable(names.StorageTopic(c.GetName()), c.GetPartitions())
-		readers := registry.Readers(l.service.Router.Config(), c)
+		readers := topology.Readers(l.service.Router.Config(), c)
 		for _, t := range readers {
 			group := names.StorageGroup(c.GetName(), t)
-			consumers[group] = registry.ConsumerOf(c, t) != nil
+			consumers[group] = topology.ConsumerOf(c, t) != nil
 			groups = append(groups, group)
 			if usable {
 				of[group] = storage
@@ -261,7 +262,7 @@ func (l *looker) close() {
 
 // missingTopics returns what is wrong with the topics of the published version.
 func (l *looker) missingTopics() (problems []string) {
-	for _, spec := range registry.Topics(l.service.Router.Config()) {
+	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		switch n, exists := l.topics[spec.Name]; {
 		case !exists:
 			problems = append(problems, fmt.Sprintf("topic %s does not exist", spec.Name))

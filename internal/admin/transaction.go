@@ -13,6 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -167,7 +169,7 @@ func (s *search) status(ctx context.Context) (*adminv1.TransactionStatus, error)
 		return nil, err
 	}
 	out := &adminv1.TransactionStatus{Id: s.id.String(), State: adminv1.TransactionStatus_STATE_UNKNOWN}
-	stuck := s.last.GetError().GetDetails()[txn.DetailSaga] == txn.SagaStuck
+	stuck := s.last.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck
 	switch {
 	case s.last != nil && s.last.GetError() == nil:
 		out.State, out.Results = adminv1.TransactionStatus_STATE_COMMITTED, s.last.GetResults()
@@ -279,7 +281,7 @@ func (s *Service) cancel(ctx context.Context, id txn.ID) (*adminv1.TransactionSt
 }
 
 // retry goes on with a saga that is stuck, and returns what has become of it. A
-// transaction that is not stuck is an Error with CodeFailedPrecondition.
+// transaction that is not stuck is an Error with errcode.FailedPrecondition.
 func (s *Service) retry(ctx context.Context, id txn.ID) (*adminv1.TransactionStatus, error) {
 	f, err := s.search(ctx, id)
 	if err != nil {
@@ -297,8 +299,8 @@ func (s *Service) retry(ctx context.Context, id txn.ID) (*adminv1.TransactionSta
 		return nil, err
 	}
 	if before.GetState() != adminv1.TransactionStatus_STATE_STUCK {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "transaction %v is not stuck, so there is nothing to try again", id).
-			With(txn.DetailTxnID, id.String())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v is not stuck, so there is nothing to try again", id).
+			With(errdetail.TxnID, id.String())
 	}
 	f.last = nil
 	if err := s.tellAll(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}}); err != nil {

@@ -14,7 +14,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/known/structpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -119,8 +121,8 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 	}
 	if err := proto.Unmarshal(value, to); err != nil {
 		shown := raw(value)
-		if !x.types.revealed() && txn.HasSensitive(to.ProtoReflect().Descriptor()) {
-			shown = txn.MaskText
+		if !x.types.revealed() && sensitive.Has(to.ProtoReflect().Descriptor()) {
+			shown = sensitive.MaskText
 		}
 		return map[string]any{"undecodable": shown, "error": fmt.Sprintf("not a %s: %v", to.ProtoReflect().Descriptor().FullName(), err)}
 	}
@@ -139,7 +141,7 @@ func (x expander) bytes(value []byte, to proto.Message) any {
 // types that could say so.
 func (x expander) untyped(value []byte) any {
 	if len(value) > 0 && len(x.types) > 0 && !x.types.revealed() {
-		return txn.MaskText
+		return sensitive.MaskText
 	}
 	return raw(value)
 }
@@ -154,9 +156,9 @@ func raw(value []byte) any {
 // foreign returns a message of the application as JSON, without what is
 // sensitive.
 func (x expander) foreign(m proto.Message) any {
-	show := txn.Masked
+	show := sensitive.Masked
 	if x.types.revealed() {
-		show = txn.Revealed
+		show = sensitive.Revealed
 	}
 	out, err := show(m)
 	if err != nil {
@@ -239,7 +241,7 @@ func isRetention(name string) bool {
 // field returns bytes as what they are.
 func (x expander) field(of protoreflect.Message, name string, value []byte) any {
 	if name == "id" || name == "txn_id" || name == "original_txn_id" {
-		if id, err := txn.IDFromBytes(value); err == nil {
+		if id, err := protocol.IDFromBytes(value); err == nil {
 			return id.String()
 		}
 		return raw(value)

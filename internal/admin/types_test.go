@@ -13,8 +13,9 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -74,7 +75,7 @@ func TestSensitiveFields(t *testing.T) {
 	}
 	// A search would tell it, too.
 	for text, allowed := range map[string]bool{`id = "a*" AND code>="47"`: false, "code desc": false, `id = "code"`: true, `id = 'code "x' OR idx.code = 1`: true, "": true} {
-		if err := types.searchable("thing", text); (err == nil) != allowed || err != nil && txn.CodeOf(err) != txn.CodePermissionDenied {
+		if err := types.searchable("thing", text); (err == nil) != allowed || err != nil && txn.CodeOf(err) != errcode.PermissionDenied {
 			t.Errorf("search for %s: %v", text, err)
 		}
 		if err := types.Revealed().searchable("thing", text); err != nil {
@@ -91,7 +92,7 @@ func TestSensitiveFields(t *testing.T) {
 	}
 	// Nor is it known what a result is without its step, as of a response alone and of
 	// what an idempotency key remembers, or of a command of another version.
-	names := registry.NewNames(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}}})
+	names := topology.NewNames(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "thing", Generation: 1}}})
 	secret := value("4711").GetValue()
 	response := &rkcyv1.Response{Results: []*rkcyv1.StepResult{{Value: secret}}}
 	asked, err := proto.Marshal(&rkcyv1.Transaction{Steps: []*rkcyv1.Step{{Concern: "thing", Command: "New", Payload: secret}}})

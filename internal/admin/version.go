@@ -7,7 +7,10 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -25,7 +28,7 @@ func versionOf(s *registry.State, number uint64) (*rkcyv1.PlatformVersion, error
 	if v := s.Version(number); v != nil {
 		return v, nil
 	}
-	return nil, txn.Errorf(txn.CodeNotFound, "there is no version %d; there are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
+	return nil, txn.Errorf(errcode.NotFound, "there is no version %d; there are %d to %d", number, s.Versions[0].GetVersion(), s.Current.GetVersion())
 }
 
 // versionEntries returns the published versions, the oldest first, each with what it
@@ -35,7 +38,7 @@ func versionEntries(s *registry.State) (out []*adminv1.VersionEntry) {
 	for _, v := range s.Versions {
 		e := &adminv1.VersionEntry{Version: v}
 		if previous != nil || v.GetVersion() == 1 {
-			e.Changes = registry.Changes(previous, v.GetConfig())
+			e.Changes = rollout.Changes(previous, v.GetConfig())
 		}
 		previous = v.GetConfig()
 		out = append(out, e)
@@ -82,7 +85,7 @@ func (s *Service) DiffVersions(ctx context.Context, in *adminv1.DiffVersionsRequ
 			return nil, err
 		}
 	}
-	out.Changes = registry.Changes(from.GetConfig(), to.GetConfig())
+	out.Changes = rollout.Changes(from.GetConfig(), to.GetConfig())
 	return out, nil
 }
 
@@ -99,11 +102,11 @@ func (s *Service) diffFile(ctx context.Context, state *registry.State, in *admin
 	if err != nil {
 		return nil, err
 	}
-	u, err := registry.PrepareUpdate(ctx, s.Log, cfg)
+	u, err := rollout.PrepareUpdate(ctx, s.Log, cfg)
 	if err != nil {
 		return nil, err
 	}
-	return &adminv1.DiffVersionsResponse{From: from.GetVersion(), Changes: registry.Changes(from.GetConfig(), u.Wanted)}, nil
+	return &adminv1.DiffVersionsResponse{From: from.GetVersion(), Changes: rollout.Changes(from.GetConfig(), u.Wanted)}, nil
 }
 
 // UpdatePlatform implements adminv1.PlatformServiceServer.
@@ -113,9 +116,9 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 		return nil, err
 	}
 	if p := s.Router.Config(); cfg.GetName() != p.GetName() || cfg.GetEnvironment() != p.GetEnvironment() {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "this edge belongs to platform %s in %s, and the file is one of %s in %s", p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
+		return nil, txn.Errorf(errcode.InvalidArgument, "this edge belongs to platform %s in %s, and the file is one of %s in %s", p.GetName(), p.GetEnvironment(), cfg.GetName(), cfg.GetEnvironment())
 	}
-	u, err := registry.PrepareUpdate(ctx, s.Log, cfg)
+	u, err := rollout.PrepareUpdate(ctx, s.Log, cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +127,7 @@ func (s *Service) UpdatePlatform(ctx context.Context, in *adminv1.UpdatePlatform
 
 // RollbackPlatform implements adminv1.PlatformServiceServer.
 func (s *Service) RollbackPlatform(ctx context.Context, in *adminv1.RollbackPlatformRequest) (*adminv1.UpdatePlatformResponse, error) {
-	u, err := registry.PrepareRollback(ctx, s.Log, s.Router.Names(), in.GetVersion())
+	u, err := rollout.PrepareRollback(ctx, s.Log, s.Router.Names(), in.GetVersion())
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +139,7 @@ const ackTimeout = 10 * time.Second
 
 // publish does what is prepared, and tells what came of it. expected and ackMs are nil where the request
 // does not say.
-func (s *Service) publish(ctx context.Context, u *registry.Update, in interface {
+func (s *Service) publish(ctx context.Context, u *rollout.Update, in interface {
 	GetDryRun() bool
 	GetReason() string
 }, expected *uint64, ackMs *int64) (*adminv1.UpdatePlatformResponse, error) {
@@ -149,11 +152,11 @@ func (s *Service) publish(ctx context.Context, u *registry.Update, in interface 
 	for _, a := range u.Actions {
 		action := &adminv1.PlatformAction{Kind: string(a.Kind), Topic: a.Topic.Name, Changes: a.Changes, Text: a.String()}
 		switch a.Kind {
-		case registry.ActionCreateTopic:
+		case rollout.ActionCreateTopic:
 			action.Partitions, action.Replicas = int32(a.Topic.Partitions), int32(a.Topic.Replication) //nolint:gosec // few
-		case registry.ActionAlterTopic:
+		case rollout.ActionAlterTopic:
 			action.Settings = a.Topic.Config
-		case registry.ActionPublish:
+		case rollout.ActionPublish:
 		}
 		out.Actions = append(out.Actions, action)
 	}
@@ -183,7 +186,7 @@ func (s *Service) publish(ctx context.Context, u *registry.Update, in interface 
 	if timeout <= 0 {
 		return out, nil
 	}
-	report, err := registry.AwaitAcks(ctx, s.Log, registry.NewNames(u.Wanted), registry.AckQuery{Version: v.GetVersion(), Timeout: timeout, Author: author})
+	report, err := registry.AwaitAcks(ctx, s.Log, topology.NewNames(u.Wanted), registry.AckQuery{Version: v.GetVersion(), Timeout: timeout, Author: author})
 	if err != nil {
 		return nil, fmt.Errorf("version %d is published; then: %w", v.GetVersion(), err)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -124,7 +125,7 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 	for tp := range ends {
 		from[tp] = kafka.OffsetBeginning
 	}
-	err = kafka.Live(ctx, s.Log, from, ends, func(batch []kafka.Record) error {
+	err = s.Log.Live(ctx, from, ends, func(batch []kafka.Record) error {
 		for _, r := range batch {
 			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			state := &rkcyv1.StateRecord{}
@@ -141,6 +142,7 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 		}
 		return nil
 	})
+
 	if err = cmp.Or(err, ctx.Err()); err != nil { // Live ends with its context, too
 		return nil, unavailable(err)
 	}
@@ -184,8 +186,8 @@ func CallsText(p *rkcyv1.Parked) string {
 	}
 	v := p.GetVisit()
 	text := "since " + time.UnixMilli(c.GetSinceMs()).UTC().Format(time.RFC3339)
-	if txn.CheckVisit(v) == nil && len(txn.StepsOf(v)) > 0 {
-		text = txn.StepAt(v, txn.StepsOf(v)[0]).GetCommand() + " " + text
+	if protocol.CheckVisit(v) == nil && len(protocol.StepsOf(v)) > 0 {
+		text = protocol.StepAt(v, protocol.StepsOf(v)[0]).GetCommand() + " " + text
 	}
 	if c.GetFailed() > 0 {
 		text += fmt.Sprintf(", %s, the last one: %s", choose(c.GetFailed() == 1, "1 call has failed", fmt.Sprint(c.GetFailed(), " calls have failed")), c.GetError())

@@ -15,8 +15,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -24,7 +25,7 @@ import (
 // topic returns the topic that a name stands for.
 func (s *Service) topic(name string) (string, error) {
 	names := s.Router.Names()
-	platform, environment, _, _, _, full := registry.ParseTopic(name)
+	platform, environment, _, _, _, full := topology.ParseTopic(name)
 	if p := s.Router.Config(); full && platform == p.GetName() && environment == p.GetEnvironment() {
 		return name, nil
 	}
@@ -42,14 +43,14 @@ func (s *Service) topic(name string) (string, error) {
 			return "", err
 		}
 	}
-	switch registry.Kind(kind) { //nolint:exhaustive // others are not of a Concern
-	case registry.KindProcess:
+	switch topology.Kind(kind) { //nolint:exhaustive // others are not of a Concern
+	case topology.KindProcess:
 		return names.ProcessTopic(concern), nil
-	case registry.KindState:
+	case topology.KindState:
 		return names.StateTopic(concern), nil
-	case registry.KindStorage:
+	case topology.KindStorage:
 		return names.StorageTopic(concern), nil
-	case registry.KindError:
+	case topology.KindError:
 		return names.ErrorTopic(concern), nil
 	}
 	return "", invalid("topic", "%q is not a topic; allowed are its name, platform, config, response, and CONCERN.process, .state, .storage, .error", name)
@@ -73,7 +74,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 		return nil, err
 	}
 	if in.GetOffset() < low || in.GetOffset() >= end {
-		return nil, txn.Errorf(txn.CodeNotFound, "there is no record at offset %d: the log of %s[%d] has %d up to %d", in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
+		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d: the log of %s[%d] has %d up to %d", in.GetOffset(), tp.Topic, tp.Partition, low, end-1)
 	}
 	reader, err := kafka.NewReader(s.Log)
 	if err != nil {
@@ -101,9 +102,9 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	case err != nil && !errors.Is(err, errEnough):
 		return nil, unavailable(err)
 	case len(out.GetRecords()) == 0 && next >= 0:
-		return nil, txn.Errorf(txn.CodeNotFound, "there is no record at offset %d any more; the next one is at %d", in.GetOffset(), next)
+		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d any more; the next one is at %d", in.GetOffset(), next)
 	case len(out.GetRecords()) == 0:
-		return nil, txn.Errorf(txn.CodeNotFound, "there is no record at offset %d, nor behind it", in.GetOffset())
+		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d, nor behind it", in.GetOffset())
 	}
 	return out, nil
 }
@@ -121,9 +122,9 @@ func (s *Service) bounds(ctx context.Context, tp kafka.TopicPartition) (low, end
 	}
 	switch n, exists := topics[tp.Topic]; {
 	case !exists:
-		return 0, 0, txn.Errorf(txn.CodeNotFound, "topic %s does not exist", tp.Topic)
+		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s does not exist", tp.Topic)
 	case n > 0 && int(tp.Partition) >= n:
-		return 0, 0, txn.Errorf(txn.CodeNotFound, "topic %s has the partitions 0 to %d", tp.Topic, n-1)
+		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has the partitions 0 to %d", tp.Topic, n-1)
 	}
 	lows, err := admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
 	if err != nil {
@@ -198,7 +199,7 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 		byTime(batch)
 		for _, r := range batch {
 			next[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
-			if _, _, _, kind, _, _ := registry.ParseTopic(r.Topic); kind != registry.KindState && !once.Take(&r) {
+			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
 			if e := decode(r); picked.wants(e) {
@@ -359,7 +360,7 @@ func (s *Service) span(ctx context.Context, tps []kafka.TopicPartition, since ti
 
 func (s *Service) watched(in *adminv1.WatchRecordsRequest) []kafka.TopicPartition {
 	var tps []kafka.TopicPartition
-	add := func(kind registry.Kind, topic string, partitions int32) {
+	add := func(kind topology.Kind, topic string, partitions int32) {
 		if len(in.GetKinds()) > 0 && !slices.Contains(in.GetKinds(), string(kind)) {
 			return
 		}
@@ -369,11 +370,11 @@ func (s *Service) watched(in *adminv1.WatchRecordsRequest) []kafka.TopicPartitio
 	}
 	p, names := s.Router.Config(), s.Router.Names()
 	for _, c := range p.GetConcerns() {
-		add(registry.KindProcess, names.ProcessTopic(c.GetName()), c.GetPartitions())
-		add(registry.KindState, names.StateTopic(c.GetName()), c.GetPartitions())
-		add(registry.KindStorage, names.StorageTopic(c.GetName()), c.GetPartitions())
-		add(registry.KindError, names.ErrorTopic(c.GetName()), 1)
+		add(topology.KindProcess, names.ProcessTopic(c.GetName()), c.GetPartitions())
+		add(topology.KindState, names.StateTopic(c.GetName()), c.GetPartitions())
+		add(topology.KindStorage, names.StorageTopic(c.GetName()), c.GetPartitions())
+		add(topology.KindError, names.ErrorTopic(c.GetName()), 1)
 	}
-	add(registry.KindResponse, names.ResponseTopic(), p.GetEdgeSlots())
+	add(topology.KindResponse, names.ResponseTopic(), p.GetEdgeSlots())
 	return tps
 }

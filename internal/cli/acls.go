@@ -12,7 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
@@ -58,16 +59,16 @@ platform: update, rollback, replace, repartitioning, purge, errors redrive.`,
 	file.addKafka(cmd, app, "")
 	logs.add(cmd, "error")
 	flags := cmd.Flags()
-	flags.StringSliceVar(&roles, "role", nil, "of this role only: "+strings.Join(registry.ACLRoles(), ", ")+"; may be repeated")
+	flags.StringSliceVar(&roles, "role", nil, "of this role only: "+strings.Join(rollout.ACLRoles(), ", ")+"; may be repeated")
 	flags.StringToStringVar(&principals, "principal", nil, "ROLE=PRINCIPAL: who has the role at the brokers; may be repeated")
 	flags.BoolVar(&asJSON, "json", false, "as JSON")
 	flags.BoolVar(&apply, "apply", false, "set them")
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(registry.ACLRoles(), cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(rollout.ACLRoles(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-func aclsOf(cfg registry.Config, roles []string, principals map[string]string) ([]kafka.ACL, error) {
-	known := registry.ACLRoles()
+func aclsOf(cfg platformfile.Config, roles []string, principals map[string]string) ([]kafka.ACL, error) {
+	known := rollout.ACLRoles()
 	check := func(flag, role string) error {
 		if slices.Contains(known, role) {
 			return nil
@@ -92,7 +93,7 @@ func aclsOf(cfg registry.Config, roles []string, principals map[string]string) (
 	}
 	var acls []kafka.ACL
 	for _, r := range roles {
-		acls = append(acls, registry.ACLs(cfg, r, firstOf(principals[r], "User:"+cfg.GetName()+"-"+r))...)
+		acls = append(acls, rollout.ACLs(cfg, r, firstOf(principals[r], "User:"+cfg.GetName()+"-"+r))...)
 	}
 	return acls, nil
 }
@@ -117,7 +118,7 @@ func writeACLs(out io.Writer, bootstrap string, acls []kafka.ACL) error {
 	return nil
 }
 
-func applyACLs(cmd *cobra.Command, app node.Application, logs *logFlags, cfg registry.Config, acls []kafka.ACL) error {
+func applyACLs(cmd *cobra.Command, app node.Application, logs *logFlags, cfg platformfile.Config, acls []kafka.ACL) error {
 	logger, err := logs.logger(cmd.ErrOrStderr())
 	if err != nil {
 		return err

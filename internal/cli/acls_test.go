@@ -29,7 +29,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -61,7 +62,7 @@ func newGuardedKafka(t *testing.T) *guardedKafka {
 	}
 	g := &guardedKafka{t: t, ca: ca, secret: map[string]string{}}
 	users := map[string]string{}
-	for _, user := range append(registry.ACLRoles(), "nobody", "root") {
+	for _, user := range append(rollout.ACLRoles(), "nobody", "root") {
 		name := "guarded-" + user
 		if user == "root" {
 			name = user // the broker's superuser
@@ -98,15 +99,15 @@ func (g *guardedKafka) as(user string) {
 	if user == "root" {
 		name = user
 	}
-	g.t.Setenv(registry.EnvKafkaUsername, name)
-	g.t.Setenv(registry.EnvKafkaPasswordFile, g.secret[user])
+	g.t.Setenv(platformfile.EnvKafkaUsername, name)
+	g.t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret[user])
 }
 
 // node makes a node of a role as a user, and returns what it will log.
 func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedBuffer) {
 	g.t.Helper()
 	g.as(user)
-	cfg, err := registry.Load(g.file, os.Getenv)
+	cfg, err := platformfile.Load(g.file, os.Getenv)
 	if err != nil {
 		g.t.Fatal(err)
 	}
@@ -205,7 +206,7 @@ func TestACLs(t *testing.T) {
 	g.want(t, 3, []string{"platform update", "platform acls"}, "status")
 	g.as("nobody")
 	g.want(t, 3, []string{"not allow", "platform acls"}, "platform", "acls", "--apply") // it may not do that either
-	t.Setenv(registry.EnvKafkaPasswordFile, g.secret["root"])
+	t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret["root"])
 	g.want(t, 3, []string{"do not let this process in", "kafka.security"}, "status") // a wrong password
 	g.as("root")
 	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply")
@@ -337,7 +338,7 @@ func awaitACLs(t *testing.T, g *guardedKafka) {
 // find out where that begins.
 func (g *guardedKafka) lengthenPlatform(n int) (beginsAt func() (int64, error)) {
 	g.t.Helper()
-	cfg, err := registry.Load(g.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(g.file, func(string) string { return "" })
 	if err != nil {
 		g.t.Fatal(err)
 	}

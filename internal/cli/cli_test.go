@@ -24,7 +24,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/embedded"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -41,6 +43,7 @@ func app() node.Application {
 		OpenAPI:    rpgv1.OpenAPI,
 		Examples:   map[string]string{"CreatePlayer": "username=brock01"},
 		Migrations: db.Migrations(),
+		Embedded:   embedded.Servers{},
 	}
 }
 
@@ -55,7 +58,7 @@ func quotas(name string, concerns ...string) node.Application {
 			KeyOf: func(m proto.Message) string { return m.(*rkcyv1.ConcernConfig).GetName() },
 			Validate: func(m proto.Message) error {
 				if n := m.(*rkcyv1.ConcernConfig).GetPartitions(); n < 0 {
-					return txn.Errorf(txn.CodeInvalidArgument, "partitions is %d; a quota is at least 0", n)
+					return txn.Errorf(errcode.InvalidArgument, "partitions is %d; a quota is at least 0", n)
 				}
 				return nil
 			},
@@ -131,17 +134,17 @@ func TestExitCode(t *testing.T) {
 	}{
 		{nil, 0},
 		{errors.New("anything"), 1},
-		{txn.Errorf(txn.CodeInternal, "x"), 1},
-		{txn.Errorf(txn.CodeDataLoss, "x"), 1},
-		{txn.Errorf(txn.CodeInvalidArgument, "x"), 2},
-		{txn.Errorf(txn.CodeNotFound, "x"), 3},
-		{txn.Errorf(txn.CodeAlreadyExists, "x"), 3},
-		{txn.Errorf(txn.CodeFailedPrecondition, "x"), 3},
-		{txn.Errorf(txn.CodeAborted, "x"), 3},
-		{txn.Errorf(txn.CodePermissionDenied, "x"), 3},
-		{txn.Errorf(txn.CodeUnavailable, "x"), 4},
-		{txn.Errorf(txn.CodeDeadlineExceeded, "x"), 4},
-		{txn.Errorf(txn.CodeResourceExhausted, "x"), 4},
+		{txn.Errorf(errcode.Internal, "x"), 1},
+		{txn.Errorf(errcode.DataLoss, "x"), 1},
+		{txn.Errorf(errcode.InvalidArgument, "x"), 2},
+		{txn.Errorf(errcode.NotFound, "x"), 3},
+		{txn.Errorf(errcode.AlreadyExists, "x"), 3},
+		{txn.Errorf(errcode.FailedPrecondition, "x"), 3},
+		{txn.Errorf(errcode.Aborted, "x"), 3},
+		{txn.Errorf(errcode.PermissionDenied, "x"), 3},
+		{txn.Errorf(errcode.Unavailable, "x"), 4},
+		{txn.Errorf(errcode.DeadlineExceeded, "x"), 4},
+		{txn.Errorf(errcode.ResourceExhausted, "x"), 4},
 		{&edgecmd.ExitError{Code: 7, Err: errors.New("x")}, 7},
 	} {
 		if got := cli.ExitCode(c.err); got != c.want {

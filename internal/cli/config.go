@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/configset"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -72,7 +72,7 @@ one of the two is told, and can look at the difference again.`,
 			if err != nil {
 				return err
 			}
-			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names registry.Names) error {
+			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
 				r, err := configset.PrepareReplace(ctx, log, names, definition, instances)
 				if err != nil {
 					return err
@@ -162,7 +162,7 @@ func (f *configFlags) add(cmd *cobra.Command, app node.Application) {
 }
 
 // with does something with the brokers.
-func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(context.Context, kafka.Config, registry.Names) error) error {
+func (f *configFlags) with(cmd *cobra.Command, app node.Application, do func(context.Context, kafka.Config, topology.Names) error) error {
 	cfg, brokers, err := brokersOf(cmd, app, &f.platform, &f.logs)
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ With --json it is a list of sets, whose instances can be given to "config replac
 					wanted = append(wanted, configset.Definition(d))
 				}
 			}
-			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names registry.Names) error {
+			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
 				latest := map[string]*rkcyv1.ConfigVersion{}
 				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) { latest[v.GetConcern()] = v }); err != nil {
 					return err
@@ -279,7 +279,7 @@ func newConfigHistory(app node.Application) *cobra.Command {
 		Short: "List every version that was published",
 		Args:  noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names registry.Names) error {
+			return at.with(cmd, app, func(ctx context.Context, log kafka.Config, names topology.Names) error {
 				versions := []shownVersion{}
 				if err := configset.Read(ctx, log, names, func(v *rkcyv1.ConfigVersion) {
 					versions = append(versions, shownVersion{v.GetConcern(), v.GetVersion(), time.UnixMilli(v.GetTimeMs()).UTC(), v.GetAuthor(), len(v.GetInstances())})

@@ -12,10 +12,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -40,7 +41,7 @@ func newMigrate(app node.Application) *cobra.Command {
 			t.say("applied %s", name)
 		}
 		if err := t.CheckSchema(ctx); err != nil && !postgres.Unasked(err) {
-			return txn.Errorf(txn.CodeFailedPrecondition, "every migration has run, but something is missing; \"db draft\" writes the next one: %w", err)
+			return txn.Errorf(errcode.FailedPrecondition, "every migration has run, but something is missing; \"db draft\" writes the next one: %w", err)
 		}
 		t.say("up to date")
 		return nil
@@ -62,7 +63,7 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 		}
 		t.say("%s written", plural(max(0, len(before)-len(left)), "instance"))
 		if len(left) > 0 {
-			return txn.Errorf(txn.CodeFailedPrecondition, "it refuses %s still", plural(len(left), "instance"))
+			return txn.Errorf(errcode.FailedPrecondition, "it refuses %s still", plural(len(left), "instance"))
 		}
 		return nil
 	})
@@ -100,7 +101,7 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 			s.State, s.Error = tablesAway, postgres.Redact(err.Error())
 			if !postgres.Unasked(err) {
 				s.State = tablesDifferent
-				err = txn.Errorf(txn.CodeFailedPrecondition, "%w; make them so with \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
+				err = txn.Errorf(errcode.FailedPrecondition, "%w; make them so with \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
 			}
 		}
 		all = append(all, s)
@@ -126,15 +127,15 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 
 // hasTarget refuses a configuration without a database: doing nothing would look like
 // success.
-func hasTarget(cfg registry.Config) error {
+func hasTarget(cfg platformfile.Config) error {
 	if len(cfg.GetStorage().GetTargets()) == 0 {
-		return usagef("no database is named; give postgres://user:password@host:port/name with --postgres, in %s, or in storage.targets of the platform file", registry.EnvPostgresDSN)
+		return usagef("no database is named; give postgres://user:password@host:port/name with --postgres, in %s, or in storage.targets of the platform file", platformfile.EnvPostgresDSN)
 	}
 	return nil
 }
 
 // primaryOf returns the target that cache misses are read from.
-func primaryOf(cfg registry.Config) (*platformv1.Target, error) {
+func primaryOf(cfg platformfile.Config) (*platformv1.Target, error) {
 	primary := cfg.Primary()
 	if primary == nil {
 		primary = cfg.GetStorage().GetTargets()[0]
@@ -148,18 +149,18 @@ func primaryOf(cfg registry.Config) (*platformv1.Target, error) {
 // withDatabase does something with the storage targets. Where no servers are named, and
 // the folder has the data of an embedded run that does not go on, it starts the database
 // of that for as long.
-func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, registry.Config) error) (err error) {
+func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app node.Application, do func(context.Context, platformfile.Config) error) (err error) {
 	cfg, err := f.load(app)
 	if err != nil {
 		return err
 	}
 	if dir, ok := resting(app.Name); ok && f.file+f.kafka+f.postgres == "" {
-		e, failed := startDatabase(ctx, dir, cmd.ErrOrStderr())
+		e, failed := startDatabase(ctx, app, dir, cmd.ErrOrStderr())
 		if failed != nil {
 			return failed
 		}
 		defer func() { err = errors.Join(err, e.stop()) }()
-		useOwnServers(&cfg, cfg.GetKafka().GetBootstrap(), e.database.DSN())
+		useOwnServers(&cfg, cfg.GetKafka().GetBootstrap(), e.dsn)
 		return do(ctx, cfg)
 	}
 	if err := hasTarget(cfg); err != nil {
@@ -196,7 +197,7 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
-			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg registry.Config) error {
+			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg platformfile.Config) error {
 				var faults []error
 				for _, t := range cfg.GetStorage().GetTargets() {
 					if t.GetDsn() == "" {

@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 )
 
 // In the folder of an embedded run that has ended, commands about the database start it
@@ -23,8 +23,8 @@ func TestDatabaseOfTheFolder(t *testing.T) {
 		}
 	}
 	t.Chdir(dir)
-	t.Setenv(registry.EnvKafkaBootstrap, "")
-	t.Setenv(registry.EnvPostgresDSN, "")
+	t.Setenv(platformfile.EnvKafkaBootstrap, "")
+	t.Setenv(platformfile.EnvPostgresDSN, "")
 	a := clumsyApp()
 	a.PlatformFile = []byte("name: game\nconcerns: [{name: player}, {name: character}]\nkafka: {bootstrap: 127.0.0.1:1}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:1/y\"}]}\n")
 	run := func(code int, input string, words []string, args ...string) {

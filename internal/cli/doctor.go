@@ -14,10 +14,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -44,7 +48,7 @@ type finding struct {
 // doctor makes the checks, each of which may be the reason to skip later ones.
 type doctor struct {
 	app      node.Application
-	cfg      registry.Config
+	cfg      platformfile.Config
 	log      kafka.Config
 	dataDir  string
 	findings []finding
@@ -147,14 +151,14 @@ func (d *doctor) brokers(ctx context.Context) {
 	n, err := admin.Brokers(first)
 	cancel()
 	if err != nil {
-		d.add("brokers", checkFailed, "start them, or name others with --kafka, "+registry.EnvKafkaBootstrap+" or kafka.bootstrap of the file", "%v", err)
+		d.add("brokers", checkFailed, "start them, or name others with --kafka, "+platformfile.EnvKafkaBootstrap+" or kafka.bootstrap of the file", "%v", err)
 		return
 	}
 	d.add("brokers", checkOK, "", "%d, at %s", n, d.cfg.GetKafka().GetBootstrap())
 	version, err := registry.Current(ctx, d.log, d.cfg.Names())
 	if err != nil {
 		remedy := ""
-		if txn.CodeOf(err) == txn.CodeNotFound {
+		if txn.CodeOf(err) == errcode.NotFound {
 			remedy = d.app.Name + " platform update"
 		}
 		d.add("published version", checkFailed, remedy, "%v", err)
@@ -173,9 +177,9 @@ func (d *doctor) published(ctx context.Context, version *rkcyv1.PlatformVersion)
 	if err := node.Fits(d.app, version.GetConfig()); err != nil {
 		d.add(check, checkFailed, "run the program that the platform was published for, or publish a file that fits this one: "+update, "%v", err)
 	}
-	u, err := registry.PrepareUpdate(ctx, d.log, d.cfg)
+	u, err := rollout.PrepareUpdate(ctx, d.log, d.cfg)
 	switch {
-	case txn.CodeOf(err) == txn.CodeFailedPrecondition:
+	case txn.CodeOf(err) == errcode.FailedPrecondition:
 		d.add(check, checkFailed, fmt.Sprintf("version %d, published by %s, is newer than the file, or the file asks for what cannot be; see \"%s platform show\"",
 			version.GetVersion(), version.GetAuthor(), d.app.Name), "the file cannot become the next version: %v", err)
 		return
@@ -187,11 +191,11 @@ func (d *doctor) published(ctx context.Context, version *rkcyv1.PlatformVersion)
 	for _, a := range u.Actions {
 		same = false
 		switch a.Kind {
-		case registry.ActionCreateTopic:
+		case rollout.ActionCreateTopic:
 			d.add("topics", checkFailed, update, "topic %s does not exist", a.Topic.Name)
-		case registry.ActionPublish:
+		case rollout.ActionPublish:
 			d.add(check, checkWarning, update, "the file has changes that are not published: %s", strings.Join(a.Changes, "; "))
-		case registry.ActionAlterTopic: // follows from what is published
+		case rollout.ActionAlterTopic: // follows from what is published
 		}
 	}
 	if same {
@@ -215,7 +219,7 @@ func (d *doctor) replication(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 		return
 	}
 	wrong := false
-	for _, spec := range registry.Topics(p) {
+	for _, spec := range topology.Topics(p) {
 		have, exists := replicas[spec.Name]
 		switch {
 		case !exists:
@@ -250,7 +254,7 @@ func (d *doctor) settings(ctx context.Context, admin *kafka.Admin, p *rkcyv1.Pla
 		return
 	}
 	var names []string
-	specs := registry.Topics(p)
+	specs := topology.Topics(p)
 	for _, spec := range specs {
 		if _, exists := topics[spec.Name]; exists {
 			names = append(names, spec.Name)
@@ -282,7 +286,7 @@ const longWait = 10 * time.Minute
 
 // running looks at processes and transactions.
 func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
-	look := admin.New(admin.Config{Log: d.log, Router: registry.NewRouter(version.GetConfig())})
+	look := admin.New(admin.Config{Log: d.log, Router: topology.NewRouter(version.GetConfig())})
 	s, err := look.GetStatus(ctx, &adminv1.GetStatusRequest{})
 	if err != nil {
 		d.add("processes", checkFailed, "", "%v", err)
@@ -353,10 +357,10 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		default:
 			d.add(check, checkOK, "", "it answers, every table is as it must be, and it refuses no row")
 		}
-	case txn.CodeOf(err) == txn.CodeUnauthenticated:
+	case txn.CodeOf(err) == errcode.Unauthenticated:
 		d.add(check, checkFailed, "mend its address, or what it lets in", "%v", err)
-	case txn.CodeOf(err) == txn.CodeUnavailable:
-		d.add(check, checkFailed, "start it, or name another with --postgres, "+registry.EnvPostgresDSN+" or dsn of the file", "%s does not answer: %v", postgres.Redact(t.GetDsn()), err)
+	case txn.CodeOf(err) == errcode.Unavailable:
+		d.add(check, checkFailed, "start it, or name another with --postgres, "+platformfile.EnvPostgresDSN+" or dsn of the file", "%s does not answer: %v", postgres.Redact(t.GetDsn()), err)
 	default:
 		d.add(check, checkFailed, d.app.Name+" db migrate", "%v", err)
 	}

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 )
 
 // rewrite changes the platform file.
@@ -33,7 +33,7 @@ func (s servers) rewrite(t *testing.T, from, to string) servers {
 func TestDoctorFinds(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}

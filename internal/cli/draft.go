@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -43,7 +43,7 @@ migration as long as it has one. Then build the program, and run "db migrate".`,
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
-			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg registry.Config) error {
+			return file.withDatabase(ctx, cmd, app, func(ctx context.Context, cfg platformfile.Config) error {
 				primary, err := primaryOf(cfg)
 				if err != nil {
 					return err

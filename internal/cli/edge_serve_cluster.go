@@ -8,8 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
 )
 
 // EnvGossipKeys has the content of a key file for gossip.
@@ -101,15 +102,15 @@ func (f *storeFlags) add(cmd *cobra.Command) {
 	flags.DurationVar(&f.age, "store-age", time.Hour, "how long it keeps it")
 }
 
-func (f *storeFlags) config() (node.StoreConfig, error) {
+func (f *storeFlags) config() (resultcache.StoreConfig, error) {
 	if f.bytes == "" { // of a role that has no store
-		return node.StoreConfig{}, nil
+		return resultcache.StoreConfig{}, nil
 	}
-	size, err := registry.ParseSize(f.bytes)
+	size, err := quantity.ParseSize(f.bytes)
 	if err != nil {
-		return node.StoreConfig{}, usagef("--store-bytes: %w", err)
+		return resultcache.StoreConfig{}, usagef("--store-bytes: %w", err)
 	}
-	return node.StoreConfig{Dir: f.dir, MaxBytes: size, MaxAge: f.age}, nil
+	return resultcache.StoreConfig{Dir: f.dir, MaxBytes: size, MaxAge: f.age}, nil
 }
 
 // args are the flags of a child that is an edge.

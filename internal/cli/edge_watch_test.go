@@ -13,6 +13,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // What a transaction did is shown as text and as JSON; the exit code says how it
@@ -54,7 +55,7 @@ func TestEdgeWatch(t *testing.T) {
 	// The same name again.
 	if _, err := g.client().CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "anna"}}); err == nil {
 		t.Fatal("created")
-	} else if out, errOut, code = run(detail(err, txn.DetailTxnID)); code != edgecmd.ExitRefused || !strings.Contains(out, "aborted") || !strings.HasPrefix(errOut, "ALREADY_EXISTS") && !strings.Contains(errOut, "ALREADY_EXISTS: ") {
+	} else if out, errOut, code = run(detail(err, errdetail.TxnID)); code != edgecmd.ExitRefused || !strings.Contains(out, "aborted") || !strings.HasPrefix(errOut, "ALREADY_EXISTS") && !strings.Contains(errOut, "ALREADY_EXISTS: ") {
 		t.Errorf("refused: exit %d %s\n%s", code, errOut, out)
 	}
 	for args, want := range map[string]int{"": edgecmd.ExitUsage, "x": edgecmd.ExitUsage, txn.NewID().String(): edgecmd.ExitRefused} {

@@ -8,24 +8,26 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // embedded are the servers that a process brings along.
 type embedded struct {
-	broker   *devbroker.Embedded
-	database *devpostgres.Server
-	lock     *os.File
-	note     string // the file with the addresses
+	servers        node.Servers
+	bootstrap, dsn string
+	stops          []func() error
+	lock           *os.File
+	note           string // the file with the addresses
 }
 
-func startEmbedded(ctx context.Context, f runFlags, logger *slog.Logger, progress io.Writer) (*embedded, error) {
-	e, dir, err := takeDir(f.dataDir)
+func startEmbedded(ctx context.Context, app node.Application, f runFlags, logger *slog.Logger, progress io.Writer) (*embedded, error) {
+	e, dir, err := takeDir(app, f.dataDir)
 	if err != nil {
 		return nil, err
 	}
@@ -33,21 +35,23 @@ func startEmbedded(ctx context.Context, f runFlags, logger *slog.Logger, progres
 	if err := os.MkdirAll(brokerDir, 0o700); err != nil {
 		return nil, errors.Join(fmt.Errorf("--data-dir: %w", err), e.stop())
 	}
-	if e.broker, err = devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: brokerDir, Addr: f.kafkaAddr, Logger: logger}); err != nil {
+	bootstrap, stop, err := e.servers.StartBroker(ctx, brokerDir, f.kafkaAddr, logger)
+	if err != nil {
 		return nil, errors.Join(err, e.stop())
 	}
+	e.bootstrap, e.stops = bootstrap, append(e.stops, stop)
 	if err := e.startDatabase(ctx, dir, logger, progress); err != nil {
 		return nil, err
 	}
-	if err := writeReady(e.note, Addresses{Kafka: e.broker.Bootstrap(), Postgres: e.database.DSN(), PID: os.Getpid()}); err != nil {
+	if err := writeReady(e.note, Addresses{Kafka: e.bootstrap, Postgres: e.dsn, PID: os.Getpid()}); err != nil {
 		return nil, errors.Join(err, e.stop())
 	}
 	return e, nil
 }
 
 // startDatabase starts the database of an embedded run that does not go on, alone.
-func startDatabase(ctx context.Context, dir string, progress io.Writer) (*embedded, error) {
-	e, dir, err := takeDir(dir)
+func startDatabase(ctx context.Context, app node.Application, dir string, progress io.Writer) (*embedded, error) {
+	e, dir, err := takeDir(app, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -56,14 +60,12 @@ func startDatabase(ctx context.Context, dir string, progress io.Writer) (*embedd
 }
 
 // startDatabase starts the database, or stops all that was started.
-func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.Logger, progress io.Writer) (err error) {
-	e.database, err = devpostgres.Start(ctx, devpostgres.Config{
-		DataDir: filepath.Join(dir, databaseDir), Elsewhere: "/var/lib/rocketcycle", Database: "rkcy", Logger: logger,
-		Progress: func(text string) { _, _ = terminal.Fprintf(progress, "%v\n", text) },
-	})
+func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.Logger, progress io.Writer) error {
+	dsn, stop, err := e.servers.StartDatabase(ctx, filepath.Join(dir, databaseDir), logger, func(text string) { _, _ = terminal.Fprintf(progress, "%v\n", text) })
 	if err != nil {
 		return errors.Join(fmt.Errorf("embedded PostgreSQL: %w", err), e.stop())
 	}
+	e.dsn, e.stops = dsn, append(e.stops, stop)
 	return nil
 }
 
@@ -71,7 +73,10 @@ func (e *embedded) startDatabase(ctx context.Context, dir string, logger *slog.L
 const databaseDir = "postgres"
 
 // takeDir makes a data directory the one of this process.
-func takeDir(name string) (e *embedded, dir string, err error) {
+func takeDir(app node.Application, name string) (e *embedded, dir string, err error) {
+	if app.Embedded == nil {
+		return nil, "", usagef("%s was built without embedded servers; add Embedded: embedded.Servers{} (package pkg/platform/embedded) to its Application, or use your own Kafka and PostgreSQL", app.Name)
+	}
 	dir, err = filepath.Abs(name)
 	if err != nil {
 		return nil, "", usagef("--data-dir: %w", err)
@@ -87,7 +92,7 @@ func takeDir(name string) (e *embedded, dir string, err error) {
 			return nil, "", usagef("--data-dir: %w", err)
 		}
 	}
-	e = &embedded{note: filepath.Join(dir, serversFile)}
+	e = &embedded{servers: app.Embedded, note: filepath.Join(dir, serversFile)}
 	if e.lock, err = lockDir(dir); err != nil {
 		return nil, "", err
 	}
@@ -105,7 +110,7 @@ func lockDir(dir string) (*os.File, error) {
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
 		_ = lock.Close()
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "the data directory %s is in use by another process; stop that process, or choose another --data-dir", dir)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the data directory %s is in use by another process; stop that process, or choose another --data-dir", dir)
 	}
 	return lock, nil
 }
@@ -113,11 +118,8 @@ func lockDir(dir string) (*os.File, error) {
 func (e *embedded) stop() error {
 	var err error
 	_ = os.Remove(e.note)
-	if e.database != nil {
-		err = e.database.Stop()
-	}
-	if e.broker != nil {
-		e.broker.Close()
+	for _, stop := range slices.Backward(e.stops) {
+		err = errors.Join(err, stop())
 	}
 	return errors.Join(err, e.lock.Close())
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/protofile"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -21,7 +21,7 @@ type fileFlags struct {
 
 func (f *fileFlags) add(cmd *cobra.Command, app node.Application) {
 	f.addKafka(cmd, app, "")
-	cmd.Flags().StringVar(&f.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+registry.EnvPostgresDSN+", else the file)")
+	cmd.Flags().StringVar(&f.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+", else the file)")
 }
 
 // addKafka leaves the database out. name, where not empty, is that of the flag
@@ -37,12 +37,12 @@ func (f *fileFlags) addKafka(cmd *cobra.Command, app node.Application, name stri
 	} else {
 		flags.StringVarP(&f.file, "file", "f", "", file)
 	}
-	flags.StringVar(&f.kafka, "kafka", "", "brokers as host:port,… (default: "+registry.EnvKafkaBootstrap+", else the file)")
+	flags.StringVar(&f.kafka, "kafka", "", "brokers as host:port,… (default: "+platformfile.EnvKafkaBootstrap+", else the file)")
 }
 
 // load is loadNamed, except that where no servers are named, those of an embedded
 // run in the current folder count.
-func (f *fileFlags) load(app node.Application) (registry.Config, error) {
+func (f *fileFlags) load(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.loadNamed(app)
 	if err == nil {
 		f.locate(app, &cfg)
@@ -52,7 +52,7 @@ func (f *fileFlags) load(app node.Application) (registry.Config, error) {
 
 // loadNamed reads the platform file, applies environment and flags, and adds what
 // follows from the application.
-func (f *fileFlags) loadNamed(app node.Application) (registry.Config, error) {
+func (f *fileFlags) loadNamed(app node.Application) (platformfile.Config, error) {
 	cfg, err := f.read(app)
 	if err != nil {
 		return cfg, err
@@ -68,7 +68,7 @@ func (f *fileFlags) loadNamed(app node.Application) (registry.Config, error) {
 
 // checkConcerns refuses to publish a file whose Concerns are not those of the program.
 // rkcy has none and takes any. Faults that were found when it was read come first.
-func checkConcerns(app node.Application, cfg registry.Config, read error) error {
+func checkConcerns(app node.Application, cfg platformfile.Config, read error) error {
 	faults, ok := errors.AsType[protofile.Faults](read)
 	if len(app.Concerns) == 0 || read != nil && (!ok || len(cfg.GetConcerns()) == 0) {
 		return read
@@ -85,9 +85,9 @@ func checkConcerns(app node.Application, cfg registry.Config, read error) error 
 	return nil
 }
 
-func (f *fileFlags) read(app node.Application) (registry.Config, error) {
+func (f *fileFlags) read(app node.Application) (platformfile.Config, error) {
 	if f.file != "" {
-		cfg, err := registry.Load(f.file, os.Getenv)
+		cfg, err := platformfile.Load(f.file, os.Getenv)
 		if errors.Is(err, fs.ErrNotExist) {
 			return cfg, usagef("platform file %s does not exist", f.file)
 		}
@@ -97,9 +97,9 @@ func (f *fileFlags) read(app node.Application) (registry.Config, error) {
 		return cfg, err
 	}
 	if app.PlatformFile == nil {
-		return registry.Config{}, usagef("name a platform file with --file")
+		return platformfile.Config{}, usagef("name a platform file with --file")
 	}
-	cfg, err := registry.Parse(app.PlatformFile, "built-in platform file")
+	cfg, err := platformfile.Parse(app.PlatformFile, "built-in platform file")
 	if err != nil {
 		return cfg, err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -110,7 +111,7 @@ func TestOutputCannotBeForged(t *testing.T) {
 
 // Errors, too, have words of others in them, and lines of their own.
 func TestErrorsCannotBeForged(t *testing.T) {
-	err := txn.Errorf(txn.CodeNotFound, "there is no x\ngame: done\x1b[2J\n\tat 1")
+	err := txn.Errorf(errcode.NotFound, "there is no x\ngame: done\x1b[2J\n\tat 1")
 	if got, want := prefixed("game", err), "game: NOT_FOUND: there is no x\n  game: done\\x1b[2J\n  at 1"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}

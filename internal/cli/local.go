@@ -9,8 +9,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -20,7 +21,7 @@ const serversFile = "servers.json"
 
 // locate makes a command that names no servers, in a folder with an embedded run, one
 // about the servers of that run.
-func (f *fileFlags) locate(app node.Application, cfg *registry.Config) {
+func (f *fileFlags) locate(app node.Application, cfg *platformfile.Config) {
 	if f.file+f.kafka+f.postgres != "" {
 		return
 	}
@@ -32,7 +33,7 @@ func (f *fileFlags) locate(app node.Application, cfg *registry.Config) {
 // resting returns the data directory of the embedded run of the current folder, if there
 // is one that does not go on, and no variable names servers.
 func resting(app string) (dir string, ok bool) {
-	if os.Getenv(registry.EnvKafkaBootstrap)+os.Getenv(registry.EnvPostgresDSN) != "" {
+	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return "", false
 	}
 	if _, running := LocalRun(app); running {
@@ -55,7 +56,7 @@ func edgeConfig(app node.Application) edgecmd.Config {
 func localEdge(app string) (string, error) {
 	at, ok := LocalRun(app)
 	if ok && at.GRPC == "" {
-		return "", txn.Errorf(txn.CodeUnavailable, "the embedded run in this folder is not ready yet; wait for its ready line, or choose an edge with --edge")
+		return "", txn.Errorf(errcode.Unavailable, "the embedded run in this folder is not ready yet; wait for its ready line, or choose an edge with --edge")
 	}
 	return at.GRPC, nil
 }
@@ -68,14 +69,14 @@ func brokersHint(app string) string {
 	if _, ok := resting(app); ok {
 		return fmt.Sprintf("The embedded run in this folder has stopped. Start it again with: %s run --embedded", app)
 	}
-	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.", registry.EnvKafkaBootstrap)
+	return fmt.Sprintf("Are the brokers running? Set another address with --kafka, %s or kafka.bootstrap in the platform file.", platformfile.EnvKafkaBootstrap)
 }
 
 // LocalRun returns the addresses of the embedded run of a program that goes on in the
 // current folder, those that it has so far. There is none for whom a variable names
 // servers.
 func LocalRun(app string) (at Addresses, ok bool) {
-	if os.Getenv(registry.EnvKafkaBootstrap)+os.Getenv(registry.EnvPostgresDSN) != "" {
+	if os.Getenv(platformfile.EnvKafkaBootstrap)+os.Getenv(platformfile.EnvPostgresDSN) != "" {
 		return Addresses{}, false
 	}
 	dir := "." + app

@@ -8,8 +8,9 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // A command in the folder of an embedded run uses the servers of that run, unless it is
@@ -18,8 +19,8 @@ func TestServersOfTheFolder(t *testing.T) {
 	const own, named = "127.0.0.1:1", "127.0.0.1:2"
 	dir := t.TempDir()
 	t.Chdir(dir)
-	t.Setenv(registry.EnvKafkaBootstrap, "")
-	t.Setenv(registry.EnvPostgresDSN, "")
+	t.Setenv(platformfile.EnvKafkaBootstrap, "")
+	t.Setenv(platformfile.EnvPostgresDSN, "")
 	a := node.Application{Name: "game", PlatformFile: []byte("name: game\nconcerns: [{name: player}, {name: character}]\nkafka: {bootstrap: 127.0.0.1:3}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:4/y\"}]}\n")}
 	file := filepath.Join(dir, "platform.yaml")
 	if err := os.WriteFile(file, a.PlatformFile, 0o600); err != nil {
@@ -60,7 +61,7 @@ func TestServersOfTheFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	want(own, fileFlags{})
-	if at, err := localEdge("game"); at != "" || txn.CodeOf(err) != txn.CodeUnavailable {
+	if at, err := localEdge("game"); at != "" || txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("the edge of a run that starts: %q, %v", at, err)
 	}
 	if err := writeReady(filepath.Join(run, serversFile), Addresses{Kafka: own, Postgres: "postgres://rkcy@127.0.0.1:5/rkcy", GRPC: "127.0.0.1:6"}); err != nil {
@@ -75,9 +76,20 @@ func TestServersOfTheFolder(t *testing.T) {
 		t.Errorf("another embedded run: %s, %v", cfg.GetKafka().GetBootstrap(), err)
 	}
 	want("127.0.0.1:3", fileFlags{file: file})
-	t.Setenv(registry.EnvKafkaBootstrap, named)
+	t.Setenv(platformfile.EnvKafkaBootstrap, named)
 	want(named, fileFlags{})
 	if at, err := localEdge("game"); at != "" || err != nil {
 		t.Errorf("with servers of others: %q, %v", at, err)
+	}
+}
+
+func TestWithoutEmbeddedServers(t *testing.T) {
+	dir := filepath.Join(t.TempDir(), "data")
+	_, err := startEmbedded(t.Context(), node.Application{Name: "game"}, runFlags{dataDir: dir}, nil, nil)
+	if ExitCode(err) != 2 || !strings.Contains(err.Error(), "Embedded: embedded.Servers{}") {
+		t.Errorf("the error does not say what to do: %v", err)
+	}
+	if _, err := os.Stat(dir); err == nil {
+		t.Error("the data directory was made")
 	}
 }

@@ -16,10 +16,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/protofile"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -140,7 +141,7 @@ APP edge serve, APP admin, APP portal.
 See what is going on: APP status, APP watch, APP txn list, APP doctor.
 
 Set the addresses of your servers in the platform file, with flags, or with the
-variables `+registry.EnvKafkaBootstrap+` and `+registry.EnvPostgresDSN+`.`, "APP", name)
+variables `+platformfile.EnvKafkaBootstrap+` and `+platformfile.EnvPostgresDSN+`.`, "APP", name)
 }
 
 // ExitCode returns the exit code of the program for an error.
@@ -155,11 +156,11 @@ func ExitCode(err error) int {
 		return edgecmd.ExitUsage
 	}
 	switch txn.CodeOf(err) {
-	case txn.CodeInvalidArgument:
+	case errcode.InvalidArgument:
 		return edgecmd.ExitUsage
-	case txn.CodeUnavailable, txn.CodeDeadlineExceeded, txn.CodeResourceExhausted:
+	case errcode.Unavailable, errcode.DeadlineExceeded, errcode.ResourceExhausted:
 		return edgecmd.ExitUnavailable
-	case txn.CodeInternal, txn.CodeDataLoss, txn.CodeCancelled, rkcyv1.Code_CODE_UNSPECIFIED:
+	case errcode.Internal, errcode.DataLoss, errcode.Cancelled, rkcyv1.Code_CODE_UNSPECIFIED:
 		return edgecmd.ExitOther
 	default:
 		return edgecmd.ExitRefused

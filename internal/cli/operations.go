@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -209,7 +210,7 @@ func notAcknowledged(out proto.Message) error {
 	if len(u.GetMissing()) == 0 {
 		return nil
 	}
-	return txn.Errorf(txn.CodeUnavailable, "version %d is published, but %s did not acknowledge it in time; look at them, or end them", u.GetVersion(), plural(len(u.GetMissing()), "member"))
+	return txn.Errorf(errcode.Unavailable, "version %d is published, but %s did not acknowledge it in time; look at them, or end them", u.GetVersion(), plural(len(u.GetMissing()), "member"))
 }
 
 // unknownTransaction is the error of an answer that has nothing of a transaction.
@@ -228,7 +229,7 @@ func unknownTransaction(out proto.Message) error {
 	if id == "" {
 		return nil
 	}
-	return txn.Errorf(txn.CodeNotFound, "the log has nothing of transaction %s, or nothing any more", id)
+	return txn.Errorf(errcode.NotFound, "the log has nothing of transaction %s, or nothing any more", id)
 }
 
 func statusFailure(out proto.Message) error {

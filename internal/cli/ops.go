@@ -21,10 +21,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -60,7 +65,7 @@ func (f *opsFlags) addEdge(cmd *cobra.Command) {
 // addDatabases adds the flag that names the primary database, and has databases asked.
 func (f *opsFlags) addDatabases(cmd *cobra.Command) {
 	f.databases = true
-	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+registry.EnvPostgresDSN+", else the file)")
+	cmd.Flags().StringVar(&f.file.postgres, "postgres", "", "primary database as postgres://user:password@host:port/name (default: "+platformfile.EnvPostgresDSN+", else the file)")
 }
 
 // addReveal adds the flag that shows sensitive fields.
@@ -71,10 +76,10 @@ func (f *opsFlags) addReveal(cmd *cobra.Command) {
 // look is a platform that is published, as a command sees it through its brokers.
 type look struct {
 	app     node.Application
-	cfg     registry.Config
+	cfg     platformfile.Config
 	log     kafka.Config
 	version *rkcyv1.PlatformVersion
-	router  *registry.Router
+	router  *topology.Router
 	flags   *opsFlags
 }
 
@@ -102,13 +107,13 @@ func (f *opsFlags) look(cmd *cobra.Command, app node.Application, do func(contex
 	first, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.version, err = registry.Current(first, l.log, cfg.Names())
-	if f.publishes && txn.CodeOf(err) == txn.CodeNotFound { // it will be the first
+	if f.publishes && txn.CodeOf(err) == errcode.NotFound { // it will be the first
 		l.version, err = &rkcyv1.PlatformVersion{Config: &rkcyv1.PlatformConfig{Name: cfg.GetName(), Environment: cfg.GetEnvironment()}}, nil
 	}
 	if err != nil {
 		return err
 	}
-	l.router = registry.NewRouter(l.version.GetConfig())
+	l.router = topology.NewRouter(l.version.GetConfig())
 	return do(ctx, l)
 }
 
@@ -160,7 +165,7 @@ func (l *look) admin() (s *admin.Service, done func(), err error) {
 	cfg.Author = func(context.Context) string { return author() }
 	cfg.Repartition = l.repartition
 	if l.flags.publishes { // with what flags and variables say
-		cfg.Read = func(string) (registry.Config, error) { return l.cfg, nil }
+		cfg.Read = func(string) (platformfile.Config, error) { return l.cfg, nil }
 	}
 	if l.flags.reveal {
 		cfg.Types = cfg.Types.Revealed()
@@ -168,9 +173,9 @@ func (l *look) admin() (s *admin.Service, done func(), err error) {
 	return admin.New(cfg), done, nil
 }
 
-func (l *look) repartition(ctx context.Context, u *registry.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
+func (l *look) repartition(ctx context.Context, u *rollout.Update, author string) (*rkcyv1.PlatformVersion, *adminv1.Repartition, error) {
 	out := &adminv1.Repartition{}
-	made, err := node.Repartition(ctx, l.log, l.cfg, u, author, func(note string) { out.Notes = append(out.Notes, note) })
+	made, err := repartition.Run(ctx, l.log, l.cfg, u, author, func(note string) { out.Notes = append(out.Notes, note) })
 	if made == nil {
 		return nil, nil, err
 	}
@@ -257,7 +262,7 @@ func (l *look) activities(ctx context.Context, do func(context.Context, caller) 
 		err := do(ctx, func(ctx context.Context, m protoreflect.MethodDescriptor, in proto.Message, began func(), each func(proto.Message) error) error {
 			for {
 				err := ask(ctx, m, in, began, each)
-				if txn.CodeOf(err) != txn.CodeUnavailable {
+				if txn.CodeOf(err) != errcode.Unavailable {
 					return err
 				}
 				select { // the log is being read

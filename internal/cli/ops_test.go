@@ -22,7 +22,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -89,7 +92,7 @@ func (s servers) want(t *testing.T, code int, words []string, args ...string) re
 // node runs roles until the test ends or stop is called.
 func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *node.Node, stop func()) {
 	t.Helper()
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +125,7 @@ func (s servers) node(t *testing.T, roles node.Roles, concerns ...string) (n *no
 // submit appends a transaction without waiting for its end.
 func (s servers) submit(t *testing.T, wait time.Duration, add func(*txn.Builder)) string {
 	t.Helper()
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -136,7 +139,7 @@ func (s servers) submit(t *testing.T, wait time.Duration, add func(*txn.Builder)
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txn.NewClient(txn.ClientConfig{Router: registry.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
 	if err != nil {
 		t.Fatal(err)
 	}

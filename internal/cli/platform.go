@@ -13,8 +13,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -29,10 +32,10 @@ func newPlatform(app node.Application) *cobra.Command {
 
 // brokersOf returns the configuration that flags tell, and the way to its
 // brokers.
-func brokersOf(cmd *cobra.Command, app node.Application, file *fileFlags, logs *logFlags) (registry.Config, kafka.Config, error) {
+func brokersOf(cmd *cobra.Command, app node.Application, file *fileFlags, logs *logFlags) (platformfile.Config, kafka.Config, error) {
 	logger, err := logs.logger(cmd.ErrOrStderr())
 	if err != nil {
-		return registry.Config{}, kafka.Config{}, err
+		return platformfile.Config{}, kafka.Config{}, err
 	}
 	cfg, err := file.load(app)
 	if err != nil {
@@ -57,10 +60,10 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 	}
 	for _, c := range p.GetConcerns() {
 		lines = append(lines, fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; kept: process %v, storage %v, error %v", c.GetName(), c.GetPartitions(), c.GetGeneration(),
-			registry.RetentionText(c.GetProcessRetentionMs()), registry.RetentionText(c.GetStorageRetentionMs()), registry.RetentionText(c.GetErrorRetentionMs())))
+			quantity.RetentionText(c.GetProcessRetentionMs()), quantity.RetentionText(c.GetStorageRetentionMs()), quantity.RetentionText(c.GetErrorRetentionMs())))
 	}
 	for _, l := range p.GetCallers() {
-		lines = append(lines, fmt.Sprintf("caller %-21s %s", l.GetCaller(), registry.CallerLimitText(l)))
+		lines = append(lines, fmt.Sprintf("caller %-21s %s", l.GetCaller(), rollout.CallerLimitText(l)))
 	}
 	targets := "none"
 	if len(p.GetStorageTargets()) > 0 {
@@ -90,14 +93,14 @@ func author() string {
 }
 
 // publish brings a platform about without asking, for a broker that is ours.
-func publish(ctx context.Context, log kafka.Config, cfg registry.Config) error {
+func publish(ctx context.Context, log kafka.Config, cfg platformfile.Config) error {
 	for {
-		update, err := registry.PrepareUpdate(ctx, log, cfg)
+		update, err := rollout.PrepareUpdate(ctx, log, cfg)
 		if err == nil {
 			_, err = update.Apply(ctx, author())
 		}
 		// Somebody else published at the same time: look again.
-		if txn.CodeOf(err) == txn.CodeAborted && !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if txn.CodeOf(err) == errcode.Aborted && !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			continue
 		}
 		return err

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -127,7 +128,7 @@ func TestNotAcknowledged(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,8 @@ import (
 	"golang.org/x/term"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -49,7 +50,7 @@ to confirm, or use --yes, which --json needs.`,
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
 			defer cancel()
-			removal, err := registry.PrepareRemoval(ctx, brokers, cfg.Names())
+			removal, err := rollout.PrepareRemoval(ctx, brokers, cfg.Names())
 			if err != nil {
 				return err
 			}
@@ -74,7 +75,7 @@ to confirm, or use --yes, which --json needs.`,
 			if err := removal.Apply(ctx); err != nil {
 				return err
 			}
-			update, err := registry.PrepareUpdate(ctx, brokers, cfg)
+			update, err := rollout.PrepareUpdate(ctx, brokers, cfg)
 			if err != nil {
 				return err
 			}
@@ -112,7 +113,7 @@ type replaceResult struct {
 	Targets []string `json:"targets"`
 }
 
-func replaceResultOf(cfg registry.Config, removal *registry.Removal, version *rkcyv1.PlatformVersion) replaceResult {
+func replaceResultOf(cfg platformfile.Config, removal *rollout.Removal, version *rkcyv1.PlatformVersion) replaceResult {
 	r := replaceResult{
 		Platform: cfg.GetName(), Environment: cfg.GetEnvironment(), Version: version.GetVersion(), Replaced: removal.Version.GetVersion(),
 		Topics: append([]string{}, removal.Topics...), Groups: append([]string{}, removal.Groups...), Targets: []string{},

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 )
 
@@ -253,7 +254,7 @@ func runRole(cmd *cobra.Command, app node.Application, f roleFlags, name string,
 	}
 	if f.child.ownServers {
 		primary := cfg.Primary()
-		useOwnServers(&cfg, os.Getenv(registry.EnvKafkaBootstrap), firstOf(os.Getenv(registry.EnvPostgresDSN), primary.GetDsn()))
+		useOwnServers(&cfg, os.Getenv(platformfile.EnvKafkaBootstrap), firstOf(os.Getenv(platformfile.EnvPostgresDSN), primary.GetDsn()))
 	}
 	ctx := cmd.Context()
 	if f.child.lease {

@@ -18,7 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/heap"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -55,7 +56,7 @@ func (f *runFlags) addAddresses(cmd *cobra.Command) {
 }
 
 // override applies the flags that say where an edge serves.
-func (f *runFlags) override(cfg *registry.Config) {
+func (f *runFlags) override(cfg *platformfile.Config) {
 	cfg.SetEdge(f.http, f.grpc)
 	f.security.override(cfg)
 }
@@ -74,7 +75,7 @@ func (f *runFlags) dropReadyFile() error {
 
 // useOwnServers makes a configuration use a broker and a database that the
 // program has started itself.
-func useOwnServers(cfg *registry.Config, bootstrap, dsn string) {
+func useOwnServers(cfg *platformfile.Config, bootstrap, dsn string) {
 	cfg.Kafka = &platformv1.Kafka{Bootstrap: &bootstrap}
 	cfg.Storage = &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: &dsn}}, History: new(cfg.GetStorage().GetHistory())}
 }
@@ -199,12 +200,12 @@ func run(ctx context.Context, app node.Application, f runFlags, out, errOut io.W
 		if f.file.kafka != "" || f.file.postgres != "" {
 			return usagef("--embedded starts its own servers; omit --kafka and --postgres")
 		}
-		servers, err := startEmbedded(ctx, f, logger, errOut)
+		servers, err := startEmbedded(ctx, app, f, logger, errOut)
 		if err != nil {
 			return interrupted(ctx, err)
 		}
 		defer func() { err = errors.Join(err, servers.stop()) }()
-		useOwnServers(&cfg, servers.broker.Bootstrap(), servers.database.DSN())
+		useOwnServers(&cfg, servers.bootstrap, servers.dsn)
 		note = servers.note
 	}
 	if err := cfg.CheckServers(); err != nil {
@@ -238,7 +239,7 @@ func interrupted(ctx context.Context, err error) error {
 const exitInterrupted = 130
 
 // prepare makes topics and tables.
-func prepare(ctx context.Context, app node.Application, cfg registry.Config, logger *slog.Logger) error {
+func prepare(ctx context.Context, app node.Application, cfg platformfile.Config, logger *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := publish(ctx, node.Stream(cfg, app.Name, logger), cfg); err != nil {
@@ -255,7 +256,7 @@ func prepare(ctx context.Context, app node.Application, cfg registry.Config, log
 // served is what a process serves.
 type served struct {
 	app   node.Application
-	cfg   registry.Config
+	cfg   platformfile.Config
 	flags runFlags
 	seeds []seed
 	node  node.Config
@@ -281,7 +282,7 @@ func serve(ctx context.Context, s served) error {
 	// The data of an embedded broker has no limit.
 	keep := int64(0)
 	if s.node.Roles.Processor && !s.flags.embedded {
-		keep = registry.Size(s.node.Platform.GetProcessor().GetCacheBytes())
+		keep = quantity.Size(s.node.Platform.GetProcessor().GetCacheBytes())
 	}
 	heap.Tune(keep)
 	n, err := node.New(s.node)

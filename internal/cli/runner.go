@@ -18,7 +18,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
 
@@ -149,7 +149,7 @@ func childArgs(role string, s served) []string {
 // childEnv tells the children of servers that flags have named.
 func childEnv(s served) []string {
 	primary := s.cfg.Primary()
-	return append(os.Environ(), registry.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(), registry.EnvPostgresDSN+"="+primary.GetDsn())
+	return append(os.Environ(), platformfile.EnvKafkaBootstrap+"="+s.cfg.GetKafka().GetBootstrap(), platformfile.EnvPostgresDSN+"="+primary.GetDsn())
 }
 
 // supervise runs the child's process, and runs it again whenever it ends, until

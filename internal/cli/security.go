@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
@@ -41,7 +41,7 @@ func (f *securityFlags) add(cmd *cobra.Command) {
 }
 
 // override applies the flags.
-func (f *securityFlags) override(cfg *registry.Config) {
+func (f *securityFlags) override(cfg *platformfile.Config) {
 	tls, jwt := cfg.Edge.Tls, cfg.Edge.Auth.Jwt
 	for _, o := range []struct {
 		field **string

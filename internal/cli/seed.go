@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // seed is one request of a seed file.
@@ -86,7 +87,7 @@ func sendSeeds(ctx context.Context, app node.Application, addr string, seeds []s
 	for _, s := range seeds {
 		err := conn.Invoke(ctx, fmt.Sprintf("/%s/%s", app.Service.FullName(), s.method.Name()), s.request, dynamicpb.NewMessage(s.method.Output()))
 		if st := status.Convert(err); err != nil && st.Code() != codes.AlreadyExists {
-			return txn.Errorf(txn.CodeFailedPrecondition, "%s: %s was refused: %v: %s", s.at, s.method.Name(), st.Code(), st.Message())
+			return txn.Errorf(errcode.FailedPrecondition, "%s: %s was refused: %v: %s", s.at, s.method.Name(), st.Code(), st.Message())
 		}
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
@@ -35,7 +35,7 @@ instance in memory do not learn of it.`,
 		Example: "  " + app.Name + " db shell\n  " + app.Name + " db shell \"SELECT count(*) FROM " + firstConcern(app) + "\"",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return file.withDatabase(cmd.Context(), cmd, app, func(ctx context.Context, cfg registry.Config) error {
+			return file.withDatabase(cmd.Context(), cmd, app, func(ctx context.Context, cfg platformfile.Config) error {
 				t, err := primaryOf(cfg)
 				if err != nil {
 					return err

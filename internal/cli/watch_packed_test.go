@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +16,7 @@ func TestDecodePacked(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	s.want(t, 0, nil, "platform", "update")
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -76,7 +76,7 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 	c.shown(f)
 }
 
-// shown refuses what would keep the value of a key from people; txn.Sensitive
+// shown refuses what would keep the value of a key from people; sensitive.Field
 // knows the same options.
 func (c *collector) shown(f *protogen.Field) {
 	const reason = "keys are shown everywhere, in logs too, and a unique value is a key; remove "

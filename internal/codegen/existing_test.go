@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -161,20 +162,20 @@ func TestColumnsRefuse(t *testing.T) {
 	} {
 		bad := order()
 		c.change(bad)
-		concerntest.Run(t, orders, existing.OrderCreate(bad)).Refused(txn.CodeInvalidArgument, c.why)
+		concerntest.Run(t, orders, existing.OrderCreate(bad)).Refused(errcode.InvalidArgument, c.why)
 	}
 	key := order()
 	key.Id = "01"
-	concerntest.Run(t, orders, existing.OrderCreate(key)).Refused(txn.CodeInvalidArgument, "column id of type bigint: a key has to be written as PostgreSQL writes it: 1")
+	concerntest.Run(t, orders, existing.OrderCreate(key)).Refused(errcode.InvalidArgument, "column id of type bigint: a key has to be written as PostgreSQL writes it: 1")
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: seatKey})).Becomes(&existing.Seat{Id: seatKey})
-	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Refused(txn.CodeInvalidArgument, "the key has 2 parts, and 5 are needed")
+	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Refused(errcode.InvalidArgument, "the key has 2 parts, and 5 are needed")
 }
 
 // An instance needs those that it refers to, and what a UNIQUE constraint of several columns says
 // is unique.
 func TestExistingConstraints(t *testing.T) {
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{existing.NewOrder(nil), existing.NewCustomer(nil)}})
-	run := func(code txn.Code, steps ...func(*txn.Builder)) {
+	run := func(code errcode.Code, steps ...func(*txn.Builder)) {
 		t.Helper()
 		b := txn.New()
 		for _, s := range steps {
@@ -192,14 +193,14 @@ func TestExistingConstraints(t *testing.T) {
 	customer := func(b *txn.Builder) {
 		txn.Add(b, existing.CustomerCreate(&existing.Customer{Email: order().GetEmail()}))
 	}
-	run(txn.CodeNotFound, put("1", "new"))
+	run(errcode.NotFound, put("1", "new"))
 	run(0, put("1", "new"), customer)
-	run(txn.CodeAlreadyExists, put("2", "new"))
+	run(errcode.AlreadyExists, put("2", "new"))
 	run(0, put("2", "paid")) // the index is on new ones
 	moved := order()
 	moved.Id, moved.Email = "2", "nobody"
-	run(txn.CodeNotFound, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "email")) })
-	run(txn.CodeAlreadyExists, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "state")) })
+	run(errcode.NotFound, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "email")) })
+	run(errcode.AlreadyExists, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "state")) })
 	run(0, func(b *txn.Builder) { txn.Add(b, existing.OrderDelete("1")) }, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "state")) })
 }
 

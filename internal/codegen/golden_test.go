@@ -27,6 +27,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -39,7 +40,7 @@ func (*wallets) Deposit(_ concern.Context, w *plain.Wallet, in *plain.Amount) (*
 
 func (*wallets) TakeOut(_ concern.Context, w *plain.Wallet, in *plain.Amount) (*plain.Amount, error) {
 	if in.GetCents() > w.GetCents() {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "too little")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "too little")
 	}
 	w.Cents -= in.GetCents()
 	return in, nil
@@ -249,7 +250,7 @@ func TestDefinitionCallsTheHandler(t *testing.T) {
 	if result, err := d.Commands[0].Run(ctx, wallet, &plain.Amount{Cents: 7}); err != nil || result != proto.Message(wallet) || wallet.GetCents() != 7 {
 		t.Errorf("Deposit: %v, %v", result, err)
 	}
-	if _, err := d.Commands[1].Run(ctx, wallet, &plain.Amount{Cents: 8}); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := d.Commands[1].Run(ctx, wallet, &plain.Amount{Cents: 8}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("take_out: %v", err)
 	}
 	if err := d.ValidateCreate(ctx, wallet); err != nil {

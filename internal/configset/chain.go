@@ -9,8 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -36,9 +37,9 @@ func (c *chain) next(r kafka.Record) *rkcyv1.ConfigVersion {
 }
 
 // Read calls fn with every version that was published, in order. An Error with
-// CodeNotFound says that the platform was not set up, one with CodeUnavailable
+// errcode.NotFound says that the platform was not set up, one with errcode.Unavailable
 // that the brokers are away (bounded by ctx).
-func Read(ctx context.Context, log kafka.Config, names registry.Names, fn func(*rkcyv1.ConfigVersion)) error {
+func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*rkcyv1.ConfigVersion)) error {
 	log = log.WithDefaults()
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {
@@ -50,7 +51,7 @@ func Read(ctx context.Context, log kafka.Config, names registry.Names, fn func(*
 		return away(err)
 	}
 	if _, exists := topics[names.ConfigTopic()]; !exists {
-		return txn.Errorf(txn.CodeNotFound, "there is no topic %s; make it with the command \"platform update\"", names.ConfigTopic())
+		return txn.Errorf(errcode.NotFound, "there is no topic %s; make it with the command \"platform update\"", names.ConfigTopic())
 	}
 	reader, err := kafka.NewReader(log)
 	if err != nil {
@@ -63,7 +64,7 @@ func Read(ctx context.Context, log kafka.Config, names registry.Names, fn func(*
 
 // readAll reads to the end, and returns the chain there and the offset.
 func readAll(
-	ctx context.Context, log kafka.Config, reader *kafka.Reader, names registry.Names, fn func(*rkcyv1.ConfigVersion),
+	ctx context.Context, log kafka.Config, reader *kafka.Reader, names topology.Names, fn func(*rkcyv1.ConfigVersion),
 ) (at position, err error) {
 	at.chain.logger = log.Logger
 	at.offset, err = reader.ReadTo(ctx, topic(names), kafka.OffsetBeginning, func(r kafka.Record) error {
@@ -83,7 +84,7 @@ type position struct {
 	offset int64
 }
 
-func topic(names registry.Names) kafka.TopicPartition {
+func topic(names topology.Names) kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: names.ConfigTopic()}
 }
 
@@ -125,10 +126,10 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	for _, i := range v.GetInstances() {
 		m := d.New()
 		if err := proto.Unmarshal(i.GetValue(), m); err != nil {
-			return Set{}, txn.Errorf(txn.CodeDataLoss, "version %d: instance %q of %s cannot be decoded: %w", v.GetVersion(), i.GetKey(), d.Name, err)
+			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s cannot be decoded: %w", v.GetVersion(), i.GetKey(), d.Name, err)
 		}
 		if key := d.KeyOf(m); key != i.GetKey() {
-			return Set{}, txn.Errorf(txn.CodeDataLoss, "version %d: instance %q of %s has the key %q", v.GetVersion(), i.GetKey(), d.Name, key)
+			return Set{}, txn.Errorf(errcode.DataLoss, "version %d: instance %q of %s has the key %q", v.GetVersion(), i.GetKey(), d.Name, key)
 		}
 		set.Instances[i.GetKey()] = m
 	}
@@ -136,4 +137,51 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 }
 
 // away marks errors of brokers that could not be asked.
-func away(err error) error { return txn.Errorf(txn.CodeUnavailable, "%w", err) }
+func away(err error) error { return txn.Errorf(errcode.Unavailable, "%w", err) }
+
+// Follow reads the config topic to its end, calls fn with the state there, and
+// then with each later one until ctx ends; then it returns nil. fn is called on
+// the caller's goroutine. A record that cannot be used is logged, and the
+// Concern's set stays as it was. Versions of Concerns without a definition are
+// passed over.
+func Follow(ctx context.Context, log kafka.Config, names topology.Names, definitions []Definition, fn func(*State)) error {
+	log = log.WithDefaults()
+	byName := map[string]Definition{}
+	for _, d := range definitions {
+		byName[d.Name] = d
+	}
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	state := &State{}
+	take := func(v *rkcyv1.ConfigVersion) bool {
+		d, ok := byName[v.GetConcern()]
+		if !ok {
+			log.Logger.Debug("a version of a config Concern that this program does not have", "concern", v.GetConcern(), "version", v.GetVersion())
+			return false
+		}
+		set, err := d.Decode(v)
+		if err != nil {
+			log.Logger.Error("a published set of a config Concern cannot be used; the one before stays",
+				"concern", v.GetConcern(), "version", v.GetVersion(), "author", v.GetAuthor(), "error", err)
+			return false
+		}
+		state = state.with(v, set)
+		return true
+	}
+	at, err := readAll(ctx, log, reader, names, func(v *rkcyv1.ConfigVersion) { take(v) })
+	if err == nil {
+		fn(state)
+		err = reader.Follow(ctx, topic(names), at.offset, nil, func(r kafka.Record) {
+			if v := at.chain.next(r); v != nil && take(v) {
+				fn(state)
+			}
+		})
+	}
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // the caller ended it
+	}
+	return err
+}

@@ -11,7 +11,7 @@ import (
 // FuzzChain reads any record of the config topic: it is the next version, or it is
 // passed over.
 func FuzzChain(f *testing.F) {
-	raw, err := os.ReadFile("../../pkg/concern/testdata/wire/config.pb")
+	raw, err := os.ReadFile("../../internal/processor/testdata/wire/config.pb")
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -18,8 +18,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/configset"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -62,7 +65,7 @@ func limits(t testing.TB) configset.Definition {
 		KeyOf: func(m proto.Message) string { return get(m, "id").String() },
 		Validate: func(m proto.Message) error {
 			if n := get(m, "max_characters").Int(); n > 100 {
-				return txn.Errorf(txn.CodeInvalidArgument, "max_characters is %d; at most 100 make sense", n)
+				return txn.Errorf(errcode.InvalidArgument, "max_characters is %d; at most 100 make sense", n)
 			}
 			return nil
 		},
@@ -79,11 +82,11 @@ func parse(t *testing.T, d configset.Definition, text string) []proto.Message {
 }
 
 // world is a published platform.
-func world(t *testing.T) (kafka.Config, registry.Names) {
+func world(t *testing.T) (kafka.Config, topology.Names) {
 	t.Helper()
 	log := kafkatest.Config(t)
-	cfg := registry.Config{File: &platformv1.File{Name: new(kafkatest.Name("configset")), Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}}}}
-	update, err := registry.PrepareUpdate(t.Context(), log, cfg)
+	cfg := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name("configset")), Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(1))}}}}
+	update, err := rollout.PrepareUpdate(t.Context(), log, cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
 	}
@@ -93,7 +96,7 @@ func world(t *testing.T) (kafka.Config, registry.Names) {
 	return log, cfg.Names()
 }
 
-func replace(t *testing.T, log kafka.Config, names registry.Names, d configset.Definition, text, author string) *rkcyv1.ConfigVersion {
+func replace(t *testing.T, log kafka.Config, names topology.Names, d configset.Definition, text, author string) *rkcyv1.ConfigVersion {
 	t.Helper()
 	r, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, text))
 	if err != nil {
@@ -179,7 +182,7 @@ func TestReplaceAtTheSameTime(t *testing.T) {
 			if won := latest.GetAuthor() == fmt.Sprintf("operator-%d", i); won != (err == nil) {
 				t.Errorf("operator %d: won %v, error %v", i, won, err)
 			}
-			if err != nil && (txn.CodeOf(err) != txn.CodeAborted || !strings.Contains(err.Error(), latest.GetAuthor())) {
+			if err != nil && (txn.CodeOf(err) != errcode.Aborted || !strings.Contains(err.Error(), latest.GetAuthor())) {
 				t.Errorf("operator %d: %v", i, err)
 			}
 		}
@@ -191,12 +194,12 @@ func TestReplaceAtTheSameTime(t *testing.T) {
 	}
 	replace(t, log, names, d, "- id: x\n", "quick")
 	replace(t, log, names, d, "- id: y\n", "quicker")
-	if _, err := late.Apply(t.Context(), "late"); txn.CodeOf(err) != txn.CodeAborted || !strings.Contains(err.Error(), "quick ") {
+	if _, err := late.Apply(t.Context(), "late"); txn.CodeOf(err) != errcode.Aborted || !strings.Contains(err.Error(), "quick ") {
 		t.Errorf("late: %v", err)
 	}
 }
 
-func send(t *testing.T, log kafka.Config, names registry.Names, value []byte) {
+func send(t *testing.T, log kafka.Config, names topology.Names, value []byte) {
 	t.Helper()
 	p, err := kafka.NewProducer(log)
 	if err != nil {
@@ -277,15 +280,15 @@ func TestFollow(t *testing.T) {
 
 func TestNotSetUp(t *testing.T) {
 	log := kafkatest.Config(t)
-	names := registry.Config{File: &platformv1.File{Name: new(kafkatest.Name("nowhere"))}}.Names()
+	names := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name("nowhere"))}}.Names()
 	_, err := configset.PrepareReplace(t.Context(), log, names, limits(t), nil)
-	if txn.CodeOf(err) != txn.CodeNotFound || !strings.Contains(err.Error(), "platform update") {
+	if txn.CodeOf(err) != errcode.NotFound || !strings.Contains(err.Error(), "platform update") {
 		t.Errorf("got %v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	log.Bootstrap = "127.0.0.1:1"
-	if err := configset.Read(ctx, log, names, func(*rkcyv1.ConfigVersion) {}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := configset.Read(ctx, log, names, func(*rkcyv1.ConfigVersion) {}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("got %v", err)
 	}
 }

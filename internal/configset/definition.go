@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protofile"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -37,7 +38,7 @@ func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fa
 		key := d.KeyOf(m)
 		size += proto.Size(m) + len(key) + 16
 		first, twice := seen[key]
-		switch err := txn.CheckKey(key); {
+		switch err := txnplan.CheckKey(key); {
 		case err != nil:
 			fault(i, "%v", err)
 		case twice && at(first).Line > 0:

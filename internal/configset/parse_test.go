@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/configset"
 	"github.com/rocketcycle/rocketcycle/internal/protofile"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 )
 
 func TestParse(t *testing.T) {
@@ -134,7 +134,7 @@ func TestParseFaults(t *testing.T) {
 		"circle again": {"l.yaml", "- {id: x, since: &a [*a, *a]}\n", []string{"[0].since: nested too deep"}},
 		"laughs":       {"l.yaml", laughs(8), []string{"too large", "[0].since: "}},
 		"not UTF-8":    {"l.yaml", "- id: \"\xff\"\n", []string{"UTF-8"}},
-		"long key":     {"l.yaml", "- id: " + strings.Repeat("k", txn.MaxKeyBytes+1), []string{"l.yaml:1: [0]: the key has"}},
+		"long key":     {"l.yaml", "- id: " + strings.Repeat("k", txnplan.MaxKeyBytes+1), []string{"l.yaml:1: [0]: the key has"}},
 		"too large":    {"l.yaml", "- id: a\n  one: " + strings.Repeat("x", configset.MaxBytes), []string{"the set has"}},
 	} {
 		t.Run(name, func(t *testing.T) {

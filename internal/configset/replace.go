@@ -11,8 +11,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,16 +26,16 @@ type Replacement struct {
 	Changes []Change
 
 	log     kafka.Config
-	names   registry.Names
+	names   topology.Names
 	version uint64 // that would follow
 	wanted  *rkcyv1.ConfigVersion
 }
 
 // PrepareReplace checks the instances and compares them with what is
 // published. It changes nothing. The error is of type protofile.Faults if an
-// instance is not valid; else it has CodeUnavailable while the brokers are
-// away (bounded by ctx), CodeNotFound if the platform was not set up.
-func PrepareReplace(ctx context.Context, log kafka.Config, names registry.Names, d Definition, instances []proto.Message) (*Replacement, error) {
+// instance is not valid; else it has errcode.Unavailable while the brokers are
+// away (bounded by ctx), errcode.NotFound if the platform was not set up.
+func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names, d Definition, instances []proto.Message) (*Replacement, error) {
 	if faults := d.check(instances, numbered); len(faults) > 0 {
 		return nil, faults
 	}
@@ -43,7 +44,7 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names registry.Names,
 	for _, m := range instances {
 		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 		if err != nil {
-			return nil, txn.Errorf(txn.CodeInvalidArgument, "instance %q of %s: %w", d.KeyOf(m), d.Name, err)
+			return nil, txn.Errorf(errcode.InvalidArgument, "instance %q of %s: %w", d.KeyOf(m), d.Name, err)
 		}
 		after[d.KeyOf(m)] = m
 		r.wanted.Instances = append(r.wanted.Instances, &rkcyv1.ConfigInstance{Key: d.KeyOf(m), Value: value})
@@ -67,7 +68,7 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names registry.Names,
 
 // Apply publishes the set and returns its version. It does nothing if there is
 // no change. When somebody else publishes at the same time, one of the two gets
-// CodeAborted.
+// errcode.Aborted.
 func (r *Replacement) Apply(ctx context.Context, author string) (*rkcyv1.ConfigVersion, error) {
 	if len(r.Changes) == 0 {
 		return r.Current, nil
@@ -96,7 +97,7 @@ func (r *Replacement) Apply(ctx context.Context, author string) (*rkcyv1.ConfigV
 		return nil, fmt.Errorf("version %d of %s was sent, but whether it counts is not known: %w", version.GetVersion(), version.GetConcern(), err)
 	}
 	if !proto.Equal(won, version) {
-		return nil, txn.Errorf(txn.CodeAborted, "%s published version %d (%s) at the same time; nothing was changed, look at the difference again",
+		return nil, txn.Errorf(errcode.Aborted, "%s published version %d (%s) at the same time; nothing was changed, look at the difference again",
 			won.GetAuthor(), won.GetVersion(), won.GetConcern())
 	}
 	return version, nil

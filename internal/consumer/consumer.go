@@ -282,7 +282,7 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 	if err != nil {
 		return 0, Note{}, err
 	}
-	known := kafka.WatermarkOf(written[tp])
+	known := written[tp].Watermark()
 	if known.Next <= offset { // what lies between is read and passed over
 		return known.Next, Note{Number: known.Number, Next: offset}, nil
 	}

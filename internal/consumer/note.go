@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -95,7 +95,7 @@ func (n Note) offsets(position int64) (out []int64) {
 
 // ID names a change: the same whenever it comes, and no other has it.
 func ID(c *rkcyv1.Change) string {
-	id, err := txn.IDFromBytes(c.GetTxnId())
+	id, err := protocol.IDFromBytes(c.GetTxnId())
 	if err != nil {
 		return ""
 	}

@@ -12,7 +12,7 @@ const (
 )
 
 // Of requests: how large one may be, and how many an edge works on at once. How long one may
-// take is txn.DefaultTimeout.
+// take is protocol.DefaultTimeout.
 const (
 	RequestBytes     = 1 << 20
 	RequestsInFlight = 4096

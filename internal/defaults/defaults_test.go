@@ -6,25 +6,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // What a platform file leaves open is the same as what a package does by itself.
 func TestDefaultsAgree(t *testing.T) {
-	file, processor, server := &platformv1.File{}, concern.Config{}.WithDefaults(), edge.Config{}.WithDefaults()
+	file, processor, server := &platformv1.File{}, processor.Config{}.WithDefaults(), edge.Config{}.WithDefaults()
 	for name, values := range map[string][]any{
 		"workers":             {int(file.GetProcessor().GetWorkers()), processor.Workers},
 		"batch_max":           {int(file.GetProcessor().GetBatchMax()), processor.BatchMax},
-		"cache_bytes":         {registry.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
-		"max_request_bytes":   {int(registry.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
+		"cache_bytes":         {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
+		"max_request_bytes":   {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
 		"max_in_flight":       {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
-		"default_timeout":     {registry.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout, txn.ClientConfig{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
+		"default_timeout":     {quantity.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout, txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
 		"session timeout":     {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},
 		"load timeout":        {processor.LoadTimeout, postgres.Config{}.WithDefaults().LoadTimeout},
 		"HTTP address":        {file.GetEdge().GetHttp(), defaults.HTTPAddr},

@@ -5,6 +5,9 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"io"
 	"io/fs"
 	"os/exec"
@@ -19,6 +22,7 @@ const module = "github.com/rocketcycle/rocketcycle/"
 // pkg is what go list tells of a package; Imports and Deps leave tests out.
 type pkg struct {
 	ImportPath string
+	GoFiles    []string
 	Imports    []string
 	Deps       []string
 	TestImports,
@@ -56,7 +60,7 @@ func touch(t *testing.T) {
 func list(t *testing.T) map[string]pkg {
 	t.Helper()
 	touch(t)
-	cmd := exec.Command("go", "list", "-e", "-json=ImportPath,Imports,Deps,TestImports,XTestImports", module+"...")
+	cmd := exec.Command("go", "list", "-e", "-json=ImportPath,GoFiles,Imports,Deps,TestImports,XTestImports", module+"...")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -96,15 +100,20 @@ func side(name string) string {
 		of   []string
 	}{
 		{"edge", []string{"pkg/edge", "internal/edge"}},
-		{"concern", []string{"pkg/concern"}},
+		{"concern", []string{"pkg/concern", "internal/processor"}},
 		{"storage", []string{"pkg/storage"}},
-		{"registry", []string{"internal/registry", "internal/configset", "internal/admin", "internal/portal"}},
+		{"registry", []string{"internal/registry", "internal/platformfile", "internal/topology", "internal/rollout", "internal/configset", "internal/admin", "internal/portal"}},
 	} {
 		if withinAny(name, s.of...) {
 			return s.name
 		}
 	}
 	return ""
+}
+
+// isModel reports whether a package only describes transactions and Concerns. Those need no server, and no cgo.
+func isModel(name string) bool {
+	return name == "pkg/concern" || withinAny(name, "proto", "pkg/txn", "internal/txnplan", "internal/txnctx", "internal/protocol", "internal/txnclient")
 }
 
 // rules return what is wrong with a package, or nothing.
@@ -130,9 +139,9 @@ func rules() map[string]func(p pkg) []string {
 			}
 			return wrong
 		},
-		"pkg/txn imports only proto": func(p pkg) (wrong []string) {
+		"the transaction model imports only itself": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if within(p.name(), "pkg/txn") && !withinAny(used, "proto", "pkg/txn") {
+				if isModel(p.name()) && !isModel(used) {
 					wrong = append(wrong, used)
 				}
 			}
@@ -140,7 +149,7 @@ func rules() map[string]func(p pkg) []string {
 		},
 		"internal/kafka imports only txn and proto": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/failpoint") {
+				if p.name() == "internal/kafka" && !isModel(used) && !withinAny(used, "internal/kafka", "internal/failpoint") {
 					wrong = append(wrong, used)
 				}
 			}
@@ -195,6 +204,14 @@ func rules() map[string]func(p pkg) []string {
 			}
 			return wrong
 		},
+		"development servers are linked on request only": func(p pkg) (wrong []string) {
+			for _, used := range p.uses() {
+				if p.name() == "pkg/platform" && withinAny(used, "internal/devbroker", "internal/devpostgres") {
+					wrong = append(wrong, used)
+				}
+			}
+			return wrong
+		},
 		"commands are tiny": func(p pkg) (wrong []string) {
 			if within(p.name(), "cmd") && len(p.Imports) > 6 {
 				wrong = p.Imports
@@ -230,7 +247,7 @@ func TestRulesBite(t *testing.T) {
 		"nothing below imports where the siblings meet": {
 			p("internal/registry", module+"internal/node"), p("internal/node", module+"internal/cli"), p("internal/cli", module+"pkg/platform"),
 		},
-		"pkg/txn imports only proto":                {p("pkg/txn", module+"internal/kafka"), p("pkg/txn", module+"internal/x")},
+		"the transaction model imports only itself": {p("pkg/txn", module+"internal/kafka"), p("pkg/txn", module+"internal/x")},
 		"internal/kafka imports only txn and proto": {p("internal/kafka", module+"pkg/concern")},
 		"proto imports only proto":                  {p("proto/rkcy/v1", module+"pkg/txn")},
 		"the edge does not know Kafka":              {p("pkg/edge", module+"internal/kafka")},
@@ -240,6 +257,7 @@ func TestRulesBite(t *testing.T) {
 		},
 		"PostgreSQL is known in pkg/storage/postgres only": {p("pkg/storage", "github.com/jackc/pgx/v5/pgxpool")},
 		"examples import public packages only":             {p("examples/rpg", module+"internal/devpostgres")},
+		"development servers are linked on request only":   {p("pkg/platform", module+"internal/devbroker")},
 		"nothing imports an example":                       {p("pkg/concern", module+"examples/rpg/logic")},
 		"commands are tiny":                                {p("cmd/rkcy", "a", "b", "c", "d", "e", "f", "g")},
 	} {
@@ -256,5 +274,27 @@ func TestRulesBite(t *testing.T) {
 	}
 	if len(rules()) != 11 {
 		t.Errorf("%d rules, and 11 are tried here", len(rules()))
+	}
+}
+
+// A package whose names do not fit on a page does more than one thing.
+func TestPackagesExportFewNames(t *testing.T) {
+	const most = 40
+	for name, p := range list(t) {
+		var exported []string
+		for _, file := range p.GoFiles {
+			f, err := parser.ParseFile(token.NewFileSet(), filepath.Join("../..", name, file), nil, parser.ParseComments)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for declared := range f.Scope.Objects { //nolint:staticcheck // names at the top level need no types
+				if ast.IsExported(declared) && !ast.IsGenerated(f) {
+					exported = append(exported, declared)
+				}
+			}
+		}
+		if len(exported) > most || name == "pkg/txn" && len(exported) == 0 {
+			t.Errorf("%s exports %d names, want 1 to %d: %v", name, len(exported), most, exported)
+		}
 	}
 }

@@ -12,7 +12,9 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -92,7 +94,7 @@ func read(response []byte, ended time.Time, keep func(field []byte), add func(in
 		case responsePartition:
 			return errNoTransaction
 		case responseID:
-			e.id, err = txn.IDFromBytes(value)
+			e.id, err = protocol.IDFromBytes(value)
 			add(term(termID, value))
 		case responseError:
 			err = e.refused(value, add)
@@ -129,7 +131,7 @@ func read(response []byte, ended time.Time, keep func(field []byte), add func(in
 func (e *entry) refused(value []byte, add func(int64)) error {
 	failure := &rkcyv1.Error{}
 	err := proto.Unmarshal(value, failure)
-	if e.state = Refused; failure.GetDetails()[txn.DetailSaga] == txn.SagaStuck {
+	if e.state = Refused; failure.GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
 		e.state = Stuck
 	}
 	add(term(termState, e.state))

@@ -19,6 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -88,7 +90,7 @@ func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 	for i := range n {
 		var failure *rkcyv1.Error
 		if i%50 == 0 {
-			failure = &rkcyv1.Error{Code: txn.CodeFailedPrecondition, Message: "it has 5 gold, not 10"}
+			failure = &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "it has 5 gold, not 10"}
 		}
 		at := now.Add(-time.Duration(n-i) * (30 * 24 * time.Hour / time.Duration(n)))
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(characters)) } //nolint:gosec // no secret
@@ -108,7 +110,7 @@ func TestSearch(t *testing.T) {
 	yesterday := now.Add(-20 * time.Hour)
 	fillMany(t, table, pool, now, *ended)
 	mine, late := history.IDAt(yesterday, 1), history.IDAt(yesterday.Add(time.Millisecond), 2)
-	slow := trade(t, late, "key:shop", "brock", "thora", &rkcyv1.Error{Code: txn.CodeDataLoss, Message: "the Purse has a hole"})
+	slow := trade(t, late, "key:shop", "brock", "thora", &rkcyv1.Error{Code: errcode.DataLoss, Message: "the Purse has a hole"})
 	slow.Time = slow.Time.Add(time.Hour)
 	if err := table.Write(t.Context(), false, trade(t, mine, "key:shop", "brock", "silva", nil), slow); err != nil {
 		t.Fatal(err)
@@ -187,8 +189,8 @@ func TestSearch(t *testing.T) {
 func TestWriteAgain(t *testing.T) {
 	table, _ := open(t)
 	one, two := history.IDAt(time.Now(), 1), history.IDAt(time.Now(), 2)
-	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: txn.CodeAborted, Details: map[string]string{txn.DetailSaga: txn.SagaStuck}})
-	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: txn.CodeAborted, Message: "\x00undone", Details: map[string]string{txn.DetailSaga: txn.SagaCompensated}})
+	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}})
+	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
 	undone.Time = undone.Time.Add(time.Second)
 	for _, batch := range []struct {
 		again   bool

@@ -16,6 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Received is an HTTP request whose path matches a rule.
@@ -43,16 +45,16 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 	for _, name := range r.Variables() {
 		was, inBody := valueAt(m, name)
 		if err := runtime.PopulateFieldFromPath(in, name, from.Path[name]); err != nil {
-			return txn.Errorf(txn.CodeInvalidArgument, "%s: %v", name, err)
+			return txn.Errorf(errcode.InvalidArgument, "%s: %v", name, err)
 		}
 		now, fd := valueAt(m, name)
 		if inBody != nil && !was.Equal(now) {
-			return txn.Errorf(txn.CodeInvalidArgument, "%s is %q in the path and %q in the body; leave one of them out",
-				name, now.String(), was.String()).With(txn.DetailField, name)
+			return txn.Errorf(errcode.InvalidArgument, "%s is %q in the path and %q in the body; leave one of them out",
+				name, now.String(), was.String()).With(errdetail.Field, name)
 		}
 		if fd != nil {
 			if err := jsonfield.CheckText(fd, name, from.Path[name]); err != nil {
-				return txn.Errorf(txn.CodeInvalidArgument, "%s", err)
+				return txn.Errorf(errcode.InvalidArgument, "%s", err)
 			}
 		}
 		bound = append(bound, strings.Split(name, "."))
@@ -61,13 +63,13 @@ func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 		for _, text := range values {
 			if fd := fieldAt(m.Descriptor(), key); fd != nil {
 				if err := jsonfield.CheckText(fd, key, text); err != nil {
-					return txn.Errorf(txn.CodeInvalidArgument, "%s", err)
+					return txn.Errorf(errcode.InvalidArgument, "%s", err)
 				}
 			}
 		}
 	}
 	if err := runtime.PopulateQueryParameters(in, from.URL.Query(), utilities.NewDoubleArray(bound)); err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "%s", err)
+		return txn.Errorf(errcode.InvalidArgument, "%s", err)
 	}
 	switch {
 	case mask == nil || len(bytes.TrimSpace(from.Body)) == 0:
@@ -86,7 +88,7 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 	}
 	refuse := func(err error) error {
 		if err != nil {
-			return txn.Errorf(txn.CodeInvalidArgument, "%s", err)
+			return txn.Errorf(errcode.InvalidArgument, "%s", err)
 		}
 		return nil
 	}
@@ -97,9 +99,9 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 	case r.Body == "" && string(body) == "{}":
 		return nil
 	case r.Body == "":
-		return txn.Errorf(txn.CodeInvalidArgument, "%s %s takes no body; what it says is in the path and the query", r.Verb, from.URL.Path)
+		return txn.Errorf(errcode.InvalidArgument, "%s %s takes no body; what it says is in the path and the query", r.Verb, from.URL.Path)
 	case fd == nil:
-		return txn.Errorf(txn.CodeInternal, "%s has no field %s", m.Descriptor().FullName(), r.Body)
+		return txn.Errorf(errcode.Internal, "%s has no field %s", m.Descriptor().FullName(), r.Body)
 	case fd.Message() != nil && !fd.IsList() && !fd.IsMap():
 		return refuse(from.Unmarshal(from.Body, m.Mutable(fd).Message().Interface()))
 	default: // JSON has lists and plain values within an object only
@@ -127,7 +129,7 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 		if has == "" {
 			has = "none"
 		}
-		return txn.Errorf(txn.CodeInvalidArgument, "unknown query parameter %q%s; %s %s has %s", key, suggest.Hint(name, names), r.Verb, u.Path, has)
+		return txn.Errorf(errcode.InvalidArgument, "unknown query parameter %q%s; %s %s has %s", key, suggest.Hint(name, names), r.Verb, u.Path, has)
 	}
 	return nil
 }

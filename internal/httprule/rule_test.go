@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/kinds"
 	"github.com/rocketcycle/rocketcycle/internal/httprule"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -144,7 +145,7 @@ func TestReadRefused(t *testing.T) {
 		{field, "/x", `{"a":1}`, "unexpected token {"},
 	} {
 		err := c.rule.Read(&kinds.Everything{}, received(t, c.rule, c.target, c.body), nil)
-		if c.want == "" && err != nil || c.want != "" && (txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), c.want)) {
+		if c.want == "" && err != nil || c.want != "" && (txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%s %s %s: %v, want %q", c.rule.Verb, c.target, c.body, err, c.want)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Table is a table as the catalog has it.
@@ -136,7 +137,7 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 		}
 	}
 	if len(missing) > 0 {
-		return nil, txn.Errorf(txn.CodeNotFound, "there is no table %s; write schema.table for one that is not in the search path, and \"Table\" for a name with capitals", strings.Join(missing, ", "))
+		return nil, txn.Errorf(errcode.NotFound, "there is no table %s; write schema.table for one that is not in the search path, and \"Table\" for a name with capitals", strings.Join(missing, ", "))
 	}
 	for i := range tables {
 		if err := infinite(ctx, session, &tables[i]); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config says what to import.
@@ -140,7 +141,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 			mappings = append(mappings, storage.UniqueMapping(values, &storage.Values{Of: m.Mapping}))
 		}
 	}
-	if err := postgres.Grant(ctx, c.DSN, postgres.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == txn.CodeFailedPrecondition {
+	if err := postgres.Grant(ctx, c.DSN, postgres.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return Refused{err}
 	} else if err != nil {
 		return err
@@ -160,7 +161,7 @@ func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
 	for _, c := range concerns {
 		values, kept = append(values, c.Values...), append(kept, c.Mapping.Table)
 	}
-	if err := postgres.Eject(ctx, c.DSN, values); txn.CodeOf(err) == txn.CodeFailedPrecondition {
+	if err := postgres.Eject(ctx, c.DSN, values); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return Refused{err}
 	} else if err != nil {
 		return err

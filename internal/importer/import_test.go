@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // known are constraints that the platform evaluates, unknown those that it does not.
@@ -149,7 +150,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 				t.Fatal(err)
 			}
 			err := concerns[0].Fit(time.Now(), value)
-			if (err != nil) != slices.Contains(refused, key) || err != nil && txn.AsError(err).Details[txn.DetailConstraint] != c.Name {
+			if (err != nil) != slices.Contains(refused, key) || err != nil && txn.AsError(err).Details[errdetail.Constraint] != c.Name {
 				t.Errorf("CHECK %s: the platform says %v of %v", c.Expr, err, value)
 				break
 			}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 )
 
@@ -49,7 +50,7 @@ func BenchmarkAppend(b *testing.B) {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
 			bed := newBed(b, 1)
 			ctx := within(b, 5*time.Minute)
-			j := must[*kafka.Journal](b)(kafka.ClaimJournal(ctx, bed.cfg, bed.p, bed.tp(0)))
+			j := must[*journal.Journal](b)(journal.Claim(ctx, bed.cfg, bed.p, bed.tp(0)))
 			value := make([]byte, size)
 			b.ReportAllocs()
 			for b.Loop() {

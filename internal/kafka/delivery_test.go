@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestDeliver(t *testing.T) {
@@ -107,7 +108,7 @@ func TestDeliveryOfAClosedProducer(t *testing.T) {
 		t.Error("delivered by a producer that was closed")
 	}
 	p.Close()
-	if _, err := p.Deliver(t.Context(), record).Wait(t.Context()); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := p.Deliver(t.Context(), record).Wait(t.Context()); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 }

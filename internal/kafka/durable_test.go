@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 )
 
@@ -80,7 +81,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	loose.Extra = careless()
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
-	journal := must[*kafka.Journal](t)(kafka.ClaimJournal(within(t, time.Minute), cfg, p, kafka.TopicPartition{Topic: topic}))
+	journal := must[*journal.Journal](t)(journal.Claim(within(t, time.Minute), cfg, p, kafka.TopicPartition{Topic: topic}))
 	// acknowledged returns how many partitions take a record.
 	acknowledged := func(p *kafka.Producer, patience time.Duration) (n int64) {
 		var g sync.WaitGroup

@@ -8,6 +8,8 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // AwayError says that no broker answered.
@@ -26,25 +28,25 @@ func (e *AwayError) Unwrap() error { return e.Err }
 
 // sendError turns the fate of a record into the platform's error.
 func sendError(ctx context.Context, topic string, err error) error {
-	unknown := func(e *txn.Error) error { return e.With(txn.DetailOutcome, txn.OutcomeUnknown) }
+	unknown := func(e *txn.Error) error { return e.With(errdetail.Outcome, errdetail.OutcomeUnknown) }
 	if ctx.Err() != nil {
-		return unknown(txn.Errorf(txn.CodeDeadlineExceeded, "the brokers did not acknowledge in time: %w", ctx.Err()))
+		return unknown(txn.Errorf(errcode.DeadlineExceeded, "the brokers did not acknowledge in time: %w", ctx.Err()))
 	}
 	e, ok := errors.AsType[kafka.Error](err)
 	if !ok {
-		return unknown(txn.Errorf(txn.CodeUnavailable, "write to %s: %w", topic, err))
+		return unknown(txn.Errorf(errcode.Unavailable, "write to %s: %w", topic, err))
 	}
 	switch e.Code() {
 	case kafka.ErrMsgSizeTooLarge, kafka.ErrInvalidMsgSize, kafka.ErrInvalidRecord:
-		return txn.Errorf(txn.CodeInvalidArgument, "the record is too large or not valid for %s: %w", topic, err)
+		return txn.Errorf(errcode.InvalidArgument, "the record is too large or not valid for %s: %w", topic, err)
 	case kafka.ErrUnknownTopicOrPart, kafka.ErrUnknownTopic, kafka.ErrUnknownPartition:
-		return txn.Errorf(txn.CodeUnavailable, "topic %s or its partition does not exist; has the platform been updated? %w", topic, err)
+		return txn.Errorf(errcode.Unavailable, "topic %s or its partition does not exist; has the platform been updated? %w", topic, err)
 	case kafka.ErrQueueFull:
-		return txn.Errorf(txn.CodeResourceExhausted, "too much is waiting to be sent to the brokers; try again later: %w", err)
+		return txn.Errorf(errcode.ResourceExhausted, "too much is waiting to be sent to the brokers; try again later: %w", err)
 	default:
 		if IsDenied(err) {
 			return denied(fmt.Errorf("write to %s: %w", topic, err))
 		}
-		return unknown(txn.Errorf(txn.CodeUnavailable, "the brokers did not acknowledge: %w", err))
+		return unknown(txn.Errorf(errcode.Unavailable, "the brokers did not acknowledge: %w", err))
 	}
 }

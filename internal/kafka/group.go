@@ -13,6 +13,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Listener learns which partitions a group member owns. Its methods are called
@@ -277,7 +278,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 				return records, fmt.Errorf("stream: group member: %w", denied(e))
 			}
 			if e.Code() == kafka.ErrInvalidSessionTimeout {
-				return records, txn.Errorf(txn.CodeInvalidArgument, "stream: the brokers do not allow a session time-out of %v; what they do is between their group.min.session.timeout.ms and group.max.session.timeout.ms, 6 s and 30 min by default", g.group.SessionTimeout)
+				return records, txn.Errorf(errcode.InvalidArgument, "stream: the brokers do not allow a session time-out of %v; what they do is between their group.min.session.timeout.ms and group.max.session.timeout.ms, 6 s and 30 min by default", g.group.SessionTimeout)
 			}
 			if e.Code() == kafka.ErrInconsistentGroupProtocol {
 				if err := g.differs(); err != nil {

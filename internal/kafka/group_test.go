@@ -9,14 +9,15 @@ import (
 	"time"
 
 	confluent "github.com/confluentinc/confluent-kafka-go/v2/kafka"
-
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/rocketcycle/rocketcycle/internal/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 func TestGroupStartsPaused(t *testing.T) {
@@ -236,7 +237,7 @@ func TestMembersThatDiffer(t *testing.T) {
 	defer func() { mustNot(t, other.Close()) }()
 	for {
 		_, err := other.Poll(ctx, 1, 50*time.Millisecond)
-		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == txn.CodeFailedPrecondition && strings.Contains(e.Message, group) {
+		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == errcode.FailedPrecondition && strings.Contains(e.Message, group) {
 			break
 		}
 		mustNot(t, err)
@@ -378,17 +379,17 @@ func TestSendAndItsErrors(t *testing.T) {
 	ctx := within(t, time.Minute)
 	mustNot(t, p.Send(ctx, b.topic, 0, []byte("k"), []byte("sent")))
 	err := p.Send(ctx, b.topic, 0, nil, []byte(strings.Repeat("x", 200_000)))
-	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != txn.CodeInvalidArgument || e.Details[txn.DetailOutcome] != "" {
+	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.InvalidArgument || e.Details[errdetail.Outcome] != "" {
 		t.Errorf("too large: %v", err)
 	}
 	err = p.Send(ctx, b.topic, 5, nil, []byte("x"))
-	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != txn.CodeUnavailable || e.Details[txn.DetailOutcome] != "" {
+	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Unavailable || e.Details[errdetail.Outcome] != "" {
 		t.Errorf("no such partition: %v", err)
 	}
 	p.Close()
 	p.Close()
 	err = p.Send(ctx, b.topic, 0, nil, []byte("x"))
-	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != txn.CodeUnavailable || e.Details[txn.DetailOutcome] != "" {
+	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Unavailable || e.Details[errdetail.Outcome] != "" {
 		t.Errorf("closed: %v", err)
 	}
 	b.wantValues(ctx, t, "sent")
@@ -397,20 +398,20 @@ func TestSendAndItsErrors(t *testing.T) {
 func TestSendError(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[confluent.ErrorCode]struct {
-		code    txn.Code
+		code    errcode.Code
 		unknown bool
 	}{
-		confluent.ErrMsgSizeTooLarge:              {txn.CodeInvalidArgument, false},
-		confluent.ErrInvalidMsgSize:               {txn.CodeInvalidArgument, false},
-		confluent.ErrUnknownTopicOrPart:           {txn.CodeUnavailable, false},
-		confluent.ErrUnknownPartition:             {txn.CodeUnavailable, false},
-		confluent.ErrQueueFull:                    {txn.CodeResourceExhausted, false},
-		confluent.ErrMsgTimedOut:                  {txn.CodeUnavailable, true},
-		confluent.ErrPurgeInflight:                {txn.CodeUnavailable, true},
-		confluent.ErrNotEnoughReplicasAfterAppend: {txn.CodeUnavailable, true},
+		confluent.ErrMsgSizeTooLarge:              {errcode.InvalidArgument, false},
+		confluent.ErrInvalidMsgSize:               {errcode.InvalidArgument, false},
+		confluent.ErrUnknownTopicOrPart:           {errcode.Unavailable, false},
+		confluent.ErrUnknownPartition:             {errcode.Unavailable, false},
+		confluent.ErrQueueFull:                    {errcode.ResourceExhausted, false},
+		confluent.ErrMsgTimedOut:                  {errcode.Unavailable, true},
+		confluent.ErrPurgeInflight:                {errcode.Unavailable, true},
+		confluent.ErrNotEnoughReplicasAfterAppend: {errcode.Unavailable, true},
 	} {
 		e, ok := errors.AsType[*txn.Error](kafka.SendError(t.Context(), "t", confluent.NewError(code, "", false)))
-		if !ok || e.Code != want.code || (e.Details[txn.DetailOutcome] == txn.OutcomeUnknown) != want.unknown {
+		if !ok || e.Code != want.code || (e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != want.unknown {
 			t.Errorf("%v: %v", code, e)
 		}
 	}

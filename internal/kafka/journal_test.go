@@ -9,27 +9,29 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 )
 
-func (b *bed) claim(ctx context.Context, t testing.TB) *kafka.Journal {
+func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
 	t.Helper()
-	return must[*kafka.Journal](t)(kafka.ClaimJournal(ctx, b.cfg, b.p, b.tp(0)))
+	return must[*journal.Journal](t)(journal.Claim(ctx, b.cfg, b.p, b.tp(0)))
 }
 
 // left returns what a writer has in the journal from an offset on, and ends it.
 func (b *bed) left(ctx context.Context, t testing.TB, writer uint64, from int64) (values []string) {
 	t.Helper()
-	mustNot(t, kafka.ReadJournal(ctx, b.cfg, b.p, b.tp(0), writer, from, func(value []byte) error {
+	mustNot(t, journal.Read(ctx, b.cfg, b.p, b.tp(0), writer, from, func(value []byte) error {
 		values = append(values, string(value))
 		return nil
 	}))
 	return values
 }
 
-func wantLost(t testing.TB, j *kafka.Journal, value string) {
+func wantLost(t testing.TB, j *journal.Journal, value string) {
 	t.Helper()
-	if at, err := j.Append(within(t, time.Minute), []byte(value)); !errors.Is(err, kafka.ErrLost) {
-		t.Errorf("%q is at %d, %v; want %v", value, at, err, kafka.ErrLost)
+	if at, err := j.Append(within(t, time.Minute), []byte(value)); !errors.Is(err, journal.ErrLost) {
+		t.Errorf("%q is at %d, %v; want %v", value, at, err, journal.ErrLost)
 	}
 }
 
@@ -47,7 +49,7 @@ func TestJournalHasOneWriter(t *testing.T) {
 	}
 	c := b.claim(ctx, t)
 	second := c.Next()
-	if a.Writer() == 0 || a.Writer() == c.Writer() || time.Since(kafka.WriterTime(c.Writer())).Abs() > time.Minute {
+	if a.Writer() == 0 || a.Writer() == c.Writer() || time.Since(writerid.Time(c.Writer())).Abs() > time.Minute {
 		t.Errorf("writers %d and %d", a.Writer(), c.Writer())
 	}
 	must[int64](t)(c.Append(ctx, []byte("c1")))
@@ -79,12 +81,12 @@ func TestEndOfTheWriterIsDeleted(t *testing.T) {
 	b, ctx := newBed(t, 1), within(t, time.Minute)
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	defer admin.Close()
-	for _, end := range []func(*kafka.Journal) int64{
-		func(frozen *kafka.Journal) int64 {
+	for _, end := range []func(*journal.Journal) int64{
+		func(frozen *journal.Journal) int64 {
 			b.left(ctx, t, frozen.Writer(), frozen.Next())
 			return frozen.Next() + 1
 		},
-		func(*kafka.Journal) int64 {
+		func(*journal.Journal) int64 {
 			heir := b.claim(ctx, t)
 			must[int64](t)(heir.Append(ctx, []byte("heir")))
 			return heir.Next()
@@ -127,8 +129,8 @@ func TestAppendWithoutAnswer(t *testing.T) {
 	j := b.claim(ctx, t)
 	gone, cancel := context.WithCancel(ctx)
 	cancel()
-	if _, err := j.Append(gone, []byte("unknown")); !errors.Is(err, kafka.ErrLost) {
-		t.Errorf("%v, want %v", err, kafka.ErrLost)
+	if _, err := j.Append(gone, []byte("unknown")); !errors.Is(err, journal.ErrLost) {
+		t.Errorf("%v, want %v", err, journal.ErrLost)
 	}
 	wantLost(t, j, "next")
 }
@@ -157,7 +159,7 @@ func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
 		}()
 		<-enough
 		left := b.left(ctx, t, j.Writer(), began)
-		if err := <-done; !errors.Is(err, kafka.ErrLost) || ctx.Err() != nil {
+		if err := <-done; !errors.Is(err, journal.ErrLost) || ctx.Err() != nil {
 			t.Fatalf("the writer ended with %v", err)
 		}
 		if !slices.Equal(left, acknowledged) {

@@ -10,6 +10,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // errNotMember says that the partitions of a member may belong to others.
@@ -73,5 +74,5 @@ func (g *Group) differs() error {
 	if time.Since(g.refused) < 2*g.group.SessionTimeout {
 		return nil
 	}
-	return txn.Errorf(txn.CodeFailedPrecondition, "stream: group %s: its members give out partitions in another way, eagerly or cooperatively; all of them must be started with the same setting", g.group.Group)
+	return txn.Errorf(errcode.FailedPrecondition, "stream: group %s: its members give out partitions in another way, eagerly or cooperatively; all of them must be started with the same setting", g.group.Group)
 }

@@ -153,8 +153,8 @@ func (w Watermark) Position() Position {
 	return Position{Offset: w.Next, Note: strconv.FormatUint(w.Number, 10)}
 }
 
-// WatermarkOf returns the watermark that a group has committed; the zero value if none.
-func WatermarkOf(at Position) Watermark {
+// Watermark returns the watermark that a group has committed; the zero value if none.
+func (at Position) Watermark() Watermark {
 	number, _ := strconv.ParseUint(at.Note, 10, 64) // 0 if nothing was applied yet
 	return Watermark{max(at.Offset, 0), number}
 }

@@ -123,7 +123,7 @@ func unpack(to []Record, pack Record) ([]Record, error) {
 }
 
 // Unpack returns the records in a pack, and any other record as it is.
-func Unpack(r Record) []Record {
+func (r Record) Unpack() []Record {
 	if string(r.Key) == packKey {
 		if all, err := unpack(nil, r); err == nil {
 			return all

@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 )
 
 // Owner takes a record without the log, where somebody who reads the partition does. Once it returns nil
@@ -68,7 +70,7 @@ func NewPacker(cfg Config, owner Owner) (*Packer, error) {
 	return &Packer{p: p, owner: owner, lanes: map[TopicPartition]*lane{}}, nil
 }
 
-// Send implements txn.Sender, as Producer.Send does.
+// Send implements txnclient.Sender, as Producer.Send does.
 func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	r := Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	if value == nil { // a pack cannot hold a tombstone
@@ -127,8 +129,8 @@ func (p *Packer) drain(l *lane) {
 func (p *Packer) send(l *lane, r Record, n int) error {
 	ctx := context.Background() // for SendTimeout at most
 	if p.owner != nil && n <= ownerRecords && len(r.Value) <= packBytes && time.Now().After(l.paused) {
-		if time.Since(WriterTime(l.writer)) > laneLife {
-			l.writer, l.number = newWriter(time.Now(), 1), 0
+		if time.Since(writerid.Time(l.writer)) > laneLife {
+			l.writer, l.number = writerid.New(time.Now(), 1), 0
 		}
 		r.Writer, r.Number = l.writer, l.number+1
 		err := p.owner(ctx, r)
@@ -151,8 +153,8 @@ func (p *Packer) send(l *lane, r Record, n int) error {
 
 // stamp gives a record that no owner has taken the next serial, in place of a number.
 func (l *lane) stamp(r Record) Record {
-	if time.Since(WriterTime(l.id)) > laneLife {
-		l.id = newWriter(time.Now(), 1)
+	if time.Since(writerid.Time(l.id)) > laneLife {
+		l.id = writerid.New(time.Now(), 1)
 	}
 	l.serial++
 	r.Writer, r.Number, r.Lane, r.Serial = 0, 0, l.id, l.serial

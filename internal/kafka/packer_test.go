@@ -9,7 +9,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // What many send at once shares records of the log, and everybody who reads gets each
@@ -46,7 +49,7 @@ func TestPacker(t *testing.T) {
 			if r.Offset != next {
 				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
 			}
-			if !kafka.IsEdge(r.Lane) || r.Serial != uint64(r.Offset)+1 { //nolint:gosec // positive
+			if !writerid.IsEdge(r.Lane) || r.Serial != uint64(r.Offset)+1 { //nolint:gosec // positive
 				t.Errorf("offset %d has lane %x and serial %d", r.Offset, r.Lane, r.Serial)
 			}
 			next = r.Next()
@@ -80,14 +83,14 @@ func TestPackerErrors(t *testing.T) {
 	packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, nil))
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := packer.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[txn.DetailOutcome] != txn.OutcomeUnknown {
+	if err := packer.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeUnknown {
 		t.Errorf("%v", err)
 	}
-	if err := packer.Send(within(t, time.Minute), b.topic+"-not", 0, nil, []byte("x")); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := packer.Send(within(t, time.Minute), b.topic+"-not", 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 	packer.Close()
-	if err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 }

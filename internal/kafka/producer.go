@@ -9,6 +9,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Producer appends records with idempotence and acks=all. Safe for concurrent
@@ -131,7 +132,7 @@ func (p *Producer) current() (*idempotent, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, txn.Errorf(txn.CodeUnavailable, "the producer is closed")
+		return nil, txn.Errorf(errcode.Unavailable, "the producer is closed")
 	}
 	return p.cur, nil
 }
@@ -141,7 +142,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return nil, txn.Errorf(txn.CodeUnavailable, "the producer is closed")
+		return nil, txn.Errorf(errcode.Unavailable, "the producer is closed")
 	}
 	if p.cur != broken {
 		return p.cur, nil
@@ -149,7 +150,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 	p.cfg.Logger.Warn("the producer had a fatal error and is replaced", "error", broken.p.GetFatalError())
 	fresh, err := newIdempotent(p.cfg)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeUnavailable, "%w", err)
+		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	p.cur = fresh
 	p.given.Go(broken.close)
@@ -158,7 +159,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 
 // Send appends one record and waits until every in-sync replica has it, ctx
 // ends, SendTimeout has passed, or the producer is closed. It implements
-// txn.Sender: an error without txn.OutcomeUnknown means that the record was not
+// txnclient.Sender: an error without errdetail.OutcomeUnknown means that the record was not
 // written.
 func (p *Producer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	return p.send(ctx, Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)})
@@ -181,7 +182,7 @@ func (p *Producer) send(ctx context.Context, r Record) error {
 		err = cur.produce(m)
 	}
 	if errors.Is(err, errClosed) {
-		return txn.Errorf(txn.CodeUnavailable, "the producer is closed")
+		return txn.Errorf(errcode.Unavailable, "the producer is closed")
 	}
 	if err != nil {
 		return sendError(context.Background(), topic, err)

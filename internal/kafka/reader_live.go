@@ -21,8 +21,8 @@ const (
 // ctx has ended or, with until, when every partition in it has come that far.
 // An offset that the log no longer has counts as OffsetBeginning. It has one
 // connection to each broker, for as long as it runs.
-func Live(ctx context.Context, cfg Config, from, until map[TopicPartition]int64, fn func([]Record) error) error {
-	r, err := NewReader(cfg)
+func (c Config) Live(ctx context.Context, from, until map[TopicPartition]int64, fn func([]Record) error) error {
+	r, err := NewReader(c)
 	if err != nil {
 		return err
 	}

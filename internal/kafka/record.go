@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 )
 
 // TopicPartition names a partition of a topic.
@@ -65,8 +65,8 @@ func (r *Record) Next() int64 {
 
 // traceHeaders returns the headers that carry the trace of ctx in a record.
 func traceHeaders(ctx context.Context) (out []Header) {
-	carried := txn.TraceHeaders(ctx)
-	for _, name := range []string{txn.HeaderTraceparent, txn.HeaderTracestate} {
+	carried := txnctx.TraceHeaders(ctx)
+	for _, name := range []string{txnctx.HeaderTraceparent, txnctx.HeaderTracestate} {
 		if v := carried[name]; v != "" {
 			out = append(out, Header{name, []byte(v)})
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Security says how connections to the brokers are encrypted, and who this
@@ -138,7 +139,7 @@ func denied(err error) error {
 	if !IsDenied(err) {
 		return err
 	}
-	return txn.Errorf(txn.CodePermissionDenied, "%w; the brokers do not allow that to the principal of this process: \"platform acls\" tells what its role needs", err)
+	return txn.Errorf(errcode.PermissionDenied, "%w; the brokers do not allow that to the principal of this process: \"platform acls\" tells what its role needs", err)
 }
 
 // refused reports whether brokers do not let this program in at all: they do not
@@ -162,5 +163,5 @@ func (a *Admin) notice(event kafka.Event) {
 }
 
 func (a *Admin) notLetIn(e kafka.Error) error {
-	return txn.Errorf(txn.CodeUnauthenticated, "the brokers at %s do not let this process in, or are not who they should be: %w; see kafka.security", a.cfg.Bootstrap, e)
+	return txn.Errorf(errcode.Unauthenticated, "the brokers at %s do not let this process in, or are not who they should be: %w; see kafka.security", a.cfg.Bootstrap, e)
 }

@@ -14,12 +14,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -27,7 +29,7 @@ import (
 
 // Admin configures the service of operators for a platform of the application. targets
 // are the storage targets that can be asked, by name.
-func (a Application) Admin(platform registry.Config, log kafka.Config, router *registry.Router, targets map[string]Target) admin.Config {
+func (a Application) Admin(platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target) admin.Config {
 	c := admin.Config{Log: log, Router: router, Types: a.Types(), Read: a.readPlatform}
 	primary := platform.Primary()
 	for _, t := range platform.GetStorage().GetTargets() {
@@ -71,16 +73,16 @@ func (a Application) Admin(platform registry.Config, log kafka.Config, router *r
 }
 
 // readPlatform reads a platform file that is to be published.
-func (a Application) readPlatform(file string) (registry.Config, error) {
-	cfg, err := registry.Parse([]byte(file), "platform file")
+func (a Application) readPlatform(file string) (platformfile.Config, error) {
+	cfg, err := platformfile.Parse([]byte(file), "platform file")
 	if err != nil {
-		return cfg, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // rkcy, which takes any
 		return cfg, nil
 	}
 	if err := cfg.CheckCalls(edge.CheckCall); err != nil {
-		return cfg, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return cfg, Fits(a, cfg.Proto())
 }
@@ -132,7 +134,7 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 	if len(parked) > 0 {
 		problems = append(problems, fmt.Sprintf("%s. Mend what refuses them; then \"%s db resume\" writes them", ParkedText(t.GetName(), parked), a.Name))
 	}
-	if err == nil && t.GetRole() == registry.RolePrimary {
+	if err == nil && t.GetRole() == platformfile.RolePrimary {
 		var lacks []string
 		if lacks, err = PrimaryLacks(ctx, db, t.GetName(), published); len(lacks) > 0 {
 			problems = append(problems, fmt.Sprintf("processors whose primary is storage target %s wait until it has %s, since partitions were changed while another one was the primary",
@@ -150,7 +152,7 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 const maxFeed = 200_000
 
 // startAdmin makes the services of operators answer.
-func (n *Node) startAdmin(router *registry.Router) {
+func (n *Node) startAdmin(router *topology.Router) {
 	c := n.cfg.Application.Admin(n.cfg.Platform, n.cfg.log(), router, n.targets)
 	c.Author, c.MaxFeed, c.Now = author, maxFeed, n.cfg.Now
 	for i := range c.Databases {
@@ -173,7 +175,7 @@ func author(ctx context.Context) string {
 }
 
 func errStarting() error {
-	return txn.Errorf(txn.CodeUnavailable, "the edge is starting; nothing was submitted, try again")
+	return txn.Errorf(errcode.Unavailable, "the edge is starting; nothing was submitted, try again")
 }
 
 // adminServices are those of operators that edges and portals have.

@@ -5,13 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"slices"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -52,6 +54,15 @@ type Application struct {
 	PlatformFile []byte
 	// Commands are added to those that every program has.
 	Commands []*cobra.Command
+	// Embedded is embedded.Servers{} for a program that has "run --embedded". With nil, the program does not
+	// contain the development servers.
+	Embedded Servers
+}
+
+// Servers starts a broker and a database for development. Package embedded implements it.
+type Servers interface {
+	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
+	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
 
 // Consumer is a function that deals with the committed changes of a Concern.
@@ -78,7 +89,7 @@ func (a Application) eventTopics() (topics []string) {
 		}
 		seen[f.Path()] = true
 		for i := range f.Messages().Len() {
-			if topic := concern.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
+			if topic := processor.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
 				topics = append(topics, topic)
 			}
 		}
@@ -207,7 +218,7 @@ func (a Application) Mappings() []storage.Mapping {
 // Concerns of unique fields, each like the Concern whose field it is. Every
 // platform file of an application has to pass through it before it is
 // published.
-func (a Application) Complete(cfg registry.Config) registry.Config {
+func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, c := range a.Concerns {
 		for _, u := range c.Definition.Unique {
 			cfg = cfg.WithConcernLike(u.Index, c.Definition.Name)
@@ -219,7 +230,7 @@ func (a Application) Complete(cfg registry.Config) registry.Config {
 	for _, c := range a.consumers() {
 		more := &platformv1.Consumer{Name: &c.Name}
 		if c.All {
-			more.From = new(registry.FromBeginning)
+			more.From = new(platformfile.FromBeginning)
 		}
 		cfg = cfg.WithConsumer(a.concernOf(c), more)
 	}

@@ -18,10 +18,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -63,13 +66,13 @@ func application() node.Application {
 
 // world is a published platform with topics and tables.
 type world struct {
-	cfg    registry.Config
+	cfg    platformfile.Config
 	stream kafka.Config
 }
 
 // admin returns the service of operators, as who has published p knows the platform.
 func (w *world) admin(p *rkcyv1.PlatformConfig) *admin.Service {
-	return admin.New(admin.Config{Log: w.stream, Router: registry.NewRouter(p), Author: func(context.Context) string { return "test" }})
+	return admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(p), Author: func(context.Context) string { return "test" }})
 }
 
 func newWorld(t *testing.T) *world {
@@ -81,14 +84,14 @@ func newWorld(t *testing.T) *world {
 func newWorldOn(t *testing.T, log kafka.Config) *world {
 	t.Helper()
 	w := &world{stream: log}
-	w.cfg = application().Complete(registry.Config{File: &platformv1.File{
+	w.cfg = application().Complete(platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("node")), Environment: new("test"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(w.stream.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(2))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 	}})
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
 	}
@@ -164,7 +167,7 @@ func client(t *testing.T, n *node.Node) rpgv1.RpgServiceClient {
 func TestValidate(t *testing.T) {
 	err := node.Config{Application: node.Application{Concerns: []node.Concern{
 		{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: store.CharacterMapping()},
-	}}, Platform: registry.Config{File: &platformv1.File{Name: new("UPPER")}}, Store: node.StoreConfig{MemoryBytes: -1}}.WithDefaults().Validate()
+	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}, Store: resultcache.StoreConfig{MemoryBytes: -1}}.WithDefaults().Validate()
 	if err == nil {
 		t.Fatal("no fault was found")
 	}

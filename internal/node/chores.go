@@ -12,6 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,10 +33,11 @@ const (
 // deleting what nobody needs any more, and putting topics right. One process does
 // them at a time; when two do, nothing is done that one would not have done.
 type chores struct {
-	node   *Node
-	admin  *kafka.Admin
-	router *registry.Router
-	audit  *admin.Service
+	cfg      *Config
+	presence *presence
+	admin    *kafka.Admin
+	router   *topology.Router
+	audit    *admin.Service
 	// late are the members that had not acknowledged a version, lateFor, at the last
 	// look, which was this node's.
 	late    map[string]bool
@@ -44,24 +47,24 @@ type chores struct {
 }
 
 // steward returns a service that acts as who does the chores.
-func (n *Node) steward(router *registry.Router) *admin.Service {
-	log := n.cfg.log()
+func (c Config) steward(router *topology.Router) *admin.Service {
+	log := c.log()
 	return admin.New(admin.Config{Log: log, Router: router, Author: func(context.Context) string { return "steward " + log.ClientID }})
 }
 
 // runChores does the chores whenever this node is the steward of the platform.
-func (n *Node) runChores(ctx context.Context, router *registry.Router) error {
+func runChores(ctx context.Context, cfg *Config, presence *presence, router *topology.Router) error {
 	select {
-	case <-n.presence.announced:
+	case <-presence.announced:
 	case <-ctx.Done():
 		return nil
 	}
-	admin, err := kafka.NewAdmin(n.cfg.log())
+	admin, err := kafka.NewAdmin(cfg.log())
 	if err != nil {
 		return err
 	}
 	defer admin.Close()
-	c := &chores{node: n, admin: admin, router: router, audit: n.steward(router)}
+	c := &chores{cfg: cfg, presence: presence, admin: admin, router: router, audit: cfg.steward(router)}
 	tick := time.NewTicker(choresInterval)
 	defer tick.Stop()
 	for turn := 1; ; turn++ {
@@ -100,12 +103,12 @@ func (c *chores) mine(ctx context.Context) bool {
 		c.failed(ctx, "it could not be found out who lives", err)
 		return false
 	}
-	return c.node.presence.state.Load().Steward(alive).GetId() == c.node.presence.member.ID()
+	return c.presence.state.Load().Steward(alive).GetId() == c.presence.member.ID()
 }
 
 func (c *chores) failed(ctx context.Context, what string, err error, more ...any) {
 	if ctx.Err() == nil || errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-		c.node.cfg.Logger.Warn(what+"; trying again", append(more, "error", err)...)
+		c.cfg.Logger.Warn(what+"; trying again", append(more, "error", err)...)
 	}
 }
 
@@ -113,7 +116,7 @@ func (c *chores) failed(ctx context.Context, what string, err error, more ...any
 func (c *chores) compact(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, choreTimeout)
 	defer cancel()
-	if _, err := registry.Compact(ctx, c.node.cfg.log(), c.router.Names(), platformRecords, time.Now()); err != nil {
+	if _, err := registry.Compact(ctx, c.cfg.log(), c.router.Names(), platformRecords, time.Now()); err != nil {
 		c.failed(ctx, "the platform topic could not be shortened", err)
 	}
 }
@@ -124,7 +127,7 @@ func (c *chores) targets() []string {
 	for _, t := range c.router.Config().GetStorageTargets() {
 		names[t] = true
 	}
-	for _, t := range c.node.cfg.Platform.GetStorage().GetTargets() {
+	for _, t := range c.cfg.Platform.GetStorage().GetTargets() {
 		names[t.GetName()] = true
 	}
 	return slices.Sorted(maps.Keys(names))
@@ -136,8 +139,8 @@ func (c *chores) targets() []string {
 func (c *chores) fenceLate(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, choreTimeout)
 	defer cancel()
-	version := c.node.presence.state.Load().Current.GetVersion()
-	log, names := c.node.cfg.log(), c.router.Names()
+	version := c.presence.state.Load().Current.GetVersion()
+	log, names := c.cfg.log(), c.router.Names()
 	report, err := registry.LookAtAcks(ctx, c.admin, log, names, registry.AckQuery{Version: version})
 	if err != nil {
 		c.failed(ctx, "it could not be found out who goes by the published version", err)
@@ -151,7 +154,7 @@ func (c *chores) fenceLate(ctx context.Context) {
 	for _, m := range slices.Concat(report.Missing, report.Dead) {
 		if c.late[m.GetId()] {
 			again = append(again, m)
-			c.node.cfg.Logger.Warn("a process does not go by the published version and is fenced",
+			c.cfg.Logger.Warn("a process does not go by the published version and is fenced",
 				"member", m.GetId(), "host", m.GetHost(), "roles", m.GetRoles(), "version", version)
 		}
 		late[m.GetId()] = true
@@ -172,7 +175,7 @@ func (c *chores) restoreSettings(ctx context.Context) {
 }
 
 func (c *chores) restore(ctx context.Context, p *rkcyv1.PlatformConfig) error {
-	drift, err := registry.Drift(ctx, c.admin, p)
+	drift, err := rollout.Drift(ctx, c.admin, p)
 	if err != nil || len(drift) == 0 {
 		return err
 	}
@@ -183,7 +186,7 @@ func (c *chores) restore(ctx context.Context, p *rkcyv1.PlatformConfig) error {
 		}
 	}
 	subject := strings.Join(words, ", ")
-	c.node.cfg.Logger.Warn("settings of topics are not as published, and are put right", "settings", subject)
+	c.cfg.Logger.Warn("settings of topics are not as published, and are put right", "settings", subject)
 	if len(subject) > 1000 {
 		subject = subject[:1000]
 	}

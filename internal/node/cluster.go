@@ -16,7 +16,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -62,7 +64,7 @@ const (
 )
 
 // openGossip begins to listen. id is that of the member on the platform topic.
-func (n *Node) openGossip(ctx context.Context, names registry.Names, id string, roles []string) error {
+func (n *Node) openGossip(ctx context.Context, names topology.Names, id string, roles []string) error {
 	host, _ := os.Hostname()
 	n.gossip = &gossip{cfg: n.cfg.Cluster, host: host, logger: n.cfg.Logger, tries: map[string]*try{}}
 	n.gossip.closeOnce = sync.OnceFunc(n.gossip.close)
@@ -100,7 +102,7 @@ func (g *gossip) closeTunnel() {
 // label tells the nodes of one platform from those of any other, also from one
 // of the same name at other brokers: an address that the platform topic names may
 // be that of somebody else by now.
-func (n *Node) label(ctx context.Context, names registry.Names) (string, error) {
+func (n *Node) label(ctx context.Context, names topology.Names) (string, error) {
 	admin, err := kafka.NewAdmin(n.cfg.log())
 	if err != nil {
 		return "", err
@@ -110,7 +112,7 @@ func (n *Node) label(ctx context.Context, names registry.Names) (string, error) 
 	defer cancel()
 	id, err := admin.TopicID(ctx, names.PlatformTopic())
 	if err != nil {
-		return "", txn.Errorf(txn.CodeUnavailable, "%w", err)
+		return "", txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	return n.platformName() + "." + id, nil
 }
@@ -238,9 +240,9 @@ func (g *gossip) reaches(m *rkcyv1.Member) bool {
 
 // owned returns the partitions that the processor reads from its caches, by
 // topic.
-func (p *processors) owned() map[string][]int32 {
+func (r *processorRole) owned() map[string][]int32 {
 	out := map[string][]int32{}
-	if now := p.get(); now != nil {
+	if now := r.get(); now != nil {
 		for _, tp := range now.ReadsDirectly() {
 			out[tp.Topic] = append(out[tp.Topic], tp.Partition)
 		}

@@ -10,8 +10,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Details of the error of a read with redirect.
@@ -69,7 +70,7 @@ func (o owners) find(of, key string) (owner cluster.Node, epoch int64, ok bool) 
 // read asks the owners of some of the keys of r, by index, and gives what they
 // answer to took. The rest is for the log: what nobody owns, what has moved for
 // the third time, and what is owned by a node that cannot be reached.
-func (o owners) read(ctx context.Context, r concern.Read, missing []int, took func(i int, node string, f concern.Found)) {
+func (o owners) read(ctx context.Context, r processor.Read, missing []int, took func(i int, node string, f processor.Found)) {
 	if o.node.gossip == nil || o.node.gossip.client == nil {
 		return
 	}
@@ -101,12 +102,12 @@ func (o owners) read(ctx context.Context, r concern.Read, missing []int, took fu
 				}
 				o.node.counts.remoteReads.Add(uint64(len(list)))
 				for n, a := range answers {
-					if e := txn.AsError(a.Err); a.Err != nil && e.Details[concern.DetailNotOwner] == "true" {
+					if e := txn.AsError(a.Err); a.Err != nil && e.Details[processor.DetailNotOwner] == "true" {
 						refused[at] = true
 						missing = append(missing, list[n])
 						continue
 					}
-					took(list[n], at.node, concern.Found{Instance: a.Instance, Err: a.Err})
+					took(list[n], at.node, processor.Found{Instance: a.Instance, Err: a.Err})
 				}
 			})
 		}
@@ -122,7 +123,7 @@ func (o owners) read(ctx context.Context, r concern.Read, missing []int, took fu
 	}
 }
 
-func (o owners) ask(ctx context.Context, node string, r concern.Read, list []int) ([]tunnel.Answer, error) {
+func (o owners) ask(ctx context.Context, node string, r processor.Read, list []int) ([]tunnel.Answer, error) {
 	keys := make([]string, len(list))
 	for n, i := range list {
 		keys[n] = r.Keys[i]
@@ -140,11 +141,11 @@ func (o owners) ask(ctx context.Context, node string, r concern.Read, list []int
 func (o owners) redirect(of, key string) error {
 	owner, epoch, ok := o.find(of, key)
 	if !ok {
-		return txn.Errorf(txn.CodeUnavailable, "%s %q is not owned by this node, and it is not known by whom; ask again", of, key).
-			With(concern.DetailNotOwner, "true").With(DetailRetryAfter, strconv.FormatInt(ownerPause.Milliseconds(), 10))
+		return txn.Errorf(errcode.Unavailable, "%s %q is not owned by this node, and it is not known by whom; ask again", of, key).
+			With(processor.DetailNotOwner, "true").With(DetailRetryAfter, strconv.FormatInt(ownerPause.Milliseconds(), 10))
 	}
-	e := txn.Errorf(txn.CodeUnavailable, "%s", fmt.Sprintf("%s %q is owned by node %s; ask that", of, key, owner.ID)).
-		With(concern.DetailNotOwner, "true").With(DetailOwner, owner.ID).With(DetailOwnerEpoch, strconv.FormatInt(epoch, 10)).With(DetailRetryAfter, "0")
+	e := txn.Errorf(errcode.Unavailable, "%s", fmt.Sprintf("%s %q is owned by node %s; ask that", of, key, owner.ID)).
+		With(processor.DetailNotOwner, "true").With(DetailOwner, owner.ID).With(DetailOwnerEpoch, strconv.FormatInt(epoch, 10)).With(DetailRetryAfter, "0")
 	if owner.GRPC != "" {
 		e = e.With(DetailOwnerGRPC, owner.GRPC).With(DetailOwnerHTTP, owner.HTTP)
 	}

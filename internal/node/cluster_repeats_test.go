@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
@@ -25,7 +26,7 @@ func TestRepeatsWithoutTheLog(t *testing.T) {
 	dir := t.TempDir()
 	edge := func(dir string) (*node.Node, func()) {
 		n, stop, err := w.startConfig(t, node.Config{
-			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: node.StoreConfig{Dir: dir},
+			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir},
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -10,9 +10,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -31,13 +32,13 @@ func (s clusterService) service() edge.Service {
 }
 
 // gossip returns the node's part in the cluster, once it has one.
-func (s clusterService) gossip() (*cluster.Cluster, *registry.Router, error) {
+func (s clusterService) gossip() (*cluster.Cluster, *topology.Router, error) {
 	o := s.node.admin.Load()
 	switch {
 	case o == nil:
 		return nil, nil, errStarting()
 	case s.node.gossip.cluster == nil:
-		return nil, nil, txn.Errorf(txn.CodeFailedPrecondition, "this node takes no part in the cluster: it was started without gossip")
+		return nil, nil, txn.Errorf(errcode.FailedPrecondition, "this node takes no part in the cluster: it was started without gossip")
 	}
 	return s.node.gossip.cluster, o.Router, nil
 }
@@ -65,7 +66,7 @@ func (s clusterService) ListOwners(_ context.Context, in *adminv1.ListOwnersRequ
 	if err != nil {
 		return nil, err
 	}
-	if _, err := registry.ConcernOf(router.Config(), in.GetConcern()); err != nil {
+	if _, err := topology.ConcernOf(router.Config(), in.GetConcern()); err != nil {
 		return nil, err
 	}
 	out := &adminv1.ListOwnersResponse{Concern: in.GetConcern()}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -29,7 +30,7 @@ type resultLookup struct{ node *Node }
 
 // status returns how a transaction ended; nil if no edge knows.
 func (x resultLookup) status(ctx context.Context, id txn.ID) *adminv1.TransactionStatus {
-	r := x.node.results.find(id)
+	r := x.node.results.Find(id)
 	if r == nil {
 		r = x.ask(ctx, id)
 	}
@@ -50,7 +51,7 @@ func (x resultLookup) ask(ctx context.Context, id txn.ID) *rkcyv1.Response {
 	for _, edge := range x.edges() {
 		asking.Go(func() {
 			r, err := x.node.gossip.client.Result(ctx, edge, id, false, func() {})
-			if err != nil || !answersFor(r, id) {
+			if err != nil || !resultcache.AnswersFor(r, id) {
 				return
 			}
 			mu.Lock()
@@ -61,12 +62,6 @@ func (x resultLookup) ask(ctx context.Context, id txn.ID) *rkcyv1.Response {
 	}
 	asking.Wait()
 	return found
-}
-
-// answersFor reports whether a response that another node gave out ends a
-// transaction.
-func answersFor(r *rkcyv1.Response, id txn.ID) bool {
-	return r != nil && slices.Equal(r.GetTxnId(), id[:]) && final(r)
 }
 
 // edges are the other edges that can be asked.
@@ -96,7 +91,7 @@ func (x resultLookup) wait(ctx context.Context, id txn.ID, inLog func(context.Co
 		err    error
 		log    bool
 	}
-	if r := x.node.results.find(id); r != nil {
+	if r := x.node.results.Find(id); r != nil {
 		return statusOf(id, r), nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -109,7 +104,7 @@ func (x resultLookup) wait(ctx context.Context, id txn.ID, inLog func(context.Co
 		nearby++
 		asking.Go(func() {
 			r, err := result()
-			if err != nil || !answersFor(r, id) {
+			if err != nil || !resultcache.AnswersFor(r, id) {
 				outcomes <- outcome{}
 				return
 			}
@@ -117,7 +112,7 @@ func (x resultLookup) wait(ctx context.Context, id txn.ID, inLog func(context.Co
 		})
 	}
 	look(func() (*rkcyv1.Response, error) {
-		return x.node.results.result(ctx, id, true, func() error { return nil })
+		return x.node.results.Result(ctx, id, true, func() error { return nil })
 	})
 	for _, edge := range x.edges() {
 		look(func() (*rkcyv1.Response, error) {

@@ -6,8 +6,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -79,11 +80,11 @@ func (a asked) Read(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error)
 	p := a.node.processors.get()
 	if p == nil {
 		for i, key := range r.Keys {
-			answers[i].Err = txn.Errorf(txn.CodeUnavailable, "%s %q is not served by this node now", r.Concern, key).With(concern.DetailNotOwner, "true")
+			answers[i].Err = txn.Errorf(errcode.Unavailable, "%s %q is not served by this node now", r.Concern, key).With(processor.DetailNotOwner, "true")
 		}
 		return answers, nil
 	}
-	found, err := p.Read(ctx, concern.Read{Concern: r.Concern, Keys: r.Keys, Session: r.Session, After: r.After})
+	found, err := p.Read(ctx, processor.Read{Concern: r.Concern, Keys: r.Keys, Session: r.Session, After: r.After})
 	if err != nil {
 		return nil, err
 	}
@@ -95,5 +96,5 @@ func (a asked) Read(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error)
 
 // Result implements tunnel.Handler: of what this node's edge has submitted.
 func (a asked) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
-	return a.node.results.result(ctx, id, wait, known)
+	return a.node.results.Result(ctx, id, wait, known)
 }

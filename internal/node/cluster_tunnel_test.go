@@ -17,8 +17,11 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/audit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -294,7 +297,7 @@ func TestResultOfAnotherEdge(t *testing.T) {
 	id := ""
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			id = info.GetMetadata()[txn.DetailTxnID]
+			id = info.GetMetadata()[errdetail.TxnID]
 		}
 	}
 	refused, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
@@ -317,7 +320,7 @@ func TestResultsOverRestart(t *testing.T) {
 	dir := t.TempDir()
 	edge := func() (*node.Node, func(), adminv1.TransactionServiceClient) {
 		n, stop, err := w.startConfig(t, node.Config{
-			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: node.StoreConfig{Dir: dir, MaxBytes: 1 << 20},
+			Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir, MaxBytes: 1 << 20},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -364,12 +367,12 @@ func TestResultsOverRestart(t *testing.T) {
 	defer stopThree()
 	check(three, asked, id, 0)
 	second, err := node.New(node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: node.StoreConfig{Dir: dir},
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Store: resultcache.StoreConfig{Dir: dir},
 	})
 	if err == nil {
 		err = second.Run(t.Context())
 	}
-	if txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a store that another edge has: %v", err)
 	}
 }

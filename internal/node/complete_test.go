@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +16,7 @@ import (
 // A platform file need not list the Concerns of unique fields.
 func TestComplete(t *testing.T) {
 	app := application()
-	file := registry.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
+	file := platformfile.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
 		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{Error: new("forever")}}, {Name: new("character")},
 	}}}
 	got := app.Complete(file).Concerns
@@ -35,7 +35,7 @@ func TestComplete(t *testing.T) {
 	if got := app.Complete(file).Concerns; len(got) != 3 || got[2].GetPartitions() != 7 {
 		t.Errorf("completed to %+v", got)
 	}
-	if got := app.Complete(registry.Config{File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}}}).Concerns; len(got) != 1 {
+	if got := app.Complete(platformfile.Config{File: &platformv1.File{Concerns: []*platformv1.Concern{{Name: new("character")}}}}).Concerns; len(got) != 1 {
 		t.Errorf("completed to %+v", got)
 	}
 	if err := app.Complete(file).Validate(); err != nil {

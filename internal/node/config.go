@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -9,8 +10,13 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/query"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -27,7 +33,7 @@ func AllRoles() Roles { return Roles{Processor: true, Storage: true, Edge: true}
 type Config struct {
 	Application Application
 	// Platform is the platform file, with the addresses of all servers.
-	Platform registry.Config
+	Platform platformfile.Config
 	Roles    Roles
 	// Concerns are those that the processor and the storage workers of the node
 	// serve, each with the Concerns of its unique fields. Empty: all.
@@ -41,7 +47,7 @@ type Config struct {
 	Cluster ClusterConfig
 	// Store says where the edge keeps what it would have to ask the log for, and how
 	// much of it.
-	Store StoreConfig
+	Store resultcache.StoreConfig
 	// SessionTimeout is how long a group member may be silent before others
 	// take over. Default 6 s.
 	SessionTimeout time.Duration
@@ -91,7 +97,7 @@ func (c Config) WithDefaults() Config {
 // Validate reports every fault of the configuration.
 func (c Config) Validate() error {
 	faults := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
-	faults = append(faults, c.Cluster.check(), c.Store.check())
+	faults = append(faults, c.Cluster.check(), c.Store.Check())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
 		faults = append(faults, fmt.Errorf("a session timeout of %v is not possible; it is more than 0 and an hour at most, and %v is usual", c.SessionTimeout, kafka.DefaultSessionTimeout))
 	}
@@ -116,8 +122,31 @@ func (c Config) log() kafka.Config {
 
 // Stream returns the configuration of Kafka clients that a platform file leads
 // to.
-func Stream(p registry.Config, client string, logger *slog.Logger) kafka.Config {
+func Stream(p platformfile.Config, client string, logger *slog.Logger) kafka.Config {
 	return kafka.Config{
 		Bootstrap: p.GetKafka().GetBootstrap(), ClientID: client, Security: p.Security(), Extra: p.GetKafka().GetExtra(), Logger: logger,
 	}
+}
+
+// Target is a storage target as a node uses it: written to by its storage
+// workers, read by its processors. Safe for concurrent use.
+type Target interface {
+	storage.Target
+	storage.Inbox
+	query.Target
+	processor.Loader
+	processor.Follower
+	// CheckSchema returns an error unless the tables are as the mappings want
+	// them: with errcode.Unavailable while the database is away.
+	CheckSchema(ctx context.Context) error
+	// CompleteValues sees to it that values of unique fields count that rows had before the
+	// platform was there. It may take long, and errors are like those of CheckSchema.
+	CompleteValues(ctx context.Context) error
+	// Close is called when the node has ended.
+	Close()
+}
+
+// openPostgres opens a database.
+func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
+	return postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName())})
 }

@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/configset"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
@@ -44,10 +44,10 @@ func (c *configs) await(ctx context.Context) error {
 
 // followConfigs keeps the sets up to date. Without config Concerns there is
 // nothing to know.
-func (n *Node) followConfigs(ctx context.Context, names registry.Names) error {
-	definitions := n.cfg.Application.ConfigConcerns
+func (r *processorRole) followConfigs(ctx context.Context, names topology.Names) error {
+	definitions := r.cfg.Application.ConfigConcerns
 	if len(definitions) == 0 {
-		n.configs.take(&configset.State{})
+		r.configs.take(&configset.State{})
 		<-ctx.Done()
 		return nil
 	}
@@ -55,9 +55,9 @@ func (n *Node) followConfigs(ctx context.Context, names registry.Names) error {
 	for i, d := range definitions {
 		own[i] = configset.Definition(d)
 	}
-	err := configset.Follow(ctx, n.cfg.log(), names, own, func(s *configset.State) {
-		n.configs.take(s)
-		n.cfg.Logger.Info("config Concerns are known", "version", s.Version)
+	err := configset.Follow(ctx, r.cfg.log(), names, own, func(s *configset.State) {
+		r.configs.take(s)
+		r.cfg.Logger.Info("config Concerns are known", "version", s.Version)
 	})
 	if err == nil && ctx.Err() == nil {
 		return errors.New("following ended")
@@ -69,7 +69,7 @@ func (n *Node) followConfigs(ctx context.Context, names registry.Names) error {
 // processor goes by, 0 if nothing was published, the application has none, or
 // the node has no processor. Safe for concurrent use.
 func (n *Node) ConfigVersion() uint64 {
-	if s := n.configs.now.Load(); s != nil {
+	if s := n.processors.configs.now.Load(); s != nil {
 		return s.Version
 	}
 	return 0

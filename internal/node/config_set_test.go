@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -38,7 +39,7 @@ func (o *observant) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Fun
 	right, both := concern.ConfigOf[*rkcyv1.ConcernConfig](ctx, "quota", "right")
 	if ok != both || left.GetPartitions() != right.GetPartitions() {
 		o.mixes.Add(1)
-		return nil, txn.Errorf(txn.CodeInternal, "left is %v, right %v", left, right)
+		return nil, txn.Errorf(errcode.Internal, "left is %v, right %v", left, right)
 	}
 	to.Currency = &rpgv1.Currency{Gold: int64(left.GetPartitions()), Faction_0: int64(ctx.ConfigVersion())} //nolint:gosec // small
 	return to, nil

@@ -8,42 +8,42 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/consumer"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // consumers makes those of the application that get changes of the node's Concerns.
-func (n *Node) consumers(names registry.Names) (out []*writer) {
-	for _, own := range n.cfg.Application.consumers() {
-		for _, c := range n.cfg.usedConcerns() {
-			if name := c.Definition.Name; name == n.cfg.Application.concernOf(own) {
-				out = append(out, n.newConsumer(names, name, own))
+func (r *storageRole) consumers(names topology.Names) (out []*writer) {
+	for _, own := range r.cfg.Application.consumers() {
+		for _, c := range r.cfg.usedConcerns() {
+			if name := c.Definition.Name; name == r.cfg.Application.concernOf(own) {
+				out = append(out, r.newConsumer(names, name, own))
 			}
 		}
 	}
 	return out
 }
 
-func (n *Node) newConsumer(names registry.Names, concern string, own Consumer) *writer {
-	log := n.cfg.log()
+func (r *storageRole) newConsumer(names topology.Names, concern string, own Consumer) *writer {
+	log := r.cfg.log()
 	published := func() (*rkcyv1.ConcernConfig, error) {
-		v, _, _ := n.moves.look()
-		return registry.ConcernOf(v.GetConfig(), concern)
+		v, _, _ := r.moves.look()
+		return topology.ConcernOf(v.GetConfig(), concern)
 	}
 	return &writer{
-		concern: concern, target: own.Name, presence: n.presence, moves: n.moves, toldInterval: n.toldInterval, stream: log,
+		concern: concern, target: own.Name, presence: r.presence, moves: r.moves, toldInterval: r.toldInterval, stream: log,
 		open: func(topic string, _ uint32) (reader, error) {
 			c, err := published()
 			if err != nil {
 				return nil, err
 			}
-			cfg := n.consumerConfig(names, c, own.Name)
+			cfg := r.cfg.consumerConfig(names, c, own.Name)
 			cfg.Topic, cfg.Do = topic, own.Do
 			if own.Name == eventsConsumer {
-				return consuming{consumer.NewPublisher(cfg, n.encoder(concern).Encode)}, nil
+				return consuming{consumer.NewPublisher(cfg, r.cfg.encoder(concern).Encode)}, nil
 			}
-			cfg.Skip = func(id string) bool { return n.presence.state.Load().Skips(own.Name, id) }
+			cfg.Skip = func(id string) bool { return r.presence.state.Load().Skips(own.Name, id) }
 			return consuming{consumer.New(cfg)}, nil
 		},
 		passed: func(ctx context.Context, r *rkcyv1.RetiredGeneration) (bool, error) {
@@ -66,13 +66,13 @@ func (n *Node) newConsumer(names registry.Names, concern string, own Consumer) *
 }
 
 // consumerConfig returns what a published consumer goes by.
-func (n *Node) consumerConfig(names registry.Names, c *rkcyv1.ConcernConfig, name string) consumer.Config {
+func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, name string) consumer.Config {
 	cfg := consumer.Config{
-		Log: n.cfg.log(), Concern: c.GetName(), Group: names.StorageGroup(c.GetName(), name), Topic: names.StorageTopic(c.GetName()),
-		Primary:        names.StorageGroup(c.GetName(), n.cfg.Platform.Primary().GetName()),
-		SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger.With("consumer", name),
+		Log: c.log(), Concern: k.GetName(), Group: names.StorageGroup(k.GetName(), name), Topic: names.StorageTopic(k.GetName()),
+		Primary:        names.StorageGroup(k.GetName(), c.Platform.Primary().GetName()),
+		SessionTimeout: c.SessionTimeout, Logger: c.Logger.With("consumer", name),
 	}
-	own := registry.ConsumerOf(c, name)
+	own := topology.ConsumerOf(k, name)
 	cfg.Since, cfg.All = time.UnixMilli(own.GetSinceMs()), own.GetAll()
 	return cfg
 }
@@ -95,8 +95,8 @@ func (c consuming) Status() (s storage.WriterStatus) {
 }
 
 // encoder writes the events of a Concern.
-func (n *Node) encoder(concern string) consumer.Encoder {
-	p, events := n.cfg.Platform, n.cfg.Platform.GetEvents()
+func (c Config) encoder(concern string) consumer.Encoder {
+	p, events := c.Platform, c.Platform.GetEvents()
 	e := consumer.Encoder{Source: "/" + p.GetName() + "/" + p.GetEnvironment() + "/" + concern, Protobuf: events.GetFormat() == "protobuf"}
 	if address := events.GetSchemaRegistry(); address != "" {
 		e.Registry = &consumer.Registry{URL: address}
@@ -114,7 +114,7 @@ func consumersOf(c *rkcyv1.ConcernConfig) (names []string) {
 // isFurther reports whether a consumer does not need a former generation, or has begun with a later one.
 // Brokers forget how far it was in a topic that nobody subscribes to.
 func isFurther(
-	ctx context.Context, admin *kafka.Admin, names registry.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, own *rkcyv1.ConsumerConfig,
+	ctx context.Context, admin *kafka.Admin, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, own *rkcyv1.ConsumerConfig,
 ) (bool, error) {
 	if !own.GetAll() && own.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
@@ -122,7 +122,7 @@ func isFurther(
 	var later []kafka.TopicPartition
 	add := func(generation uint32, partitions int32) {
 		for i := range partitions {
-			later = append(later, kafka.TopicPartition{Topic: names.Of(c.GetName(), registry.KindStorage, generation), Partition: i})
+			later = append(later, kafka.TopicPartition{Topic: names.Of(c.GetName(), topology.KindStorage, generation), Partition: i})
 		}
 	}
 	for _, l := range c.GetRetired() {
@@ -152,7 +152,7 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 	groups := map[string]consumer.Config{}
 	for _, k := range c.router.Config().GetConcerns() {
 		for _, name := range consumersOf(k) {
-			cfg := c.node.consumerConfig(names, k, name)
+			cfg := c.cfg.consumerConfig(names, k, name)
 			groups[cfg.Group] = cfg
 		}
 	}

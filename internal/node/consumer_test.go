@@ -13,9 +13,11 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -60,11 +62,11 @@ func TestConsumer(t *testing.T) {
 	app.Consumers[0].All = true
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
-	} else if err := n.Run(t.Context()); txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), `no consumer "mails" of character`) {
+	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no consumer "mails" of character`) {
 		t.Errorf("a consumer for which nothing is kept: %v", err)
 	}
 	w.cfg = app.Complete(w.cfg)
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +104,7 @@ func TestConsumer(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	group := registry.NewNames(version.GetConfig()).StorageGroup("character", "mails")
+	group := topology.NewNames(version.GetConfig()).StorageGroup("character", "mails")
 	eventually(t, "it has stopped", func() bool {
 		groups, err := admin.DescribeGroups(t.Context(), []string{group})
 		return err == nil && len(groups[group].Members) == 0
@@ -132,7 +134,7 @@ func TestConsumer(t *testing.T) {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
-		_, there := topics[registry.NewNames(p).Of("character", registry.KindProcess, 1)]
+		_, there := topics[topology.NewNames(p).Of("character", topology.KindProcess, 1)]
 		return err == nil && !there
 	})
 	m.mu.Lock()
@@ -141,7 +143,7 @@ func TestConsumer(t *testing.T) {
 	fund("c0")
 	operators = w.admin(p)
 	skip := &adminv1.SkipRequest{Consumer: "mails", Id: "another", Reason: "he has left"}
-	if _, err := operators.Skip(t.Context(), skip); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := operators.Skip(t.Context(), skip); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("what does not fail is passed over: %v", err)
 	}
 	failing := regexp.MustCompile(`"c0" fails, change (\S+): no such address`)
@@ -172,7 +174,7 @@ func TestConsumerIsKept(t *testing.T) {
 	app := application()
 	app.Consumers = []node.Consumer{platform.Consume("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil })}
 	w.cfg = app.Complete(w.cfg)
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +188,7 @@ func TestConsumerIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	names, router := registry.NewNames(version.GetConfig()), registry.NewRouter(version.GetConfig())
+	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
 	tps := []kafka.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
 	look := n.Chores(admin, router)
 	eventually(t, "it has a position that brokers keep", func() bool {

@@ -3,14 +3,18 @@ package node
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/query"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,15 +31,16 @@ type reads struct {
 	// types are the full names of messages, by Concern.
 	types      map[string]string
 	runner     txn.Runner
-	processors *processors
+	processors *processorRole
 	owners     owners
-	database   *fresh
+	database   *query.Database
+	logger     *slog.Logger
 	slowLists  bool // they are only reported
 }
 
-func (n *Node) newReads(database *fresh) *reads {
+func (n *Node) newReads(database *query.Database) *reads {
 	r := &reads{
-		types: map[string]string{}, runner: &n.runner, processors: &n.processors, owners: owners{n}, database: database,
+		types: map[string]string{}, runner: &n.runner, processors: &n.processors, owners: owners{n}, database: database, logger: n.cfg.Logger,
 		slowLists: slowLists(n.cfg.Platform),
 	}
 	for _, c := range n.cfg.Application.AllConcerns() {
@@ -55,27 +60,27 @@ func (r *reads) service() edge.Service {
 func (r *reads) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
 	after := listed(in.GetAfter())
 	session := in.GetConsistency() == edgev1.Consistency_CONSISTENCY_SESSION
-	read := concern.Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: session}
+	read := processor.Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: session}
 	switch {
 	case r.types[in.GetConcern()] == "":
 		return nil, r.unknown(in.GetConcern())
-	case len(in.GetKeys()) == 0 || len(in.GetKeys()) > concern.MaxReadKeys:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "a read of %d keys; it is 1 to %d", len(in.GetKeys()), concern.MaxReadKeys)
+	case len(in.GetKeys()) == 0 || len(in.GetKeys()) > processor.MaxReadKeys:
+		return nil, txn.Errorf(errcode.InvalidArgument, "a read of %d keys; it is 1 to %d", len(in.GetKeys()), processor.MaxReadKeys)
 	case edgev1.Consistency_name[int32(in.GetConsistency())] == "":
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "consistency %d is not known", in.GetConsistency())
+		return nil, txn.Errorf(errcode.InvalidArgument, "consistency %d is not known", in.GetConsistency())
 	case len(after) > 0 && !session:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "after is for reads of consistency SESSION")
+		return nil, txn.Errorf(errcode.InvalidArgument, "after is for reads of consistency SESSION")
 	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "redirect is for reads of consistency SESSION or EVENTUAL; others need no owner")
-	case len(in.GetAfter()) > concern.MaxSession:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "after names %d transactions; at most %d are allowed", len(in.GetAfter()), concern.MaxSession)
-	case len(after) > concern.MaxSession:
-		after = after[len(after)-concern.MaxSession:]
+		return nil, txn.Errorf(errcode.InvalidArgument, "redirect is for reads of consistency SESSION or EVENTUAL; others need no owner")
+	case len(in.GetAfter()) > processor.MaxSession:
+		return nil, txn.Errorf(errcode.InvalidArgument, "after names %d transactions; at most %d are allowed", len(in.GetAfter()), processor.MaxSession)
+	case len(after) > processor.MaxSession:
+		after = after[len(after)-processor.MaxSession:]
 	}
 	for _, text := range after {
 		id, err := txn.ParseID(text)
 		if err != nil {
-			return nil, txn.Errorf(txn.CodeInvalidArgument, "after: %s", txn.AsError(err).Message)
+			return nil, txn.Errorf(errcode.InvalidArgument, "after: %s", txn.AsError(err).Message)
 		}
 		read.After = append(read.After, id)
 	}
@@ -104,7 +109,7 @@ func listed(after []string) (ids []string) {
 }
 
 // direct answers what the processor of this node owns.
-func (r *reads) direct(ctx context.Context, read concern.Read, out *edgev1.ReadResponse) error {
+func (r *reads) direct(ctx context.Context, read processor.Read, out *edgev1.ReadResponse) error {
 	p := r.processors.get()
 	if p == nil || !p.Serves(read.Concern) {
 		return nil
@@ -114,7 +119,7 @@ func (r *reads) direct(ctx context.Context, read concern.Read, out *edgev1.ReadR
 		return err
 	}
 	for i, f := range found {
-		if e := txn.AsError(f.Err); f.Err != nil && e.Details[concern.DetailNotOwner] == "true" {
+		if e := txn.AsError(f.Err); f.Err != nil && e.Details[processor.DetailNotOwner] == "true" {
 			continue
 		}
 		out.Answers[i].ThroughLog = false
@@ -124,7 +129,7 @@ func (r *reads) direct(ctx context.Context, read concern.Read, out *edgev1.ReadR
 }
 
 // elsewhere answers what other nodes own, or says who they are.
-func (r *reads) elsewhere(ctx context.Context, read concern.Read, redirect bool, out *edgev1.ReadResponse) {
+func (r *reads) elsewhere(ctx context.Context, read processor.Read, redirect bool, out *edgev1.ReadResponse) {
 	var missing []int
 	for i, a := range out.GetAnswers() {
 		if !a.GetThroughLog() {
@@ -132,13 +137,13 @@ func (r *reads) elsewhere(ctx context.Context, read concern.Read, redirect bool,
 		}
 		if redirect {
 			a.ThroughLog = false
-			r.fill(a, read.Concern, concern.Found{Err: r.owners.redirect(read.Concern, a.GetKey())})
+			r.fill(a, read.Concern, processor.Found{Err: r.owners.redirect(read.Concern, a.GetKey())})
 			continue
 		}
 		missing = append(missing, i)
 	}
 	if len(missing) > 0 {
-		r.owners.read(ctx, read, missing, func(i int, node string, f concern.Found) {
+		r.owners.read(ctx, read, missing, func(i int, node string, f processor.Found) {
 			a := out.GetAnswers()[i]
 			a.ThroughLog, a.Node = false, node
 			r.fill(a, read.Concern, f)
@@ -148,7 +153,7 @@ func (r *reads) elsewhere(ctx context.Context, read concern.Read, redirect bool,
 
 // throughLog answers the rest by reads through the log, each a transaction.
 func (r *reads) throughLog(ctx context.Context, of string, out *edgev1.ReadResponse) error {
-	ctx = txn.WithoutIdempotency(ctx)
+	ctx = txnctx.WithoutIdempotency(ctx)
 	var g errgroup.Group
 	g.SetLimit(readsAtOnce)
 	for _, a := range out.Answers {
@@ -160,12 +165,12 @@ func (r *reads) throughLog(ctx context.Context, of string, out *edgev1.ReadRespo
 			b.AddStep(txn.Step{
 				Concern: of, Key: a.GetKey(), Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{},
 			})
-			f := concern.Found{}
+			f := processor.Found{}
 			result, err := r.runner.Run(ctx, b)
 			switch {
 			case err == nil:
 				f.Instance = &rkcyv1.Instance{Value: result.Raw(0), Version: result.Version(0)}
-			case txn.CodeOf(err) == txn.CodeNotFound:
+			case txn.CodeOf(err) == errcode.NotFound:
 			default:
 				f.Err = fmt.Errorf("read: %w", err)
 			}
@@ -176,7 +181,7 @@ func (r *reads) throughLog(ctx context.Context, of string, out *edgev1.ReadRespo
 	return g.Wait()
 }
 
-func (r *reads) fill(a *edgev1.ReadAnswer, of string, f concern.Found) {
+func (r *reads) fill(a *edgev1.ReadAnswer, of string, f processor.Found) {
 	switch {
 	case f.Err != nil:
 		a.Error = txn.AsError(f.Err).ToProto()

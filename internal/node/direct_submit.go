@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -18,7 +18,7 @@ const submitWait = time.Second
 // they here or at another node. The log is for what nobody takes.
 type submits struct {
 	node   *Node
-	client *txn.Client
+	client *txnclient.Client
 }
 
 // take implements kafka.Owner.

@@ -16,7 +16,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -167,7 +167,7 @@ func TestReadServiceRefusals(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if code := out.GetAnswers()[0].GetError().GetCode(); code != txn.CodeInvalidArgument || out.GetAnswers()[1].GetError() != nil {
+		if code := out.GetAnswers()[0].GetError().GetCode(); code != errcode.InvalidArgument || out.GetAnswers()[1].GetError() != nil {
 			t.Errorf("%v: %v", consistency, fmt.Sprint(out))
 		}
 	}

@@ -11,9 +11,18 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/query"
+	"github.com/rocketcycle/rocketcycle/internal/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/trigger"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -22,23 +31,30 @@ import (
 // lateRunner is the runner that services are made with, before the client
 // behind it exists.
 type lateRunner struct {
-	client atomic.Pointer[txn.Client]
+	client atomic.Pointer[txnclient.Client]
+}
+
+func (r *lateRunner) get() (*txnclient.Client, error) {
+	if c := r.client.Load(); c != nil {
+		return c, nil
+	}
+	return nil, errStarting()
 }
 
 // Run implements txn.Runner.
 func (r *lateRunner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
-	c := r.client.Load()
-	if c == nil {
-		return nil, errStarting()
+	c, err := r.get()
+	if err != nil {
+		return nil, err
 	}
 	return c.Run(ctx, b)
 }
 
 // RunFor runs a transaction whose end is not waited for longer than wait.
 func (r *lateRunner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
-	c := r.client.Load()
-	if c == nil {
-		return nil, txn.ID{}, errStarting()
+	c, err := r.get()
+	if err != nil {
+		return nil, txn.ID{}, err
 	}
 	return c.RunFor(ctx, b, wait)
 }
@@ -46,14 +62,18 @@ func (r *lateRunner) RunFor(ctx context.Context, b *txn.Builder, wait time.Durat
 func (n *Node) newEdge() (*edge.Server, error) {
 	e := n.cfg.Platform.GetEdge()
 	n.push = newPush(n.cfg, &n.runner)
-	database := &fresh{node: n}
+	database := &query.Database{Log: n.cfg.log(), Client: n.runner.get, Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
+		v, _, changed := n.moves.look()
+		return v.GetConfig(), changed
+	}}
+	n.database = database
 	if primary := n.cfg.Platform.Primary(); primary != nil {
-		database.target = n.targets[primary.GetName()]
+		database.Target = n.targets[primary.GetName()]
 	}
 	return edge.New(n.secured(edge.Config{
 		HTTPAddr: e.GetHttp(), GRPCAddr: e.GetGrpc(),
-		MaxRequestBytes: int(registry.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
-		DefaultTimeout: registry.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
+		MaxRequestBytes: int(quantity.Size(e.GetMaxRequestBytes())), MaxInFlight: int(e.GetMaxInFlight()),
+		DefaultTimeout: quantity.Duration(e.GetDefaultTimeout()), AllowedOrigins: e.GetAllowedOrigins(), TrustedProxies: e.GetTrustedProxies(),
 		AccessLog: e.GetAccessLog(), Keepalive: keepalive(e.GetKeepalive()), Clock: n.cfg.Now,
 		Logger:         n.cfg.Logger,
 		TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
@@ -64,14 +84,14 @@ func (n *Node) newEdge() (*edge.Server, error) {
 
 func keepalive(k *platformv1.Keepalive) edge.KeepaliveConfig {
 	return edge.KeepaliveConfig{
-		HTTPIdle: registry.Duration(k.GetHttpIdle()), PingInterval: registry.Duration(k.GetPing()), PingTimeout: registry.Duration(k.GetPingTimeout()),
-		MinPing: registry.Duration(k.GetMinPing()), MaxAge: registry.Duration(k.GetMaxAge()),
+		HTTPIdle: quantity.Duration(k.GetHttpIdle()), PingInterval: quantity.Duration(k.GetPing()), PingTimeout: quantity.Duration(k.GetPingTimeout()),
+		MinPing: quantity.Duration(k.GetMinPing()), MaxAge: quantity.Duration(k.GetMaxAge()),
 	}
 }
 
 // runEdge serves until ctx ends and what was accepted is finished. The client
 // and the reader of its answers live as long as core.
-func (n *Node) runEdge(ctx, core context.Context, router *registry.Router, parts *sync.WaitGroup) error {
+func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, parts *sync.WaitGroup) error {
 	slot := int32(n.presence.edge % uint64(router.Config().GetEdgeSlots())) //nolint:gosec // below the number of slots
 	direct := &submits{node: n}
 	producer, err := kafka.NewPacker(n.cfg.log(), direct.take)
@@ -79,22 +99,22 @@ func (n *Node) runEdge(ctx, core context.Context, router *registry.Router, parts
 		return fmt.Errorf("edge: %w", err)
 	}
 	defer producer.Close()
-	memory := newRepeats(n.results, func() { n.counts.resultCacheHits.Add(1) })
+	memory := resultcache.NewRepeats(n.results, func() { n.counts.resultCacheHits.Add(1) })
 	if n.cfg.Store.Dir != "" {
 		label, err := n.label(ctx, router.Names())
 		if err != nil {
 			return fmt.Errorf("edge: %w", err)
 		}
-		memory.of(label)
+		memory.Of(label)
 	}
 	g := &gate{Router: router, presence: n.presence, limit: int(n.cfg.Platform.GetEdge().GetMaxInFlight())}
-	client, err := txn.NewClient(txn.ClientConfig{
+	client, err := txnclient.New(txnclient.Config{
 		Router: g, Sender: producer, ReplyPartition: slot, EdgeID: n.presence.edge,
 		MaxPerInstance: int(n.cfg.Platform.GetEdge().GetMaxInFlight()) / 4,
-		DefaultTimeout: registry.Duration(n.cfg.Platform.GetEdge().GetDefaultTimeout()), Logger: n.cfg.Logger, Now: n.cfg.Now,
-		Submitted: n.results.submitted, Memory: memory, Answered: func(r *rkcyv1.Response) {
-			n.results.answered(r)
-			memory.took(r)
+		DefaultTimeout: quantity.Duration(n.cfg.Platform.GetEdge().GetDefaultTimeout()), Logger: n.cfg.Logger, Now: n.cfg.Now,
+		Submitted: n.results.Submitted, Memory: memory, Answered: func(r *rkcyv1.Response) {
+			n.results.Answered(r)
+			memory.Took(r)
 		},
 	})
 	if err != nil {
@@ -107,10 +127,10 @@ func (n *Node) runEdge(ctx, core context.Context, router *registry.Router, parts
 	n.server.SetServing(false)
 	following := make(chan struct{})
 	answers := answers{
-		node: n, client: client, started: sync.OnceFunc(func() { close(following) }),
+		cfg: &n.cfg, client: client, started: sync.OnceFunc(func() { close(following) }),
 		at: kafka.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: slot},
 	}
-	parts.Go(func() { supervise(core, n.cfg.Logger, "answers", answers.follow) })
+	parts.Go(func() { supervise.Run(core, n.cfg.Logger, "answers", answers.follow) })
 
 	serving, stop := context.WithCancel(ctx)
 	defer stop()
@@ -127,8 +147,12 @@ func (n *Node) runEdge(ctx, core context.Context, router *registry.Router, parts
 				return errors.Join(err, <-served)
 			}
 			defer stopPush()
-			parts.Go(func() { supervise(serving, n.cfg.Logger, "schedules", n.serveSchedules) })
-			parts.Go(func() { n.serveSources(serving, router) })
+			triggers := &trigger.Runner{
+				Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.presence.state.Load, Member: n.presence.member.ID(),
+				SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
+			}
+			parts.Go(func() { supervise.Run(serving, n.cfg.Logger, "schedules", triggers.ServeSchedules) })
+			parts.Go(func() { triggers.ServeSources(serving) })
 		}
 	case <-ctx.Done():
 	case <-n.presence.out:
@@ -177,8 +201,8 @@ func newEdgeID() uint64 {
 // answers follows the edge's partition of the response topic. After a failure
 // it goes on where it was.
 type answers struct {
-	node    *Node
-	client  *txn.Client
+	cfg     *Config
+	client  *txnclient.Client
 	at      kafka.TopicPartition
 	known   bool
 	next    int64
@@ -187,7 +211,7 @@ type answers struct {
 
 func (a *answers) follow(ctx context.Context) error {
 	if !a.known {
-		admin, err := kafka.NewAdmin(a.node.cfg.log())
+		admin, err := kafka.NewAdmin(a.cfg.log())
 		if err != nil {
 			return err
 		}
@@ -198,7 +222,7 @@ func (a *answers) follow(ctx context.Context) error {
 		}
 		a.known, a.next = true, ends[a.at]
 	}
-	reader, err := kafka.NewReader(a.node.cfg.log())
+	reader, err := kafka.NewReader(a.cfg.log())
 	if err != nil {
 		return err
 	}
@@ -206,7 +230,64 @@ func (a *answers) follow(ctx context.Context) error {
 	return reader.Follow(ctx, a.at, a.next, a.started, func(r kafka.Record) {
 		a.next = r.Next()
 		if err := a.client.Deliver(r.Value); err != nil {
-			a.node.cfg.Logger.Warn("a record of the response topic was skipped", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "error", err)
+			a.cfg.Logger.Warn("a record of the response topic was skipped", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "error", err)
 		}
 	})
+}
+
+// openAuth makes what recognizes callers of the edge and of the portal, where the
+// platform file says how.
+func (n *Node) openAuth() error {
+	if !n.cfg.Platform.Authenticates() || !n.cfg.Roles.Edge && !n.cfg.Roles.Portal {
+		return nil
+	}
+	jwt, err := jwtOf(n.cfg.Platform.GetEdge().GetAuth().GetJwt())
+	if err != nil {
+		return err
+	}
+	n.auth, err = auth.New(auth.Config{KeyFile: n.cfg.Platform.GetEdge().GetAuth().GetKeys(), JWT: jwt, Clock: n.cfg.Now, Logger: n.cfg.Logger})
+	return err
+}
+
+func jwtOf(j *platformv1.Jwt) (auth.JWT, error) {
+	out := auth.JWT{JWKS: j.GetJwks(), Audience: j.GetAudience(), Issuer: j.GetIssuer(), RoleClaim: j.GetRoleClaim(), TenantClaim: j.GetTenantClaim()}
+	for name, text := range j.GetRoles() {
+		role, err := auth.ParseRole(text)
+		if err != nil {
+			return out, err
+		}
+		if out.Roles == nil {
+			out.Roles = map[string]auth.Role{}
+		}
+		out.Roles[name] = role
+	}
+	return out, nil
+}
+
+func (n *Node) closeAuth() {
+	if n.auth != nil {
+		n.auth.Close()
+	}
+}
+
+// secured adds to the configuration of a server what clients have to show, and
+// how connections are encrypted.
+func (n *Node) secured(c edge.Config) edge.Config {
+	if n.auth != nil {
+		c.Authenticator = n.auth
+	}
+	t := n.cfg.Platform.GetEdge().GetTls()
+	c.TLS = edge.TLSConfig{CertFile: t.GetCert(), KeyFile: t.GetKey(), ClientCAFile: t.GetClientCa()}
+	return c
+}
+
+// serviceRunner is what services get: it runs transactions, and reads the database.
+type serviceRunner struct {
+	*lateRunner
+	database *query.Database
+}
+
+// Read implements postgres.Reader.
+func (r serviceRunner) Read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx) error) error {
+	return r.database.Read(ctx, seen, fn)
 }

@@ -5,13 +5,16 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // RemoveRetired is for tests, which have another time.
 func (n *Node) RemoveRetired(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
-	return n.removeRetired(ctx, admin, p, targets, now)
+	return removeRetired(ctx, n.cfg.Logger, admin, p, targets, now)
 }
 
 // ToldLacks is PrimaryLacks by what the brokers were told.
@@ -19,40 +22,40 @@ func ToldLacks(ctx context.Context, log kafka.Config, name string, p *rkcyv1.Pla
 	return toldLacks(ctx, log, name, p)
 }
 
-func (n *Node) chores(admin *kafka.Admin, router *registry.Router) *chores {
-	return &chores{node: n, admin: admin, router: router, audit: n.steward(router)}
+func (n *Node) chores(admin *kafka.Admin, router *topology.Router) *chores {
+	return &chores{cfg: &n.cfg, presence: n.presence, admin: admin, router: router, audit: n.cfg.steward(router)}
 }
 
 // Trim is for tests, which have another time.
-func (n *Node) Trim(ctx context.Context, admin *kafka.Admin, router *registry.Router, now time.Time) {
+func (n *Node) Trim(ctx context.Context, admin *kafka.Admin, router *topology.Router, now time.Time) {
 	n.chores(admin, router).trim(ctx, now)
 }
 
 // Restore puts the settings of topics right.
-func (n *Node) Restore(ctx context.Context, admin *kafka.Admin, router *registry.Router) error {
+func (n *Node) Restore(ctx context.Context, admin *kafka.Admin, router *topology.Router) error {
 	return n.chores(admin, router).restore(ctx, router.Config())
 }
 
 // RepartitionWithin is Repartition with another bound of what is taken along.
-func RepartitionWithin(ctx context.Context, log kafka.Config, cfg registry.Config, u *registry.Update, maxBytes int64) (*Repartitioned, error) {
-	r := newRepartition(log, cfg, u, "test", func(string) {})
-	r.maxBytes = maxBytes
-	return r.run(ctx)
+func RepartitionWithin(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, maxBytes int64) (*repartition.Result, error) {
+	r := repartition.New(log, cfg, u, "test", func(string) {})
+	r.MaxBytes = maxBytes
+	return r.Run(ctx)
 }
 
 // RepartitionLate is Repartition, with something that happens before it is announced.
-func RepartitionLate(ctx context.Context, log kafka.Config, cfg registry.Config, u *registry.Update, author string, meanwhile func()) (*Repartitioned, error) {
-	r := newRepartition(log, cfg, u, author, func(string) {})
-	if err := r.open(ctx); err != nil {
+func RepartitionLate(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, meanwhile func()) (*repartition.Result, error) {
+	r := repartition.New(log, cfg, u, author, func(string) {})
+	if err := r.Open(ctx); err != nil {
 		return nil, err
 	}
-	defer r.close()
+	defer r.Close()
 	meanwhile()
-	return r.change(ctx)
+	return r.Apply(ctx)
 }
 
 // Chores returns what a node does once a minute, by a steward of its own.
-func (n *Node) Chores(admin *kafka.Admin, router *registry.Router) func(context.Context) {
+func (n *Node) Chores(admin *kafka.Admin, router *topology.Router) func(context.Context) {
 	c := n.chores(admin, router)
 	return func(ctx context.Context) { c.look(ctx, 1) }
 }
@@ -64,4 +67,4 @@ func (n *Node) Knows(member string, version uint64) bool {
 }
 
 // TellEvery is called before Run.
-func (n *Node) TellEvery(d time.Duration) { n.toldInterval = d }
+func (n *Node) TellEvery(d time.Duration) { n.storage.toldInterval = d }

@@ -7,16 +7,17 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // errFenced is why a node ends that others did not wait for any longer.
 func errFenced() error {
-	return txn.Errorf(txn.CodeFailedPrecondition, "this process did not acknowledge a version of the platform in time, so it was fenced: what it submits is refused, and others take over its partitions; it has to start again")
+	return txn.Errorf(errcode.FailedPrecondition, "this process did not acknowledge a version of the platform in time, so it was fenced: what it submits is refused, and others take over its partitions; it has to start again")
 }
 
 // errLagging is why a node ends that has missed what others can read.
 func errLagging(next int64, since time.Duration) error {
-	return txn.Errorf(txn.CodeFailedPrecondition, "this process has not taken in what is before offset %d of the platform topic for %v, though it can be read, so it does not know what is published or paused; it has to start again",
+	return txn.Errorf(errcode.FailedPrecondition, "this process has not taken in what is before offset %d of the platform topic for %v, though it can be read, so it does not know what is published or paused; it has to start again",
 		next, since.Round(time.Second))
 }
 
@@ -57,10 +58,10 @@ func (p *presence) drain(parts *sync.WaitGroup, session time.Duration) {
 
 // beMember keeps the session of the node. Brokers that do not allow one of that length
 // never will, so the node ends.
-func (n *Node) beMember(ctx context.Context) error {
-	err := n.presence.member.Run(ctx)
-	if txn.CodeOf(err) == txn.CodeInvalidArgument {
-		n.presence.leave(err)
+func (p *presence) beMember(ctx context.Context) error {
+	err := p.member.Run(ctx)
+	if txn.CodeOf(err) == errcode.InvalidArgument {
+		p.leave(err)
 		<-ctx.Done()
 		return nil
 	}
@@ -88,20 +89,20 @@ const minLag = 10 * time.Second
 // watchLag ends the node when the watch of the platform topic lags behind what can be
 // read, for three times the session time-out and 10 s at least: a process that does not hear must not
 // go on, and nobody else can tell it. It looks by connections of its own.
-func (n *Node) watchLag(ctx context.Context) error {
+func (p *presence) watchLag(ctx context.Context, cfg *Config) error {
 	select {
-	case <-n.presence.announced:
+	case <-p.announced:
 	case <-ctx.Done():
 		return nil
 	}
-	admin, err := kafka.NewAdmin(n.cfg.log())
+	admin, err := kafka.NewAdmin(cfg.log())
 	if err != nil {
 		return err
 	}
 	defer admin.Close()
-	detector := lagDetector{limit: max(3*n.cfg.SessionTimeout, minLag)}
-	topic := kafka.TopicPartition{Topic: n.cfg.Platform.Names().PlatformTopic()}
-	tick := time.NewTicker(n.cfg.SessionTimeout / 2)
+	detector := lagDetector{limit: max(3*cfg.SessionTimeout, minLag)}
+	topic := kafka.TopicPartition{Topic: cfg.Platform.Names().PlatformTopic()}
+	tick := time.NewTicker(cfg.SessionTimeout / 2)
 	defer tick.Stop()
 	for {
 		select {
@@ -109,15 +110,15 @@ func (n *Node) watchLag(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		asking, cancel := context.WithTimeout(ctx, n.cfg.SessionTimeout)
+		asking, cancel := context.WithTimeout(ctx, cfg.SessionTimeout)
 		ends, err := admin.EndOffsets(asking, []kafka.TopicPartition{topic})
 		cancel()
 		if err != nil {
 			continue // not the node's fault
 		}
-		if err := detector.check(n.presence.state.Load().Next, ends[topic], time.Now()); err != nil && ctx.Err() == nil {
-			n.cfg.Logger.Error("the process no longer receives the platform topic", "error", err)
-			n.presence.leave(err)
+		if err := detector.check(p.state.Load().Next, ends[topic], time.Now()); err != nil && ctx.Err() == nil {
+			cfg.Logger.Error("the process no longer receives the platform topic", "error", err)
+			p.leave(err)
 			return nil
 		}
 	}

@@ -15,7 +15,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -69,7 +72,7 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 	t.Helper()
 	select {
 	case err := <-ended:
-		if txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "start again") {
+		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "start again") {
 			t.Errorf("%s: %v", what, err)
 		}
 	case <-time.After(time.Minute):
@@ -131,7 +134,7 @@ func TestSessionTimeoutIsRefused(t *testing.T) {
 		if err == nil {
 			err = n.Run(t.Context())
 		}
-		if txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), c.want) {
+		if txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v: %v", c.timeout, err)
 		}
 	}
@@ -154,7 +157,7 @@ func TestDeafProcessorEnds(t *testing.T) {
 	})
 	b.progress(t, 50)
 	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{Error: new("1d")} })
-	u, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -239,7 +242,7 @@ func TestStewardFences(t *testing.T) {
 		})
 	}
 	acknowledged()
-	look := n.Chores(admin, registry.NewRouter(v.GetConfig()))
+	look := n.Chores(admin, topology.NewRouter(v.GetConfig()))
 	see := func(what string, want bool) {
 		t.Helper()
 		look(t.Context())
@@ -256,7 +259,7 @@ func TestStewardFences(t *testing.T) {
 	}
 	see("the first look", false)
 	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{Error: new("1d")} })
-	u, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err == nil {
 		v, err = u.Apply(t.Context(), "test")
 	}

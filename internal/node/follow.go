@@ -12,16 +12,19 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // presence is what a node knows of its platform, and the platform of it.
 type presence struct {
 	state  atomic.Pointer[registry.State]
-	orders atomic.Pointer[concern.PauseSet]
+	orders atomic.Pointer[processor.PauseSet]
 	member *registry.Membership
 	edge   uint64
 	// announced is closed once the node has read its own announcement, and so
@@ -54,22 +57,22 @@ func (p *presence) targetPaused(target string) bool {
 	return s != nil && s.TargetPaused(target) != nil
 }
 
-// roles are the names of what the node runs.
-func (n *Node) roles() (names []string) {
-	for _, r := range []struct {
+// names returns the names of what the node runs.
+func (r Roles) names() (names []string) {
+	for _, role := range []struct {
 		has  bool
 		name string
-	}{{n.cfg.Roles.Edge, "edge"}, {n.cfg.Roles.Admin, registry.RoleAdmin}, {n.cfg.Roles.Processor, registry.RoleProcess}, {n.cfg.Roles.Storage, "storage"}, {n.cfg.Roles.Portal, "portal"}} {
-		if r.has {
-			names = append(names, r.name)
+	}{{r.Edge, "edge"}, {r.Admin, registry.RoleAdmin}, {r.Processor, registry.RoleProcess}, {r.Storage, "storage"}, {r.Portal, "portal"}} {
+		if role.has {
+			names = append(names, role.name)
 		}
 	}
 	return names
 }
 
 // join prepares the announcement of the node.
-func (n *Node) join(names registry.Names, id string, edge uint64) {
-	m := &rkcyv1.Member{Id: id, Roles: n.roles(), Gossip: n.gossip.addr()}
+func (n *Node) join(names topology.Names, id string, edge uint64) {
+	m := &rkcyv1.Member{Id: id, Roles: n.cfg.Roles.names(), Gossip: n.gossip.addr()}
 	m.Host, _ = os.Hostname()
 	if n.cfg.Roles.Edge {
 		m.Edge = edge
@@ -79,7 +82,7 @@ func (n *Node) join(names registry.Names, id string, edge uint64) {
 }
 
 // watch follows the platform topic.
-func (n *Node) watch(ctx context.Context, router *registry.Router) error {
+func (n *Node) watch(ctx context.Context, router *topology.Router) error {
 	err := registry.Follow(ctx, n.cfg.log(), n.cfg.Platform.Names(), func(s *registry.State) { n.take(router, s) })
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the watch ended")
@@ -88,7 +91,7 @@ func (n *Node) watch(ctx context.Context, router *registry.Router) error {
 }
 
 // take goes by what the platform topic says now.
-func (n *Node) take(router *registry.Router, s *registry.State) {
+func (n *Node) take(router *topology.Router, s *registry.State) {
 	failpoint.Hit(failpoint.PlatformHeard)
 	p := n.presence
 	before := p.state.Swap(s)
@@ -139,7 +142,7 @@ func isClosed(c <-chan struct{}) bool {
 
 // applyPauses tells processor and storage workers what is paused, and who is fenced.
 func (p *presence) applyPauses(s *registry.State) {
-	var set *concern.PauseSet
+	var set *processor.PauseSet
 	for _, op := range s.Pauses {
 		if scope := op.GetScope(); scope.GetConcern() != "" {
 			set = set.With(scope.GetConcern(), scope.GetPartition())
@@ -156,15 +159,15 @@ func (p *presence) applyPauses(s *registry.State) {
 }
 
 // acknowledge says that the node goes by the published version.
-func (n *Node) acknowledge(ctx context.Context) error {
+func (p *presence) acknowledge(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case s := <-n.presence.acks:
-			if err := n.presence.member.Acknowledge(ctx, s.Current.GetVersion(), "", s.Next); err != nil {
+		case s := <-p.acks:
+			if err := p.member.Acknowledge(ctx, s.Current.GetVersion(), "", s.Next); err != nil {
 				select {
-				case n.presence.acks <- s: // once more
+				case p.acks <- s: // once more
 				default:
 				}
 				return err
@@ -177,13 +180,13 @@ func (n *Node) acknowledge(ctx context.Context) error {
 // once half of what may be in flight is taken, so that the other half is left for
 // other Concerns.
 type gate struct {
-	*registry.Router
+	*topology.Router
 	presence *presence
 	inFlight func() int
 	limit    int
 }
 
-// Route implements txn.Router.
+// Route implements txnplan.Router.
 func (g *gate) Route(name, key string) (topic string, partition int32, err error) {
 	topic, partition, err = g.Router.Route(name, key)
 	s := g.presence.state.Load()
@@ -191,8 +194,8 @@ func (g *gate) Route(name, key string) (topic string, partition int32, err error
 		return topic, partition, err
 	}
 	if op := s.Paused(name, partition); op != nil && g.inFlight() >= g.limit/2 {
-		return "", 0, txn.Errorf(txn.CodeUnavailable, "Concern %s is paused by %s since %s (%s), and as many transactions wait as may; nothing was submitted",
-			name, op.GetAuthor(), time.UnixMilli(op.GetTimeMs()).UTC().Format(time.RFC3339), op.GetReason()).With(txn.DetailConcern, name)
+		return "", 0, txn.Errorf(errcode.Unavailable, "Concern %s is paused by %s since %s (%s), and as many transactions wait as may; nothing was submitted",
+			name, op.GetAuthor(), time.UnixMilli(op.GetTimeMs()).UTC().Format(time.RFC3339), op.GetReason()).With(errdetail.Concern, name)
 	}
 	return topic, partition, nil
 }

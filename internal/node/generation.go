@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -21,7 +22,7 @@ const drainedInterval = 200 * time.Millisecond
 func (w *writer) writeGenerations(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v, _, _ := w.moves.look()
-		c, err := registry.ConcernOf(v.GetConfig(), w.concern)
+		c, err := topology.ConcernOf(v.GetConfig(), w.concern)
 		if err != nil {
 			return err
 		}
@@ -33,13 +34,13 @@ func (w *writer) writeGenerations(ctx context.Context) error {
 				break
 			}
 		}
-		names := registry.NewNames(v.GetConfig())
+		names := topology.NewNames(v.GetConfig())
 		if generation == c.GetGeneration() {
 			if err := w.tellAgain(ctx, names, c); err != nil {
 				return err
 			}
 		}
-		if err := w.writeGeneration(ctx, names.Of(w.concern, registry.KindStorage, generation), generation, w.untilPassed); err != nil {
+		if err := w.writeGeneration(ctx, names.Of(w.concern, topology.KindStorage, generation), generation, w.untilPassed); err != nil {
 			return err
 		}
 	}
@@ -58,10 +59,10 @@ const (
 // not know it: topics are removed by that. A process that died may not have told it, and
 // brokers forget it when nobody has subscribed to a topic for a week. A writer of the
 // generation begins with telling it.
-func (w *writer) tellAgain(ctx context.Context, names registry.Names, c *rkcyv1.ConcernConfig) error {
+func (w *writer) tellAgain(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig) error {
 	for _, r := range w.untold(ctx, names, c, c.GetRetired()) {
 		now, stop := context.WithTimeout(ctx, tellTimeout)
-		err := w.writeGeneration(now, names.Of(w.concern, registry.KindStorage, r.GetGeneration()), r.GetGeneration(), func(ctx context.Context, _ uint32) {
+		err := w.writeGeneration(now, names.Of(w.concern, topology.KindStorage, r.GetGeneration()), r.GetGeneration(), func(ctx context.Context, _ uint32) {
 			for len(w.untold(ctx, names, c, []*rkcyv1.RetiredGeneration{r})) > 0 {
 				select {
 				case <-ctx.Done():
@@ -79,7 +80,7 @@ func (w *writer) tellAgain(ctx context.Context, names registry.Names, c *rkcyv1.
 
 // untold returns the former generations, of those that the target has passed, of which the
 // brokers do not know that. Of brokers that do not answer there are none: it is not urgent.
-func (w *writer) untold(ctx context.Context, names registry.Names, c *rkcyv1.ConcernConfig, passed []*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
+func (w *writer) untold(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig, passed []*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
 	if len(passed) == 0 {
 		return nil
 	}
@@ -130,7 +131,7 @@ func (w *writer) untilPassed(ctx context.Context, generation uint32) {
 	defer look.Stop()
 	for ctx.Err() == nil {
 		v, _, changed := w.moves.look()
-		c, _ := registry.ConcernOf(v.GetConfig(), w.concern)
+		c, _ := topology.ConcernOf(v.GetConfig(), w.concern)
 		pause := make(<-chan time.Time)
 		for _, r := range c.GetRetired() {
 			if r.GetGeneration() == generation {
@@ -145,7 +146,7 @@ func (w *writer) untilPassed(ctx context.Context, generation uint32) {
 		case <-changed:
 		case <-pause:
 		case <-look.C:
-			if generation == c.GetGeneration() && len(w.untold(ctx, registry.NewNames(v.GetConfig()), c, c.GetRetired())) > 0 {
+			if generation == c.GetGeneration() && len(w.untold(ctx, topology.NewNames(v.GetConfig()), c, c.GetRetired())) > 0 {
 				return
 			}
 		}
@@ -159,8 +160,8 @@ const retiredKept = time.Hour
 // removeRetired deletes topics of former generations that every target has
 // passed; one that a target has not passed holds up no other. The storage topic stays if
 // changes are to be kept for ever: a target that is added later begins with it.
-func (n *Node) removeRetired(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
-	names := registry.NewNames(p)
+func removeRetired(ctx context.Context, logger *slog.Logger, admin *kafka.Admin, p *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
+	names := topology.NewNames(p)
 	topics, err := admin.Topics(ctx)
 	if err != nil {
 		return err
@@ -172,9 +173,9 @@ func (n *Node) removeRetired(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 				continue
 			}
 			var old []string
-			for _, kind := range []registry.Kind{registry.KindProcess, registry.KindState, registry.KindStorage, registry.KindJournal} {
+			for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindJournal} {
 				topic := names.Of(c.GetName(), kind, r.GetGeneration())
-				if _, exists := topics[topic]; exists && (kind != registry.KindStorage || c.GetStorageRetentionMs() > 0) {
+				if _, exists := topics[topic]; exists && (kind != topology.KindStorage || c.GetStorageRetentionMs() > 0) {
 					old = append(old, topic)
 				}
 			}
@@ -192,7 +193,7 @@ func (n *Node) removeRetired(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 				faults = append(faults, fmt.Errorf("generation %d of Concern %s: %w", r.GetGeneration(), c.GetName(), err))
 				continue
 			}
-			n.cfg.Logger.Info("topics of a former generation were removed", "concern", c.GetName(), "generation", r.GetGeneration())
+			logger.Info("topics of a former generation were removed", "concern", c.GetName(), "generation", r.GetGeneration())
 		}
 	}
 	return errors.Join(faults...)
@@ -202,10 +203,10 @@ func (n *Node) removeRetired(ctx context.Context, admin *kafka.Admin, p *rkcyv1.
 // groups of their writers tell. One whose storage topic is not there any more had been
 // passed when its removal began.
 func passedBy(
-	ctx context.Context, admin *kafka.Admin, topics map[string]int, names registry.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string,
+	ctx context.Context, admin *kafka.Admin, topics map[string]int, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string,
 ) (bool, error) {
 	name := c.GetName()
-	topic := names.Of(name, registry.KindStorage, r.GetGeneration())
+	topic := names.Of(name, topology.KindStorage, r.GetGeneration())
 	if _, exists := topics[topic]; !exists {
 		return true, nil
 	}
@@ -214,7 +215,7 @@ func passedBy(
 		tps[i] = kafka.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
 	}
 	for _, t := range targets {
-		if own := registry.ConsumerOf(c, t); own != nil {
+		if own := topology.ConsumerOf(c, t); own != nil {
 			if further, err := isFurther(ctx, admin, names, c, r, own); err != nil {
 				return false, err
 			} else if further {
@@ -239,7 +240,7 @@ func passedBy(
 func (c *chores) removeFormer(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, choreTimeout)
 	defer cancel()
-	if err := c.node.removeRetired(ctx, c.admin, c.router.Config(), c.targets(), now); err != nil {
+	if err := removeRetired(ctx, c.cfg.Logger, c.admin, c.router.Config(), c.targets(), now); err != nil {
 		c.failed(ctx, "topics of former generations could not be removed", err)
 	}
 }

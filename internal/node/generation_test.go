@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 )
 
 // forgetOffsets makes the brokers forget what a group has committed of a topic, as they do
@@ -61,17 +61,17 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := done.Version.GetConfig()
-	names := registry.NewNames(p)
+	names := topology.NewNames(p)
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	feed := func(concern string) string { return names.Of(concern, registry.KindStorage, 1) }
+	feed := func(concern string) string { return names.Of(concern, topology.KindStorage, 1) }
 	// known says whether the brokers know that the target has all of the first generation.
 	known := func(concern string) bool {
 		t.Helper()
-		c, err := registry.ConcernOf(p, concern)
+		c, err := topology.ConcernOf(p, concern)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -100,7 +100,7 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, there := topics[names.Of(concern, registry.KindProcess, 1)]
+		_, there := topics[names.Of(concern, topology.KindProcess, 1)]
 		return !there
 	}
 	eventually(t, "the target has passed the first generation", func() bool { return known("player") && known("character") })

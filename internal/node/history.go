@@ -9,14 +9,15 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/history"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // history returns how long ended transactions are kept; 0: they are not.
 func (c Config) history() time.Duration {
-	return registry.Duration(c.Platform.GetStorage().GetHistory())
+	return quantity.Duration(c.Platform.GetStorage().GetHistory())
 }
 
 // history returns the table of ended transactions, which is in the primary database; nil if
@@ -32,7 +33,7 @@ func historyOf(t Target) *history.Table {
 	return nil
 }
 
-func (n *Node) newRecorder(names registry.Names, table *history.Table) *history.Recorder {
+func (n *Node) newRecorder(names topology.Names, table *history.Table) *history.Recorder {
 	return history.NewRecorder(history.Config{
 		Log: n.cfg.log(), Topic: names.ResponseTopic(), Group: names.HistoryGroup(n.cfg.Platform.Primary().GetName()),
 		Table: table, Keep: n.cfg.history(), SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger,

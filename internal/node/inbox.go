@@ -11,10 +11,16 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -33,13 +39,13 @@ const (
 // inbox runs what programs ask for in the table rkcy_inbox of the primary.
 type inbox struct {
 	node     *Node
-	router   *registry.Router
+	router   *topology.Router
 	concerns map[string]concern.Definition
-	client   *txn.Client // nil before the first command
+	client   *txnclient.Client // nil before the first command
 }
 
 // serveInbox serves the inbox of the primary, if the node writes to that.
-func (n *Node) serveInbox(ctx context.Context, router *registry.Router) error {
+func (n *Node) serveInbox(ctx context.Context, router *topology.Router) error {
 	primary := n.cfg.Platform.Primary().GetName()
 	if !slices.ContainsFunc(n.cfg.writtenTargets(), func(t *platformv1.Target) bool { return t.GetName() == primary }) {
 		<-ctx.Done()
@@ -50,7 +56,7 @@ func (n *Node) serveInbox(ctx context.Context, router *registry.Router) error {
 	case <-ctx.Done():
 		return nil
 	}
-	ctx, stop := context.WithCancel(txn.WithRequest(ctx, "inbox", ""))
+	ctx, stop := context.WithCancel(txnctx.WithRequest(ctx, "inbox", ""))
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer stop()
@@ -101,20 +107,20 @@ func (in *inbox) open(ctx context.Context, parts *sync.WaitGroup) error {
 		return err
 	}
 	slot := int32(n.presence.edge % uint64(in.router.Config().GetEdgeSlots())) //nolint:gosec // below the number of slots
-	client, err := txn.NewClient(txn.ClientConfig{Router: in.router, Sender: producer, ReplyPartition: slot, EdgeID: n.presence.edge, Logger: n.cfg.Logger, Now: n.cfg.Now})
+	client, err := txnclient.New(txnclient.Config{Router: in.router, Sender: producer, ReplyPartition: slot, EdgeID: n.presence.edge, Logger: n.cfg.Logger, Now: n.cfg.Now})
 	if err != nil {
 		producer.Close()
 		return err
 	}
 	following := make(chan struct{})
 	answers := answers{
-		node: n, client: client, started: sync.OnceFunc(func() { close(following) }),
+		cfg: &n.cfg, client: client, started: sync.OnceFunc(func() { close(following) }),
 		at: kafka.TopicPartition{Topic: in.router.Names().ResponseTopic(), Partition: slot},
 	}
 	parts.Go(func() {
 		defer producer.Close()
 		defer client.Close()
-		supervise(ctx, n.cfg.Logger, "answers to the inbox", answers.follow)
+		supervise.Run(ctx, n.cfg.Logger, "answers to the inbox", answers.follow)
 	})
 	select {
 	case <-following:
@@ -195,17 +201,17 @@ func (in *inbox) transaction(ctx context.Context, group []storage.Request) []sto
 	all := func(err error) []storage.Answer {
 		told, id := txn.Withhold(err)
 		if id != "" {
-			in.node.cfg.Logger.Error("a command of the inbox failed", txn.DetailErrorID, id, "error", err)
+			in.node.cfg.Logger.Error("a command of the inbox failed", errdetail.ErrorID, id, "error", err)
 		}
 		out := make([]storage.Answer, len(group))
 		for i, r := range group {
-			out[i] = storage.Answer{Number: r.Number, Code: txn.CodeName(told.Code), Error: told.Error()}
+			out[i] = storage.Answer{Number: r.Number, Code: errcode.Name(told.Code), Error: told.Error()}
 		}
 		return out
 	}
 	if begun := group[0].Begun; !begun.IsZero() && time.Since(begun) > inboxWindow {
-		return all(txn.Errorf(txn.CodeDeadlineExceeded, "the command was begun at %s, and nobody can say any more whether it took effect", begun.UTC().Format(time.RFC3339)).
-			With(txn.DetailOutcome, txn.OutcomeUnknown))
+		return all(txn.Errorf(errcode.DeadlineExceeded, "the command was begun at %s, and nobody can say any more whether it took effect", begun.UTC().Format(time.RFC3339)).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	}
 	b := txn.New()
 	handles := make([]*txn.Handle[proto.Message], len(group))
@@ -222,7 +228,7 @@ func (in *inbox) transaction(ctx context.Context, group []storage.Request) []sto
 	}
 	result, _, err := in.client.RunFor(asked, b, inboxWait)
 	switch {
-	case ctx.Err() != nil, err == nil && result == nil, err != nil && txn.AsError(err).Details[txn.DetailOutcome] == txn.OutcomeUnknown:
+	case ctx.Err() != nil, err == nil && result == nil, err != nil && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		return nil
 	case err != nil && again(txn.AsError(err)):
 		return untried(group)
@@ -246,10 +252,10 @@ func (in *inbox) transaction(ctx context.Context, group []storage.Request) []sto
 // again says that a transaction had no effect and may have one if it is run again.
 func again(err *txn.Error) bool {
 	switch err.Code {
-	case txn.CodeUnavailable, txn.CodeAborted, txn.CodeDeadlineExceeded:
+	case errcode.Unavailable, errcode.Aborted, errcode.DeadlineExceeded:
 		return true
-	case txn.CodeResourceExhausted:
-		return err.Details[txn.DetailLimitBytes] == "" // what is too large stays so
+	case errcode.ResourceExhausted:
+		return err.Details[errdetail.LimitBytes] == "" // what is too large stays so
 	default:
 		return false
 	}
@@ -259,7 +265,7 @@ func again(err *txn.Error) bool {
 func (in *inbox) step(r storage.Request) (step txn.TypedStep[proto.Message], err error) {
 	d, ok := in.concerns[r.Concern]
 	if !ok {
-		return step, txn.Errorf(txn.CodeUnimplemented, "there is no Concern %q", r.Concern)
+		return step, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", r.Concern)
 	}
 	access, payload, result := rkcyv1.Access_ACCESS_WRITE, proto.Message(&rkcyv1.Empty{}), d.New
 	switch r.Command {
@@ -271,10 +277,10 @@ func (in *inbox) step(r storage.Request) (step txn.TypedStep[proto.Message], err
 	default:
 		i := slices.IndexFunc(d.Commands, func(c concern.Command) bool { return c.Name == r.Command })
 		if i < 0 {
-			return step, txn.Errorf(txn.CodeUnimplemented, "the Concern %s has no command %q", r.Concern, r.Command)
+			return step, txn.Errorf(errcode.Unimplemented, "the Concern %s has no command %q", r.Concern, r.Command)
 		}
 		if d.Commands[i].Outside != nil {
-			return step, txn.Errorf(txn.CodeInvalidArgument, "%s calls another service, which only a saga does; call a method of an edge service that submits one", r.Command)
+			return step, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which only a saga does; call a method of an edge service that submits one", r.Command)
 		}
 		if d.Commands[i].ReadOnly {
 			access = rkcyv1.Access_ACCESS_READ
@@ -282,13 +288,13 @@ func (in *inbox) step(r storage.Request) (step txn.TypedStep[proto.Message], err
 		payload, result = d.Commands[i].NewPayload(), d.Commands[i].NewResult
 	}
 	if err := protojson.Unmarshal(r.Payload, payload); err != nil {
-		return step, txn.Errorf(txn.CodeInvalidArgument, "payload of %s: %w", r.Command, err)
+		return step, txn.Errorf(errcode.InvalidArgument, "payload of %s: %w", r.Command, err)
 	}
 	if r.Command == txn.CommandUpdate {
 		payload = txn.UpdatePayload(payload, httprule.Named(r.Payload, payload.ProtoReflect().Descriptor())...)
 	}
-	if err := txn.CheckKey(r.Key); err != nil {
-		return step, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+	if err := txnplan.CheckKey(r.Key); err != nil {
+		return step, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return txn.NewStep(r.Concern, r.Key, r.Command, access, payload, func() proto.Message { return result() }), nil
 }

@@ -12,10 +12,17 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/query"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -29,38 +36,40 @@ type Node struct {
 	admin    atomic.Pointer[admin.Service]
 	portal   portalPart
 	targets  map[string]Target
-	configs  *configs
 	ready    chan struct{}
 	presence *presence
 	moves    *moves
-	readers  readerPool
+	database *query.Database     // nil without the edge role
 	auth     *auth.Authenticator // nil: everybody is let in
 	gossip   *gossip
 	push     *push.Service
-	results  *results
+	results  *resultcache.Cache
 	counts   counts
-	// toldInterval is how often storage workers look whether the brokers know what they
-	// have told them.
-	toldInterval time.Duration
 
-	mu         sync.Mutex
-	version    uint64
-	processors processors
-	writers    []*writer
+	processors processorRole
+	storage    storageRole
+
+	mu      sync.Mutex
+	version uint64
 }
 
 // New returns a node. It talks to nobody yet.
 func New(cfg Config) (*Node, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	n := &Node{cfg: cfg, targets: map[string]Target{}, configs: newConfigs(), moves: newMoves(), ready: make(chan struct{}), presence: newPresence(), results: newResults(cfg.Now, cfg.Store.MemoryBytes), toldInterval: toldInterval}
+	n := &Node{
+		cfg: cfg, targets: map[string]Target{}, moves: newMoves(), ready: make(chan struct{}), presence: newPresence(),
+		results: resultcache.New(cfg.Now, cfg.Store.MemoryBytes),
+	}
+	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, configs: newConfigs()}
+	n.storage = storageRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, toldInterval: toldInterval}
 	for _, t := range cfg.shownTargets() {
 		target, err := cfg.OpenTarget(t)
 		if err != nil {
 			n.closeTargets()
-			return nil, txn.Errorf(txn.CodeInvalidArgument, "storage target %s: %w", t.GetName(), err)
+			return nil, txn.Errorf(errcode.InvalidArgument, "storage target %s: %w", t.GetName(), err)
 		}
 		n.targets[t.GetName()] = target
 	}
@@ -108,13 +117,13 @@ func (n *Node) GRPCAddr() string {
 // Run works until ctx ends and then drains: the edge finishes what it has
 // accepted, then processors and writers finish their batches. It returns nil
 // after a complete drain. An error before Ready is closed says why the node
-// could not start: CodeUnavailable while the brokers are away, CodeNotFound if
-// the platform was never published, CodeFailedPrecondition if the published
+// could not start: errcode.Unavailable while the brokers are away, errcode.NotFound if
+// the platform was never published, errcode.FailedPrecondition if the published
 // version does not fit the application.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.closeTargets()
-	defer n.readers.close()
 	if n.server != nil {
+		defer n.database.Close()
 		defer n.server.Close()
 	}
 	start, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
@@ -136,7 +145,7 @@ func (n *Node) Run(ctx context.Context) error {
 	if err := n.checkTargets(ctx); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
-	router := registry.NewRouter(version.GetConfig())
+	router := topology.NewRouter(version.GetConfig())
 	n.mu.Lock()
 	n.version = version.GetVersion()
 	n.moves.publish(version)
@@ -150,17 +159,19 @@ func (n *Node) Run(ctx context.Context) error {
 	defer stopPortal()
 	var parts sync.WaitGroup
 	part := func(name string, run func(context.Context) error) {
-		parts.Go(func() { supervise(core, n.cfg.Logger, name, run) })
+		parts.Go(func() { supervise.Run(core, n.cfg.Logger, name, run) })
 	}
-	// telling ends with ctx, or when the edge has.
-	telling, stopTelling := context.WithCancel(ctx)
-	defer stopTelling()
+	// gossiping ends with ctx, or when the edge has.
+	gossiping, stopGossip := context.WithCancel(ctx)
+	defer stopGossip()
 	id := uuid.NewString()
-	if err := n.openStore(); err != nil {
-		return err
+	if n.cfg.Roles.Edge {
+		if err := n.results.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
+			return err
+		}
+		defer n.results.CloseStore(n.cfg.Logger)
 	}
-	defer n.closeStore()
-	err = n.openGossip(ctx, router.Names(), id, n.roles())
+	err = n.openGossip(ctx, router.Names(), id, n.cfg.Roles.names())
 	defer n.gossip.closeTunnel()
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
@@ -179,23 +190,23 @@ func (n *Node) Run(ctx context.Context) error {
 		part("offsets for metrics", g.follow)
 	}
 	part("platform watch", func(ctx context.Context) error { return n.watch(ctx, router) })
-	part("member", n.beMember)
-	part("acknowledgements", n.acknowledge)
-	part("hearing", n.watchLag)
-	parts.Go(func() { supervise(telling, n.cfg.Logger, "gossip", n.runGossip) })
-	parts.Go(func() { n.forgetGone(telling) })
+	part("member", n.presence.beMember)
+	part("acknowledgements", n.presence.acknowledge)
+	part("lag detector", func(ctx context.Context) error { return n.presence.watchLag(ctx, &n.cfg) })
+	parts.Go(func() { supervise.Run(gossiping, n.cfg.Logger, "gossip", n.runGossip) })
+	parts.Go(func() { n.forgetGone(gossiping) })
 	parts.Go(func() { n.runTunnel(core) })
 	if n.cfg.Roles.Processor || n.cfg.Roles.Storage || n.cfg.Roles.Admin {
-		part("chores", func(ctx context.Context) error { return n.runChores(ctx, router) })
+		part("chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router) })
 	}
 	if n.cfg.Roles.Processor {
-		part("config Concerns", func(ctx context.Context) error { return n.followConfigs(ctx, router.Names()) })
-		part("repartition watch", n.watchRepartitions)
-		part("processor", func(ctx context.Context) error { return n.runProcessor(ctx, router) })
+		part("config Concerns", func(ctx context.Context) error { return n.processors.followConfigs(ctx, router.Names()) })
+		part("repartition watch", n.processors.watchRepartitions)
+		part("processor", n.processors.runProcessor)
 	}
 	if n.cfg.Roles.Storage {
-		n.addWriters(router)
-		for _, w := range n.writers {
+		n.storage.addWriters(router)
+		for _, w := range n.storage.writers {
 			part("storage of "+w.concern+" in "+w.target, w.run)
 		}
 		if table := n.history(); table != nil && n.cfg.history() > 0 && n.cfg.writes(n.cfg.Platform.Primary()) {
@@ -215,7 +226,7 @@ func (n *Node) Run(ctx context.Context) error {
 		failure = n.serveUntilFenced(ctx, &parts)
 	}
 	stopPortal()
-	stopTelling()
+	stopGossip()
 	stopCore()
 	n.presence.drain(&parts, n.cfg.SessionTimeout)
 	return failure
@@ -261,7 +272,7 @@ func (n *Node) checkTargets(ctx context.Context) error {
 		}
 		switch {
 		case err == nil:
-		case txn.CodeOf(err) == txn.CodeUnavailable, txn.CodeOf(err) == txn.CodeUnauthenticated: // its rights can be mended, too
+		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // its rights can be mended, too
 			told := "a database is away; starting without it"
 			if sound {
 				told = "values of unique fields are not complete; it is tried again when they are needed"
@@ -274,10 +285,10 @@ func (n *Node) checkTargets(ctx context.Context) error {
 		}
 	}
 	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "%w; make the tables with the command \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
+		return txn.Errorf(errcode.FailedPrecondition, "%w; make the tables with the command \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
 	}
 	if err := errors.Join(values...); err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "%w", err)
+		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	return nil
 }
@@ -289,13 +300,13 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 	known := map[string]bool{}
 	for _, c := range app.AllConcerns() {
 		known[c.Definition.Name] = true
-		if _, err := registry.ConcernOf(p, c.Definition.Name); err != nil {
+		if _, err := topology.ConcernOf(p, c.Definition.Name); err != nil {
 			faults = append(faults, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
 				c.Definition.Name, app.Name))
 		}
 	}
 	for _, own := range app.consumers() {
-		if c, err := registry.ConcernOf(p, app.concernOf(own)); err == nil && registry.ConsumerOf(c, own.Name) == nil {
+		if c, err := topology.ConcernOf(p, app.concernOf(own)); err == nil && topology.ConsumerOf(c, own.Name) == nil {
 			faults = append(faults, fmt.Errorf("the published platform has no consumer %q of %s; run %s platform update", own.Name, c.GetName(), app.Name))
 		}
 	}
@@ -305,7 +316,41 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 		}
 	}
 	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "%w", err)
+		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	return nil
+}
+
+// ProcessorStatus returns what the node's processor tells about itself; ok is
+// false while there is none. Safe for concurrent use.
+func (n *Node) ProcessorStatus() (status processor.Status, ok bool) {
+	p := n.processors.get()
+	if p == nil {
+		return processor.Status{}, false
+	}
+	return p.Status(), true
+}
+
+// WriterStatus is what the storage worker of a Concern and a target tells about
+// itself.
+type WriterStatus struct {
+	Concern, Target string
+	storage.WriterStatus
+}
+
+// StorageStatus returns the status of each storage worker of the node, by target
+// and Concern. Safe for concurrent use.
+func (n *Node) StorageStatus() []WriterStatus {
+	n.storage.mu.Lock()
+	writers := n.storage.writers
+	n.storage.mu.Unlock()
+	out := make([]WriterStatus, 0, len(writers))
+	for _, w := range writers {
+		s := WriterStatus{Concern: w.concern, Target: w.target}
+		if now := w.now.Load(); now != nil {
+			s.WriterStatus = (*now).Status()
+		}
+		out = append(out, s)
+	}
+	return out
 }

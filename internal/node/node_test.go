@@ -15,7 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -94,7 +96,7 @@ func TestHandlerPanic(t *testing.T) {
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err
 		}
-		if _, err := txn.IDFromBytes(q.GetTxnId()); err != nil {
+		if _, err := protocol.IDFromBytes(q.GetTxnId()); err != nil {
 			t.Errorf("the record has no transaction: %v", q)
 		}
 		if err := proto.Unmarshal(q.GetValue(), step); err != nil {
@@ -165,17 +167,17 @@ func TestRefusedStart(t *testing.T) {
 	defer l.Close()
 	for name, c := range map[string]struct {
 		change func(*node.Config)
-		code   txn.Code
+		code   errcode.Code
 		words  []string
 	}{
-		"no role":        {func(c *node.Config) { c.Roles = node.Roles{} }, txn.CodeInvalidArgument, []string{"role"}},
-		"no broker":      {func(c *node.Config) { c.Platform.Kafka.Bootstrap = new("127.0.0.1:1") }, txn.CodeUnavailable, []string{"127.0.0.1:1"}},
-		"not published":  {func(c *node.Config) { c.Platform.Name = new("nowhere") }, txn.CodeNotFound, []string{"nowhere", "platform update"}},
-		"other Concerns": {func(c *node.Config) { c.Application.Concerns = c.Application.Concerns[:1] }, txn.CodeFailedPrecondition, []string{"character"}},
-		"port in use":    {func(c *node.Config) { c.Platform.Edge.Http = &taken }, txn.CodeFailedPrecondition, []string{taken}},
+		"no role":        {func(c *node.Config) { c.Roles = node.Roles{} }, errcode.InvalidArgument, []string{"role"}},
+		"no broker":      {func(c *node.Config) { c.Platform.Kafka.Bootstrap = new("127.0.0.1:1") }, errcode.Unavailable, []string{"127.0.0.1:1"}},
+		"not published":  {func(c *node.Config) { c.Platform.Name = new("nowhere") }, errcode.NotFound, []string{"nowhere", "platform update"}},
+		"other Concerns": {func(c *node.Config) { c.Application.Concerns = c.Application.Concerns[:1] }, errcode.FailedPrecondition, []string{"character"}},
+		"port in use":    {func(c *node.Config) { c.Platform.Edge.Http = &taken }, errcode.FailedPrecondition, []string{taken}},
 		"not an address": {func(c *node.Config) {
 			c.Platform.Storage.Targets = []*platformv1.Target{{Name: new("main"), Type: new("postgres"), Role: new("primary"), Dsn: new("postgres://nobody@host:port/name")}}
-		}, txn.CodeInvalidArgument, []string{"storage.targets[0].dsn"}},
+		}, errcode.InvalidArgument, []string{"storage.targets[0].dsn"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			err := run(c.change)

@@ -15,7 +15,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -111,7 +112,7 @@ func (n *Node) portalServer(addr string) edge.Config {
 }
 
 // startPortal begins to serve, and returns when the portal does. It ends with ctx.
-func (n *Node) startPortal(ctx context.Context, router *registry.Router, parts *sync.WaitGroup) error {
+func (n *Node) startPortal(ctx context.Context, router *topology.Router, parts *sync.WaitGroup) error {
 	journal, err := activity.NewJournal(activity.Config{
 		Log: n.cfg.log(), Router: router, MaxTransactions: n.cfg.Portal.MaxTransactions, Logger: n.cfg.Logger,
 	})
@@ -135,7 +136,7 @@ func (n *Node) startPortal(ctx context.Context, router *registry.Router, parts *
 	if err != nil {
 		return fmt.Errorf("portal: %w", err)
 	}
-	parts.Go(func() { supervise(ctx, n.cfg.Logger, "activity", journal.Run) })
+	parts.Go(func() { supervise.Run(ctx, n.cfg.Logger, "activity", journal.Run) })
 	return nil
 }
 
@@ -166,7 +167,7 @@ func (n *Node) servePortal(ctx context.Context, addr string, parts *sync.WaitGro
 }
 
 // about tells about the platform, and about who asks.
-func (n *Node) about(ctx context.Context, router *registry.Router) *adminv1.Portal {
+func (n *Node) about(ctx context.Context, router *topology.Router) *adminv1.Portal {
 	p := router.Config()
 	n.mu.Lock()
 	version := n.version

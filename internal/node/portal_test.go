@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -283,12 +284,12 @@ func TestPortalAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := busy.Run(t.Context()); txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), n.PortalAddr()) {
+	if err := busy.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), n.PortalAddr()) {
 		t.Errorf("a port in use: %v", err)
 	}
 	for _, bad := range []node.PortalConfig{{HTTP: "nowhere"}, {GRPC: "nowhere"}, {TraceURL: "https://traces.example/"}, {TraceURL: "javascript:{trace_id}"}, {MaxTransactions: -1}} {
 		_, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Portal: true}, Portal: bad})
-		if txn.CodeOf(err) != txn.CodeInvalidArgument {
+		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%+v: %v", bad, err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -79,7 +79,7 @@ func toldLacks(ctx context.Context, log kafka.Config, name string, p *rkcyv1.Pla
 		return nil, err
 	}
 	return lacking(name, p, func(concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
-		return passedBy(ctx, admin, topics, registry.NewNames(p), &rkcyv1.ConcernConfig{Name: concern}, r, []string{name})
+		return passedBy(ctx, admin, topics, topology.NewNames(p), &rkcyv1.ConcernConfig{Name: concern}, r, []string{name})
 	})
 }
 
@@ -92,26 +92,26 @@ const (
 
 // awaitPrimary waits until the processor may read from its primary; false: ctx has ended. It
 // has not joined its group yet, so others, which have another primary, go on.
-func (n *Node) awaitPrimary(ctx context.Context, primary *platformv1.Target, p *rkcyv1.PlatformConfig) bool {
+func (r *processorRole) awaitPrimary(ctx context.Context, primary *platformv1.Target, p *rkcyv1.PlatformConfig) bool {
 	var told time.Time
 	for ctx.Err() == nil {
-		lacks, err := PrimaryLacks(ctx, n.targets[primary.GetName()], primary.GetName(), p)
+		lacks, err := PrimaryLacks(ctx, r.targets[primary.GetName()], primary.GetName(), p)
 		if err != nil { // processors start without their database, too
-			if told, unknown := toldLacks(ctx, n.cfg.log(), primary.GetName(), p); unknown == nil && len(told) == 0 {
+			if told, unknown := toldLacks(ctx, r.cfg.log(), primary.GetName(), p); unknown == nil && len(told) == 0 {
 				return true
 			}
 		}
 		if err == nil && len(lacks) == 0 {
 			return true
 		}
-		n.processors.set(nil) // the one before has ended
+		r.set(nil) // the one before has ended
 		if time.Since(told) > primaryTold && ctx.Err() == nil {
 			told = time.Now()
 			args := []any{"target", primary.GetName(), "lacks", strings.Join(lacks, ", ")}
 			if err != nil {
 				args = []any{"target", primary.GetName(), "error", err}
 			}
-			n.cfg.Logger.Warn("the processor waits: partitions were changed while another storage target was the primary, and this one has not all that was before", args...)
+			r.cfg.Logger.Warn("the processor waits: partitions were changed while another storage target was the primary, and this one has not all that was before", args...)
 		}
 		select {
 		case <-ctx.Done():

@@ -4,73 +4,81 @@ import (
 	"context"
 	"sync"
 
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// processors holds the processor that runs now.
-type processors struct {
+// processorRole runs the processor of a node, and replaces it when the partitions change.
+type processorRole struct {
+	cfg      *Config
+	targets  map[string]Target
+	presence *presence
+	moves    *moves
+	configs  *configs
+
 	mu  sync.Mutex
-	now *concern.Processor
+	now *processor.Processor
 }
 
-func (p *processors) set(now *concern.Processor) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.now = now
+func (r *processorRole) set(now *processor.Processor) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.now = now
 }
 
-func (p *processors) get() *concern.Processor {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.now
+func (r *processorRole) get() *processor.Processor {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.now
 }
 
 // settled reports whether the processor has joined its group and serves what
 // it was given.
-func (p *processors) settled() bool {
-	now := p.get()
+func (r *processorRole) settled() bool {
+	now := r.get()
 	return now != nil && now.Settled()
 }
 
 // serveProcessor makes a processor that goes by one version, and runs it.
-func (n *Node) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) error {
-	router := registry.NewRouter(v.GetConfig())
-	primary := n.cfg.Platform.Primary()
-	if !n.awaitPrimary(ctx, primary, v.GetConfig()) {
+func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) error {
+	router := topology.NewRouter(v.GetConfig())
+	primary := r.cfg.Platform.Primary()
+	if !r.awaitPrimary(ctx, primary, v.GetConfig()) {
 		return nil
 	}
-	limits := n.cfg.Platform.GetProcessor()
+	limits := r.cfg.Platform.GetProcessor()
 	names := router.Names()
-	cfg := concern.Config{
-		Stream:         n.cfg.log(),
+	cfg := processor.Config{
+		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
 		ResponseTopic:  names.ResponseTopic(),
-		History:        n.cfg.history() > 0,
+		History:        r.cfg.history() > 0,
 		Router:         router,
-		Loader:         n.targets[primary.GetName()],
+		Loader:         r.targets[primary.GetName()],
 		Workers:        int(limits.GetWorkers()),
-		CacheBytes:     registry.Size(limits.GetCacheBytes()),
+		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
 		BatchMax:       int(limits.GetBatchMax()),
-		SessionTimeout: n.cfg.SessionTimeout,
+		SessionTimeout: r.cfg.SessionTimeout,
 		Cooperative:    limits.GetAssignment() == "cooperative",
-		StateRecords:   n.cfg.StateRecords,
-		Now:            n.cfg.Now,
-		ConfigSet:      n.configs.now.Load,
+		StateRecords:   r.cfg.StateRecords,
+		Now:            r.cfg.Now,
+		ConfigSet:      r.configs.now.Load,
 		Outdated: func(ctx context.Context) (bool, error) {
-			current, err := registry.Current(ctx, n.cfg.log(), names)
+			current, err := registry.Current(ctx, r.cfg.log(), names)
 			return current.GetVersion() > v.GetVersion(), err
 		},
-		Pauses:         n.presence.orders.Load,
-		Logger:         n.cfg.Logger,
-		TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
+		Pauses:         r.presence.orders.Load,
+		Logger:         r.cfg.Logger,
+		TracerProvider: r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
-	for _, c := range n.cfg.usedConcerns() {
+	for _, c := range r.cfg.usedConcerns() {
 		name := c.Definition.Name
-		cfg.Concerns = append(cfg.Concerns, concern.Served{
+		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c.Definition,
-			Topics: concern.Topics{
+			Topics: processor.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
 				Storage: names.StorageTopic(name), Error: names.ErrorTopic(name), Journal: names.JournalTopic(name),
 			},
@@ -79,24 +87,24 @@ func (n *Node) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) er
 			Retired:      retiredTopics(v.GetConfig(), names, name),
 		})
 	}
-	p, err := concern.NewProcessor(cfg)
+	p, err := processor.New(cfg)
 	if err != nil {
 		return err
 	}
-	n.processors.set(p)
+	r.set(p)
 	return p.Run(ctx)
 }
 
 // retiredTopics returns the process topics of the former generations of a
 // Concern.
-func retiredTopics(p *rkcyv1.PlatformConfig, names registry.Names, name string) (out []concern.Retired) {
-	c, err := registry.ConcernOf(p, name)
+func retiredTopics(p *rkcyv1.PlatformConfig, names topology.Names, name string) (out []processor.Retired) {
+	c, err := topology.ConcernOf(p, name)
 	if err != nil {
 		return nil
 	}
 	for _, r := range c.GetRetired() {
-		out = append(out, concern.Retired{
-			Process: names.Of(name, registry.KindProcess, r.GetGeneration()), Journal: names.Of(name, registry.KindJournal, r.GetGeneration()),
+		out = append(out, processor.Retired{
+			Process: names.Of(name, topology.KindProcess, r.GetGeneration()), Journal: names.Of(name, topology.KindJournal, r.GetGeneration()),
 			Ends: r.GetProcessEnds(),
 		})
 	}

@@ -8,8 +8,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -43,7 +44,7 @@ func newPush(cfg Config, runner txn.Runner) *push.Service {
 			switch {
 			case err == nil:
 				return result.Version(0), result.Raw(0), nil
-			case txn.CodeOf(err) == txn.CodeNotFound:
+			case txn.CodeOf(err) == errcode.NotFound:
 				return 0, nil, nil
 			}
 			return 0, nil, err
@@ -52,7 +53,7 @@ func newPush(cfg Config, runner txn.Runner) *push.Service {
 }
 
 // startPush lets the service read the log, until stop.
-func (n *Node) startPush(router *registry.Router) (stop func(), err error) {
+func (n *Node) startPush(router *topology.Router) (stop func(), err error) {
 	admin, err := kafka.NewAdmin(n.cfg.log())
 	if err != nil {
 		return nil, err
@@ -68,7 +69,7 @@ func (n *Node) startPush(router *registry.Router) (stop func(), err error) {
 type pushLog struct {
 	cfg    kafka.Config
 	admin  *kafka.Admin
-	router *registry.Router
+	router *topology.Router
 }
 
 var _ push.Log = (*pushLog)(nil)
@@ -89,7 +90,7 @@ func (l *pushLog) Transactions() (process, responses []push.Partition) {
 
 // Changes implements push.Log.
 func (l *pushLog) Changes(concern, key string) (push.Partition, error) {
-	c, err := registry.ConcernOf(l.router.Config(), concern)
+	c, err := topology.ConcernOf(l.router.Config(), concern)
 	if err != nil {
 		return push.Partition{}, err
 	}
@@ -151,7 +152,7 @@ func batches(fn func([]push.Record) error) func([]kafka.Record) error {
 
 // Read implements push.Log.
 func (l *pushLog) Read(ctx context.Context, from, until map[push.Partition]int64, fn func([]push.Record) error) error {
-	return kafka.Live(ctx, l.cfg, theirOffsets(from), theirOffsets(until), batches(fn))
+	return l.cfg.Live(ctx, theirOffsets(from), theirOffsets(until), batches(fn))
 }
 
 // movedInterval is how often it is looked whether partitions have moved.
@@ -183,5 +184,5 @@ func (l *pushLog) Follow(ctx context.Context, layout any, from map[push.Partitio
 		cancel()
 		<-watching
 	}()
-	return kafka.Live(ctx, l.cfg, theirOffsets(from), nil, batches(fn))
+	return l.cfg.Live(ctx, theirOffsets(from), nil, batches(fn))
 }

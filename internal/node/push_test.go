@@ -23,7 +23,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -141,12 +144,12 @@ func TestWatchAfterTheEnd(t *testing.T) {
 	refused := ""
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			refused = info.GetMetadata()[txn.DetailTxnID]
+			refused = info.GetMetadata()[errdetail.TxnID]
 		}
 	}
 	events, err := watch(t, n, &edgev1.WatchRequest{TxnId: refused})
 	if err != nil || len(events) < 2 || events[len(events)-1].GetKind() != edgev1.TransactionEvent_ABORTED ||
-		events[len(events)-1].GetError().GetCode() != txn.CodeFailedPrecondition {
+		events[len(events)-1].GetError().GetCode() != errcode.FailedPrecondition {
 		t.Errorf("refused: %v %v", events, err)
 	}
 }
@@ -198,7 +201,7 @@ func TestWatchLive(t *testing.T) {
 		t.Fatalf("%v %v", first, err)
 	}
 	stopOther()
-	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || reasonOf(err) != edge.ReasonReconnect {
+	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
 		t.Fatalf("the edge stops: %v", err)
 	}
 	// Nobody runs it yet.

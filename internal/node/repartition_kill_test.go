@@ -15,8 +15,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -24,7 +26,7 @@ var everyPoint = flag.Bool("repartition.all", false, "kill who changes partition
 
 // childConfig tells a process that a test has started what to do, in envChild.
 type childConfig struct {
-	Platform   registry.Config
+	Platform   platformfile.Config
 	Partitions int
 	Point      failpoint.Name
 	// Processor: be one, until somebody kills it.
@@ -78,7 +80,7 @@ func beDeaf(t *testing.T, w *world) {
 	t.Helper()
 	_, ended := w.launch(t, node.Roles{Processor: true})
 	failpoint.Set(failpoint.PlatformHeard, 1, func() { select {} })
-	if err := <-ended; txn.CodeOf(err) == txn.CodeFailedPrecondition && strings.Contains(err.Error(), "does not know what is published") {
+	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition && strings.Contains(err.Error(), "does not know what is published") {
 		os.Exit(deafExit)
 	} else {
 		t.Fatal(err)

@@ -11,21 +11,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // lateEdge is a client of transactions that goes by an old version for ever.
-func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txn.Client {
+func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclient.Client {
 	t.Helper()
-	router := registry.NewRouter(version.GetConfig())
+	router := topology.NewRouter(version.GetConfig())
 	producer, err := kafka.NewProducer(w.stream)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	c, err := txn.NewClient(txn.ClientConfig{Router: router, Sender: producer, ReplyPartition: 3, EdgeID: 4711, DefaultTimeout: 30 * time.Second})
+	c, err := txnclient.New(txnclient.Config{Router: router, Sender: producer, ReplyPartition: 3, EdgeID: 4711, DefaultTimeout: 30 * time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,12 +123,12 @@ func TestRepartitionTooMuch(t *testing.T) {
 		}
 	}
 	kept("2592000000")
-	u, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = node.RepartitionWithin(t.Context(), w.stream, w.cfg, u, 1000)
-	if txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "too much to move at once") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "too much to move at once") {
 		t.Errorf("refused with %v", err)
 	}
 	if now := w.version(t); now != before {

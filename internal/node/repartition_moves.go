@@ -89,19 +89,19 @@ func sameGenerations(a, b *rkcyv1.PlatformConfig) bool {
 // runProcessor runs the processor, by the version that is current: when the
 // number of partitions is about to change it stops, and it goes on with the new
 // topics, or with the old ones if nothing came of it.
-func (n *Node) runProcessor(ctx context.Context, _ *registry.Router) error {
-	if err := n.configs.await(ctx); err != nil {
+func (r *processorRole) runProcessor(ctx context.Context) error {
+	if err := r.configs.await(ctx); err != nil {
 		return nil //nolint:nilerr // the caller ended it
 	}
 	select {
-	case <-n.presence.announced: // so that it is known what is paused
+	case <-r.presence.announced: // so that it is known what is paused
 	case <-ctx.Done():
 		return nil
 	}
 	for ctx.Err() == nil {
-		v, wait, changed := n.moves.look()
+		v, wait, changed := r.moves.look()
 		if wait > 0 {
-			n.cfg.Logger.Info("the processor stands still while partitions are moved", "at_most", wait.Round(time.Second))
+			r.cfg.Logger.Info("the processor stands still while partitions are moved", "at_most", wait.Round(time.Second))
 			select {
 			case <-ctx.Done():
 			case <-changed:
@@ -109,7 +109,7 @@ func (n *Node) runProcessor(ctx context.Context, _ *registry.Router) error {
 			}
 			continue
 		}
-		if err := n.runUntilMoved(ctx, v); err != nil {
+		if err := r.runUntilMoved(ctx, v); err != nil {
 			return err
 		}
 	}
@@ -117,13 +117,13 @@ func (n *Node) runProcessor(ctx context.Context, _ *registry.Router) error {
 }
 
 // runUntilMoved runs a processor of one version until it has to stop.
-func (n *Node) runUntilMoved(ctx context.Context, v *rkcyv1.PlatformVersion) error {
+func (r *processorRole) runUntilMoved(ctx context.Context, v *rkcyv1.PlatformVersion) error {
 	run, stop := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() {
 		defer stop()
 		for {
-			now, wait, changed := n.moves.look()
+			now, wait, changed := r.moves.look()
 			if wait > 0 || !sameGenerations(v.GetConfig(), now.GetConfig()) {
 				return
 			}
@@ -134,15 +134,15 @@ func (n *Node) runUntilMoved(ctx context.Context, v *rkcyv1.PlatformVersion) err
 			}
 		}
 	})
-	err := n.serveProcessor(run, v)
+	err := r.serveProcessor(run, v)
 	stop()
 	watching.Wait()
 	return err
 }
 
 // watchRepartitions follows announcements of changes of partitions.
-func (n *Node) watchRepartitions(ctx context.Context) error {
-	err := registry.FollowRepartitions(ctx, n.cfg.log(), n.cfg.Platform.Names(), nil, n.moves.announce)
+func (r *processorRole) watchRepartitions(ctx context.Context) error {
+	err := registry.FollowRepartitions(ctx, r.cfg.log(), r.cfg.Platform.Names(), nil, r.moves.announce)
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the watch ended")
 	}

@@ -10,7 +10,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -29,11 +32,11 @@ func TestRepartitionResumed(t *testing.T) {
 	// positions says on how many partitions of a Concern somebody works.
 	positions := func(p *rkcyv1.PlatformConfig, name string) (n, of int) {
 		t.Helper()
-		c, err := registry.ConcernOf(p, name)
+		c, err := topology.ConcernOf(p, name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		names := registry.NewNames(p)
+		names := topology.NewNames(p)
 		var tps []kafka.TopicPartition
 		for i := range c.GetPartitions() {
 			tps = append(tps, kafka.TopicPartition{Topic: names.ProcessTopic(name), Partition: i})
@@ -49,11 +52,11 @@ func TestRepartitionResumed(t *testing.T) {
 		}
 		return n, len(tps)
 	}
-	run := func(partitions int) (*node.Repartitioned, []string) {
+	run := func(partitions int) (*repartition.Result, []string) {
 		t.Helper()
 		u := w.prepare(t, t.Context(), partitions)
 		var told []string
-		done, err := node.Repartition(t.Context(), w.stream, w.cfg, u, "test", func(line string) { told = append(told, line) })
+		done, err := repartition.Run(t.Context(), w.stream, w.cfg, u, "test", func(line string) { told = append(told, line) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -101,7 +104,7 @@ func TestRepartitionPausedPartition(t *testing.T) {
 		}
 	}
 	_, err = w.repartition(t, t.Context(), 1)
-	if txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
 		t.Errorf("a paused partition goes: %v", err)
 	}
 	// A previous change, or one that met a pause on its way, may have left them.
@@ -109,7 +112,7 @@ func TestRepartitionPausedPartition(t *testing.T) {
 	less.StorageTargets = []string{"other"}
 	less.Concerns = slices.DeleteFunc(less.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return c.GetName() == "character" })
 	former := w.admin(less)
-	if _, err := former.Pause(t.Context(), partition); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if _, err := former.Pause(t.Context(), partition); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("what is not there is paused: %v", err)
 	}
 	for left, what := range []*adminv1.PauseRequest{target, partition} {

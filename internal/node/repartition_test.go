@@ -21,7 +21,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -40,20 +43,20 @@ func (w *world) partitions(n int) {
 }
 
 // prepare returns the update that changes it.
-func (w *world) prepare(t *testing.T, ctx context.Context, n int) *registry.Update {
+func (w *world) prepare(t *testing.T, ctx context.Context, n int) *rollout.Update {
 	t.Helper()
 	w.partitions(n)
-	u, err := registry.PrepareUpdate(ctx, w.stream, w.cfg)
+	u, err := rollout.PrepareUpdate(ctx, w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return u
 }
 
-func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*node.Repartitioned, error) {
+func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartition.Result, error) {
 	t.Helper()
 	for {
-		done, err := node.Repartition(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", func(line string) { t.Log(line) })
+		done, err := repartition.Run(ctx, w.stream, w.cfg, w.prepare(t, ctx, n), "test", func(line string) { t.Log(line) })
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return done, err
 		}
@@ -268,11 +271,11 @@ func TestRepartitionRefusedByApply(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.partitions(5)
-	u, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "platform update") {
+	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "platform update") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -5,7 +5,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/repartition"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Of two operators who change partitions at the same time one wins, and the other is
@@ -14,14 +17,14 @@ func TestRepartitionByTwo(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})
-	prepare := func(n int) *registry.Update { return w.prepare(t, t.Context(), n) }
+	prepare := func(n int) *rollout.Update { return w.prepare(t, t.Context(), n) }
 	for range 3 {
 		before := w.version(t)
-		updates := []*registry.Update{prepare(5), prepare(6)}
+		updates := []*rollout.Update{prepare(5), prepare(6)}
 		errs := make(chan error, len(updates))
 		for _, u := range updates {
 			go func() {
-				_, err := node.Repartition(t.Context(), w.stream, w.cfg, u, "test", func(line string) { t.Log(line) })
+				_, err := repartition.Run(t.Context(), w.stream, w.cfg, u, "test", func(line string) { t.Log(line) })
 				errs <- err
 			}()
 		}
@@ -31,7 +34,7 @@ func TestRepartitionByTwo(t *testing.T) {
 			switch {
 			case err == nil:
 				won++
-			case txn.CodeOf(err) != txn.CodeAborted:
+			case txn.CodeOf(err) != errcode.Aborted:
 				t.Errorf("one was told %v", err)
 			default:
 				t.Logf("one was told %v", err)
@@ -51,12 +54,12 @@ func TestRepartitionAnnouncedLate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})
-	prepare := func(n int) *registry.Update { return w.prepare(t, t.Context(), n) }
+	prepare := func(n int) *rollout.Update { return w.prepare(t, t.Context(), n) }
 	before := w.version(t)
 	first, same, other := prepare(5), prepare(5), prepare(3)
 	_, err := node.RepartitionLate(t.Context(), w.stream, w.cfg, first, "first", func() {
-		for _, late := range []*registry.Update{same, other} {
-			if _, err := node.Repartition(t.Context(), w.stream, w.cfg, late, "late", func(string) {}); txn.CodeOf(err) != txn.CodeAborted {
+		for _, late := range []*rollout.Update{same, other} {
+			if _, err := repartition.Run(t.Context(), w.stream, w.cfg, late, "late", func(string) {}); txn.CodeOf(err) != errcode.Aborted {
 				t.Errorf("who began later: %v", err)
 			}
 		}

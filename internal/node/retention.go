@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -27,11 +27,11 @@ func (c *chores) trim(ctx context.Context, now time.Time) {
 		}
 		c.apply(ctx, k.GetPartitions(), changes, now, k.GetStorageRetentionMs())
 	}
-	responses := storage.Retention{Topic: names.ResponseTopic(), Unread: c.node.cfg.history() == 0}
+	responses := storage.Retention{Topic: names.ResponseTopic(), Unread: c.cfg.history() == 0}
 	if !responses.Unread {
-		responses.Groups = []string{names.HistoryGroup(c.node.cfg.Platform.Primary().GetName())}
+		responses.Groups = []string{names.HistoryGroup(c.cfg.Platform.Primary().GetName())}
 	}
-	c.apply(ctx, c.router.Config().GetEdgeSlots(), responses, now, registry.ResponseRetention.Milliseconds())
+	c.apply(ctx, c.router.Config().GetEdgeSlots(), responses, now, topology.ResponseRetention.Milliseconds())
 }
 
 // trimJournals deletes what no owner of a partition needs any more.
@@ -52,11 +52,11 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 	var journals, process []kafka.TopicPartition
 	add := func(name string, generation uint32, partitions int32) {
 		for i := range partitions {
-			at := func(kind registry.Kind) kafka.TopicPartition {
+			at := func(kind topology.Kind) kafka.TopicPartition {
 				return kafka.TopicPartition{Topic: names.Of(name, kind, generation), Partition: i}
 			}
-			if exist[at(registry.KindJournal).Topic] > 0 {
-				journals, process = append(journals, at(registry.KindJournal)), append(process, at(registry.KindProcess))
+			if exist[at(topology.KindJournal).Topic] > 0 {
+				journals, process = append(journals, at(topology.KindJournal)), append(process, at(topology.KindProcess))
 			}
 		}
 	}
@@ -75,7 +75,7 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	starts, err := concern.JournalStarts(noted)
+	starts, err := processor.JournalStarts(noted)
 	if err != nil {
 		return err
 	}

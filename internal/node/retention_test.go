@@ -23,6 +23,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -100,7 +102,7 @@ func TestRetention(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +110,7 @@ func TestRetention(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	router := registry.NewRouter(version.GetConfig())
+	router := topology.NewRouter(version.GetConfig())
 	names := router.Names()
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
@@ -116,7 +118,7 @@ func TestRetention(t *testing.T) {
 	}
 	defer admin.Close()
 	small := map[string]map[string]string{}
-	for _, spec := range registry.Topics(version.GetConfig()) {
+	for _, spec := range topology.Topics(version.GetConfig()) {
 		small[spec.Name] = map[string]string{"segment.bytes": fmt.Sprint(segment), "segment.ms": "1000"}
 		if spec.Name == names.ResponseTopic() {
 			// Answers count as old from when they were made, and can be read once their Kafka
@@ -292,7 +294,7 @@ func TestRetention(t *testing.T) {
 
 // sameEverywhere compares the log, as the last change of each character or the row
 // that lies behind it, with the rows of every target.
-func (b *bank) sameEverywhere(t *testing.T, w *world, router *registry.Router) {
+func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	t.Helper()
 	targets := map[string]node.Target{}
 	for _, target := range w.cfg.GetStorage().GetTargets() {
@@ -330,7 +332,7 @@ func TestSettingsAreRestored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	router := registry.NewRouter(v.GetConfig())
+	router := topology.NewRouter(v.GetConfig())
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -342,7 +344,7 @@ func TestSettingsAreRestored(t *testing.T) {
 	}
 	drifted := func(want map[string]string) { // brokers need a moment to know what was changed
 		eventually(t, fmt.Sprintf("the drift is %v", want), func() bool {
-			drift, err := registry.Drift(t.Context(), admin, v.GetConfig())
+			drift, err := rollout.Drift(t.Context(), admin, v.GetConfig())
 			return err == nil && len(drift) == min(len(want), 1) && maps.Equal(drift[topic], want)
 		})
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -78,7 +78,7 @@ func TestConcernsApart(t *testing.T) {
 
 // A node needs the servers of its roles only.
 func TestServersOfRoles(t *testing.T) {
-	cfg := node.Config{Application: application(), Roles: node.Roles{Edge: true}, Platform: application().Complete(registry.Config{File: &platformv1.File{
+	cfg := node.Config{Application: application(), Roles: node.Roles{Edge: true}, Platform: application().Complete(platformfile.Config{File: &platformv1.File{
 		Name: new("game"), Kafka: &platformv1.Kafka{Bootstrap: new("127.0.0.1:1")},
 		Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Role: new("primary")}, {Name: new("other"), Role: new("secondary"), Dsn: new("postgres://a@b/c")}}},

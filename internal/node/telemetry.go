@@ -7,20 +7,22 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/store"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
 // gauges are the metrics of a node that are read when somebody asks.
 type gauges struct {
 	node   *Node
-	router *registry.Router
+	router *topology.Router
 	lags   lags
 	// now is what the processor says, the same for all metrics of one answer.
-	now concern.Status
+	now processor.Status
 }
 
 // observe makes the node's metrics known to its meter provider until stop is
@@ -106,51 +108,51 @@ func (g *gauges) observeEdge(i *telemetry.Instruments) {
 }
 
 func (g *gauges) observeProcessor(i *telemetry.Instruments) {
-	stats := func(name string, value func(*concern.Stats) uint64) {
+	stats := func(name string, value func(*processor.Stats) uint64) {
 		i.Observe(name, func(s telemetry.Sample) { s(float64(value(&g.now.Stats))) })
 	}
-	stats("rkcy.visits", func(s *concern.Stats) uint64 { return s.Visits })
-	stats("rkcy.visits.local", func(s *concern.Stats) uint64 { return s.LocalVisits })
-	stats("rkcy.hops", func(s *concern.Stats) uint64 { return s.Hops })
-	stats("rkcy.markers", func(s *concern.Stats) uint64 { return s.Markers })
-	stats("rkcy.changes", func(s *concern.Stats) uint64 { return s.Changes })
-	stats("rkcy.duplicates", func(s *concern.Stats) uint64 { return s.Duplicates })
-	stats("rkcy.repeats", func(s *concern.Stats) uint64 { return s.Repeats })
-	stats("rkcy.parks", func(s *concern.Stats) uint64 { return s.Parked })
-	stats("rkcy.deaths", func(s *concern.Stats) uint64 { return s.Deaths })
-	stats("rkcy.expired", func(s *concern.Stats) uint64 { return s.Expired })
-	stats("rkcy.processor.shed", func(s *concern.Stats) uint64 { return s.Shed })
-	stats("rkcy.sagas.undone", func(s *concern.Stats) uint64 { return s.Undone })
-	stats("rkcy.quarantined", func(s *concern.Stats) uint64 { return s.Quarantined })
-	stats("rkcy.handler.panics", func(s *concern.Stats) uint64 { return s.Panics })
-	stats("rkcy.cache.hits", func(s *concern.Stats) uint64 { return s.CacheHits })
-	stats("rkcy.cache.misses", func(s *concern.Stats) uint64 { return s.CacheMisses })
-	stats("rkcy.cache.loads", func(s *concern.Stats) uint64 { return s.Loaded })
-	stats("rkcy.cache.evictions", func(s *concern.Stats) uint64 { return s.Evicted })
+	stats("rkcy.visits", func(s *processor.Stats) uint64 { return s.Visits })
+	stats("rkcy.visits.local", func(s *processor.Stats) uint64 { return s.LocalVisits })
+	stats("rkcy.hops", func(s *processor.Stats) uint64 { return s.Hops })
+	stats("rkcy.markers", func(s *processor.Stats) uint64 { return s.Markers })
+	stats("rkcy.changes", func(s *processor.Stats) uint64 { return s.Changes })
+	stats("rkcy.duplicates", func(s *processor.Stats) uint64 { return s.Duplicates })
+	stats("rkcy.repeats", func(s *processor.Stats) uint64 { return s.Repeats })
+	stats("rkcy.parks", func(s *processor.Stats) uint64 { return s.Parked })
+	stats("rkcy.deaths", func(s *processor.Stats) uint64 { return s.Deaths })
+	stats("rkcy.expired", func(s *processor.Stats) uint64 { return s.Expired })
+	stats("rkcy.processor.shed", func(s *processor.Stats) uint64 { return s.Shed })
+	stats("rkcy.sagas.undone", func(s *processor.Stats) uint64 { return s.Undone })
+	stats("rkcy.quarantined", func(s *processor.Stats) uint64 { return s.Quarantined })
+	stats("rkcy.handler.panics", func(s *processor.Stats) uint64 { return s.Panics })
+	stats("rkcy.cache.hits", func(s *processor.Stats) uint64 { return s.CacheHits })
+	stats("rkcy.cache.misses", func(s *processor.Stats) uint64 { return s.CacheMisses })
+	stats("rkcy.cache.loads", func(s *processor.Stats) uint64 { return s.Loaded })
+	stats("rkcy.cache.evictions", func(s *processor.Stats) uint64 { return s.Evicted })
 
-	status := func(name string, value func(*concern.Status) float64) {
+	status := func(name string, value func(*processor.Status) float64) {
 		i.Observe(name, func(s telemetry.Sample) { s(value(&g.now)) })
 	}
-	status("rkcy.commit.records", func(s *concern.Status) float64 { return float64(s.Records) })
-	status("rkcy.commits.lost", func(s *concern.Status) float64 { return float64(s.Lost) })
-	status("rkcy.holds", func(s *concern.Status) float64 { return float64(s.Waiting.Holds) })
-	status("rkcy.parked", func(s *concern.Status) float64 { return float64(s.Waiting.Parked) })
-	status("rkcy.parked.bytes", func(s *concern.Status) float64 { return float64(s.Waiting.ParkedBytes) })
-	status("rkcy.sagas.stuck", func(s *concern.Status) float64 { return float64(s.Waiting.Stuck) })
-	status("rkcy.calls", func(s *concern.Status) float64 { return float64(s.Waiting.Calling) })
-	status("rkcy.transactions.open.age", func(s *concern.Status) float64 {
+	status("rkcy.commit.records", func(s *processor.Status) float64 { return float64(s.Records) })
+	status("rkcy.commits.lost", func(s *processor.Status) float64 { return float64(s.Lost) })
+	status("rkcy.holds", func(s *processor.Status) float64 { return float64(s.Waiting.Holds) })
+	status("rkcy.parked", func(s *processor.Status) float64 { return float64(s.Waiting.Parked) })
+	status("rkcy.parked.bytes", func(s *processor.Status) float64 { return float64(s.Waiting.ParkedBytes) })
+	status("rkcy.sagas.stuck", func(s *processor.Status) float64 { return float64(s.Waiting.Stuck) })
+	status("rkcy.calls", func(s *processor.Status) float64 { return float64(s.Waiting.Calling) })
+	status("rkcy.transactions.open.age", func(s *processor.Status) float64 {
 		return age(time.UnixMilli(s.Waiting.OldestMs), s.Waiting.OldestMs > 0)
 	})
-	status("rkcy.handler.blocked", func(s *concern.Status) float64 { return float64(s.Blocked) })
-	status("rkcy.cache.size", func(s *concern.Status) float64 { return float64(s.CacheBytes) })
-	status("rkcy.cache.overlay", func(s *concern.Status) float64 { return float64(s.PinnedBytes) })
-	status("rkcy.cache.instances", func(s *concern.Status) float64 { return float64(s.Instances) })
-	status("rkcy.partitions.restoring", func(s *concern.Status) float64 { return float64(s.Restoring) })
+	status("rkcy.handler.blocked", func(s *processor.Status) float64 { return float64(s.Blocked) })
+	status("rkcy.cache.size", func(s *processor.Status) float64 { return float64(s.CacheBytes) })
+	status("rkcy.cache.overlay", func(s *processor.Status) float64 { return float64(s.PinnedBytes) })
+	status("rkcy.cache.instances", func(s *processor.Status) float64 { return float64(s.Instances) })
+	status("rkcy.partitions.restoring", func(s *processor.Status) float64 { return float64(s.Restoring) })
 
 	i.Observe("rkcy.config.version", func(s telemetry.Sample) { s(float64(g.node.ConfigVersion())) })
 	i.Observe("rkcy.transactions", func(s telemetry.Sample) {
 		for code, count := range g.now.Stats.Ended {
-			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(txn.Code(code)))) //nolint:gosec // few
+			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // few
 		}
 	})
 	i.Observe("rkcy.partitions.owned", func(s telemetry.Sample) {
@@ -165,11 +167,11 @@ func (g *gauges) observeProcessor(i *telemetry.Instruments) {
 }
 
 // codeLabel returns a code as metrics have it.
-func codeLabel(c txn.Code) string {
+func codeLabel(c errcode.Code) string {
 	if c == 0 {
 		return strings.ToUpper(codes.OK.String())
 	}
-	return txn.CodeName(c)
+	return errcode.Name(c)
 }
 
 func age(since time.Time, any bool) float64 {
@@ -197,4 +199,26 @@ func (g *gauges) observeStorage(i *telemetry.Instruments) {
 		}
 		return 0
 	})
+}
+
+// observeCluster tells of cluster and store, also where the edge has none.
+func (g *gauges) observeCluster(i *telemetry.Instruments) {
+	n := g.node
+	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) {
+		nodes := 0
+		if n.gossip.cluster != nil {
+			nodes = len(n.gossip.cluster.Nodes())
+		}
+		s(float64(nodes))
+	})
+	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.counts.remoteReads.Load())) })
+	i.Observe("rkcy.edge.result_cache_hits", func(s telemetry.Sample) { s(float64(n.counts.resultCacheHits.Load())) })
+	kept := func(name string, value func(store.Stats) float64) {
+		i.Observe(name, func(s telemetry.Sample) { s(value(n.results.Stats())) })
+	}
+	kept("rkcy.edge.store.bytes", func(s store.Stats) float64 { return float64(s.Bytes) })
+	kept("rkcy.edge.store.hits", func(s store.Stats) float64 { return float64(s.Hits) })
+	kept("rkcy.edge.store.misses", func(s store.Stats) float64 { return float64(s.Misses) })
+	kept("rkcy.edge.store.dropped", func(s store.Stats) float64 { return float64(s.Dropped) })
+	kept("rkcy.edge.store.faults", func(s store.Stats) float64 { return float64(s.Faults) })
 }

@@ -10,8 +10,8 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 )
 
 // lagInterval is how often brokers are asked for offsets, while metrics are
@@ -124,11 +124,11 @@ func lagsOf(ctx context.Context, admin *kafka.Admin, group string, tps []kafka.T
 }
 
 // askTargets finds out what the targets that this node writes lack.
-func (g *gauges) askTargets(ctx context.Context, admin *kafka.Admin, names registry.Names) error {
+func (g *gauges) askTargets(ctx context.Context, admin *kafka.Admin, names topology.Names) error {
 	out := map[[2]string]float64{}
 	for _, w := range g.node.StorageStatus() {
 		var tps []kafka.TopicPartition
-		c, err := registry.ConcernOf(g.router.Config(), w.Concern)
+		c, err := topology.ConcernOf(g.router.Config(), w.Concern)
 		if err != nil {
 			return err
 		}
@@ -150,7 +150,7 @@ func (g *gauges) askTargets(ctx context.Context, admin *kafka.Admin, names regis
 }
 
 // askSources finds out how many records edges have not used yet.
-func (g *gauges) askSources(ctx context.Context, admin *kafka.Admin, names registry.Names) error {
+func (g *gauges) askSources(ctx context.Context, admin *kafka.Admin, names topology.Names) error {
 	sources := g.router.Config().GetSources()
 	if !g.node.cfg.Roles.Edge || len(sources) == 0 {
 		return nil

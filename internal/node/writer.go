@@ -2,11 +2,12 @@ package node
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,23 +31,36 @@ type writer struct {
 	toldInterval time.Duration
 }
 
+// storageRole has the storage workers and the consumers of a node.
+type storageRole struct {
+	cfg      *Config
+	targets  map[string]Target
+	presence *presence
+	moves    *moves
+	// toldInterval is how often storage workers check that the brokers still have their offsets.
+	toldInterval time.Duration
+
+	mu      sync.Mutex
+	writers []*writer
+}
+
 // addWriters makes the writers of the node's targets, in the order of the
 // platform file.
-func (n *Node) addWriters(router *registry.Router) {
+func (r *storageRole) addWriters(router *topology.Router) {
 	names := router.Names()
 	var writers []*writer
-	for _, t := range n.cfg.writtenTargets() {
-		for _, c := range n.cfg.usedConcerns() {
+	for _, t := range r.cfg.writtenTargets() {
+		for _, c := range r.cfg.usedConcerns() {
 			name := c.Definition.Name
-			target := n.targets[t.GetName()]
+			target := r.targets[t.GetName()]
 			cfg := storage.WriterConfig{
-				Stream: n.cfg.log(), Group: names.StorageGroup(name, t.GetName()), Concern: name,
-				Target: target, SessionTimeout: n.cfg.SessionTimeout,
-				Logger: n.cfg.Logger.With("target", t.GetName()), TargetName: t.GetName(),
-				TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
+				Stream: r.cfg.log(), Group: names.StorageGroup(name, t.GetName()), Concern: name,
+				Target: target, SessionTimeout: r.cfg.SessionTimeout,
+				Logger: r.cfg.Logger.With("target", t.GetName()), TargetName: t.GetName(),
+				TracerProvider: r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 			}
 			writers = append(writers, &writer{
-				concern: name, target: t.GetName(), presence: n.presence, moves: n.moves, toldInterval: n.toldInterval, stream: cfg.Stream,
+				concern: name, target: t.GetName(), presence: r.presence, moves: r.moves, toldInterval: r.toldInterval, stream: cfg.Stream,
 				open: func(topic string, generation uint32) (reader, error) {
 					cfg.Topic, cfg.Generation = topic, generation
 					return storage.NewWriter(cfg)
@@ -57,10 +71,10 @@ func (n *Node) addWriters(router *registry.Router) {
 			})
 		}
 	}
-	writers = append(writers, n.consumers(names)...)
-	n.mu.Lock()
-	n.writers = writers
-	n.mu.Unlock()
+	writers = append(writers, r.consumers(names)...)
+	r.mu.Lock()
+	r.writers = writers
+	r.mu.Unlock()
 }
 
 // run writes until ctx ends, but not while the target is paused.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -39,8 +40,8 @@ const ackPause = 50 * time.Millisecond
 
 // AwaitAcks waits until every member that lives has acknowledged a version. Those
 // that have not when the time is over are fenced, and so are edges that ended
-// without a word. Errors have CodeUnavailable.
-func AwaitAcks(ctx context.Context, log kafka.Config, names Names, q AckQuery) (*AckReport, error) {
+// without a word. Errors have errcode.Unavailable.
+func AwaitAcks(ctx context.Context, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
 	if q.Timeout == 0 {
 		q.Timeout = 10 * time.Second
 	}
@@ -69,7 +70,7 @@ func AwaitAcks(ctx context.Context, log kafka.Config, names Names, q AckQuery) (
 }
 
 // LookAtAcks says who has acknowledged a version up to now, and fences nobody.
-func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names Names, q AckQuery) (*AckReport, error) {
+func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names topology.Names, q AckQuery) (*AckReport, error) {
 	// The sessions first: who is in none of them then, and has not read the version
 	// before, reads it before it does anything.
 	alive, err := Alive(ctx, admin, names)
@@ -101,15 +102,15 @@ func LookAtAcks(ctx context.Context, admin *kafka.Admin, log kafka.Config, names
 }
 
 // Alive returns the ids of the members whose session with the brokers lasts.
-func Alive(ctx context.Context, admin *kafka.Admin, names Names) (map[string]bool, error) {
+func Alive(ctx context.Context, admin *kafka.Admin, names topology.Names) (map[string]bool, error) {
 	group := names.MembersGroup()
 	groups, err := admin.DescribeGroups(ctx, []string{group})
 	if err != nil {
-		return nil, away(err)
+		return nil, Unavailable(err)
 	}
 	alive := map[string]bool{}
 	for _, m := range groups[group].Members {
-		if _, id, ok := strings.Cut(m.ClientID, memberMark); ok {
+		if _, id, ok := strings.Cut(m.ClientID, MemberMark); ok {
 			alive[id] = true
 		}
 	}
@@ -118,7 +119,7 @@ func Alive(ctx context.Context, admin *kafka.Admin, names Names) (map[string]boo
 
 // FenceMembers makes members end that do not go by a version, and refuses what edges
 // among them submit. It takes effect as it is read.
-func FenceMembers(ctx context.Context, log kafka.Config, names Names, version uint64, author string, members []*rkcyv1.Member) error {
+func FenceMembers(ctx context.Context, log kafka.Config, names topology.Names, version uint64, author string, members []*rkcyv1.Member) error {
 	if len(members) == 0 {
 		return nil
 	}

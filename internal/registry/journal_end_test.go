@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/registry/registrytest"
 )
 
 // Who follows the platform topic has all of it, up to the end that the brokers tell. Else
@@ -15,8 +16,8 @@ import (
 func TestFollowersReachTheEnd(t *testing.T) {
 	log := kafkatest.Config(t)
 	text := "name: " + kafkatest.Name("taken") + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2"
-	update(t, log, text+"}\n")
-	names := parse(t, text+"}\n").Names()
+	registrytest.Update(t, log, text+"}\n")
+	names := registrytest.Parse(t, text+"}\n").Names()
 	seen := make(chan *registry.State, 100)
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error, 1)
@@ -41,7 +42,7 @@ func TestFollowersReachTheEnd(t *testing.T) {
 		}
 	}
 	follow(1)
-	update(t, log, text+", retention: {error: 60d}}\n")
+	registrytest.Update(t, log, text+", retention: {error: 60d}}\n")
 	live := follow(2)
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {

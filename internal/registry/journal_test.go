@@ -13,11 +13,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/registry/registrytest"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func operation(t *testing.T, log kafka.Config, names registry.Names, op *rkcyv1.Operation) {
+func operation(t *testing.T, log kafka.Config, names topology.Names, op *rkcyv1.Operation) {
 	t.Helper()
 	record := &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}}
 	if err := registry.Append(t.Context(), log, names, "operation", record); err != nil {
@@ -25,7 +29,7 @@ func operation(t *testing.T, log kafka.Config, names registry.Names, op *rkcyv1.
 	}
 }
 
-func state(t *testing.T, log kafka.Config, names registry.Names) *registry.State {
+func state(t *testing.T, log kafka.Config, names topology.Names) *registry.State {
 	t.Helper()
 	s, err := registry.Read(t.Context(), log, names)
 	if err != nil {
@@ -40,12 +44,12 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 	log := kafkatest.Config(t)
 	name := kafkatest.Name("operators")
 	text := "name: " + name + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
-	update(t, log, text)
+	registrytest.Update(t, log, text)
 	for round := range 3 {
 		const operators = 4
-		updates := make([]*registry.Update, operators)
+		updates := make([]*rollout.Update, operators)
 		for i := range updates {
-			u, err := registry.PrepareUpdate(t.Context(), log, parse(t, fmt.Sprintf("%s    retention: {error: %dd}\n", strings.Replace(text, "- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
+			u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, fmt.Sprintf("%s    retention: {error: %dd}\n", strings.Replace(text, "- {name: player, partitions: 2}", "- name: player\n    partitions: 2", 1), 40+10*round+i)))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -64,11 +68,11 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 				t.Errorf("round %d: %d and %d won", round, won, i)
 			case err == nil:
 				won = i
-			case txn.CodeOf(err) != txn.CodeAborted:
+			case txn.CodeOf(err) != errcode.Aborted:
 				t.Errorf("round %d: %v", round, err)
 			}
 		}
-		s := state(t, log, parse(t, text).Names())
+		s := state(t, log, registrytest.Parse(t, text).Names())
 		if won < 0 || s.Current.GetVersion() != uint64(round+2) || s.Current.GetAuthor() != fmt.Sprint("operator ", won) {
 			t.Fatalf("round %d: %d won, and the log has %v", round, won, s.Current)
 		}
@@ -77,7 +81,7 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		topic := parse(t, text).Names().ErrorTopic("player")
+		topic := registrytest.Parse(t, text).Names().ErrorTopic("player")
 		settings, err := admin.TopicConfigs(t.Context(), []string{topic})
 		admin.Close()
 		if want := fmt.Sprint(s.Current.GetConfig().GetConcerns()[0].GetErrorRetentionMs()); err != nil || settings[topic]["retention.ms"] != want {
@@ -89,37 +93,37 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 // A file that was written for another version, and an operator that expects another
 // one, are refused.
 func TestExpectedVersion(t *testing.T) {
-	log := broker(t, 1)
-	update(t, log, small)
-	update(t, log, small+"  - {name: guild}\n")
-	older := "version: 1\n" + small + "  - {name: guild}\n  - {name: late}\n"
-	if _, err := registry.PrepareUpdate(t.Context(), log, parse(t, older)); txn.CodeOf(err) != txn.CodeAborted || !strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
+	older := "version: 1\n" + registrytest.Small + "  - {name: guild}\n  - {name: late}\n"
+	if _, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, older)); txn.CodeOf(err) != errcode.Aborted || !strings.Contains(err.Error(), "version 1 is expected, but version 2 is published, by tester") {
 		t.Errorf("an older file: %v", err)
 	}
-	u, err := registry.PrepareUpdate(t.Context(), log, parse(t, strings.Replace(older, "version: 1", "version: 2", 1)))
+	u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, strings.Replace(older, "version: 1", "version: 2", 1)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := u.Expect(1); txn.CodeOf(err) != txn.CodeAborted {
+	if err := u.Expect(1); txn.CodeOf(err) != errcode.Aborted {
 		t.Errorf("expected 1: %v", err)
 	}
 	if err := u.Expect(2); err != nil {
 		t.Errorf("expected 2: %v", err)
 	}
-	if s := state(t, log, parse(t, small).Names()); s.Current.GetVersion() != 2 {
+	if s := state(t, log, registrytest.Parse(t, registrytest.Small).Names()); s.Current.GetVersion() != 2 {
 		t.Errorf("the platform is at %d", s.Current.GetVersion())
 	}
 }
 
 func TestRollback(t *testing.T) {
-	log := broker(t, 1)
-	names := parse(t, small).Names()
-	if _, err := registry.PrepareRollback(t.Context(), log, names, 1); txn.CodeOf(err) != txn.CodeNotFound {
+	log := registrytest.Broker(t, 1)
+	names := registrytest.Parse(t, registrytest.Small).Names()
+	if _, err := rollout.PrepareRollback(t.Context(), log, names, 1); txn.CodeOf(err) != errcode.NotFound {
 		t.Errorf("nothing is published: %v", err)
 	}
-	update(t, log, small)
-	update(t, log, strings.Replace(small, "partitions: 2", "partitions: 2, retention: {error: 1d}", 1))
-	u, err := registry.PrepareRollback(t.Context(), log, names, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	registrytest.Update(t, log, strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {error: 1d}", 1))
+	u, err := rollout.PrepareRollback(t.Context(), log, names, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -132,9 +136,9 @@ func TestRollback(t *testing.T) {
 	if v.GetVersion() != 3 || v.GetRollbackTo() != 1 || v.GetReason() != "too short" || !proto.Equal(v.GetConfig(), s.Version(1).GetConfig()) {
 		t.Errorf("%v", v)
 	}
-	update(t, log, small+"  - {name: guild}\n")
+	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	for version, want := range map[uint64]string{1: "Concern guild cannot be removed", 4: "is the published one", 9: "there is no version 9; there are 1 to 4"} {
-		if _, err := registry.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := rollout.PrepareRollback(t.Context(), log, names, version); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v", version, err)
 		}
 	}
@@ -142,9 +146,9 @@ func TestRollback(t *testing.T) {
 
 // The platform topic stays short, and says the same afterwards.
 func TestCompact(t *testing.T) {
-	log := broker(t, 1)
-	_, v := update(t, log, small)
-	names := parse(t, small).Names()
+	log := registrytest.Broker(t, 1)
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	names := registrytest.Parse(t, registrytest.Small).Names()
 	old, now := time.Now().Add(-2*registry.AuditRetention).UnixMilli(), time.Now().UnixMilli()
 	for i := range 30 {
 		op := &rkcyv1.Operation{Id: fmt.Sprint(i), TimeMs: old, Action: "cancel"}
@@ -188,7 +192,7 @@ func TestCompact(t *testing.T) {
 		t.Errorf("a late snapshot: %v", s.Current)
 	}
 	// Versions go on behind a snapshot.
-	if _, v := update(t, log, small+"  - {name: guild}\n"); v.GetVersion() != 2 {
+	if _, v := registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n"); v.GetVersion() != 2 {
 		t.Errorf("version %d", v.GetVersion())
 	}
 	operation(t, log, names, &rkcyv1.Operation{Id: "r", TimeMs: now, Action: registry.ActionResume, Scope: &rkcyv1.PauseScope{Concern: "player", Partition: -1}})

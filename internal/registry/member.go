@@ -5,29 +5,28 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// memberMark stands between client id and member id, in what the brokers know a
+// MemberMark stands between client id and member id, in what the brokers know a
 // member as.
-const memberMark = "#"
-
-// MembersGroup returns the consumer group whose sessions tell who lives.
-func (n Names) MembersGroup() string { return n.prefix() + ".members" }
+const MemberMark = "#"
 
 // Membership is the presence of a process in its platform. It has a session with
 // the brokers, which ends when the process does, so that nobody needs to write down
 // heartbeats. Run is called once; the other methods are safe for concurrent use.
 type Membership struct {
 	log    kafka.Config
-	names  Names
+	names  topology.Names
 	member *rkcyv1.Member
 	// session is how long the process may be silent.
 	session time.Duration
@@ -37,10 +36,10 @@ type Membership struct {
 }
 
 // NewMembership returns the presence of a member, whose id, roles and edge are set.
-func NewMembership(log kafka.Config, names Names, member *rkcyv1.Member, session time.Duration) *Membership {
+func NewMembership(log kafka.Config, names topology.Names, member *rkcyv1.Member, session time.Duration) *Membership {
 	log = log.WithDefaults()
 	m := proto.CloneOf(member)
-	m.Client, m.WireVersion, m.StartedMs = log.ClientID, txn.WireVersion, time.Now().UnixMilli()
+	m.Client, m.WireVersion, m.StartedMs = log.ClientID, protocol.WireVersion, time.Now().UnixMilli()
 	return &Membership{log: log, names: names, member: m, session: session, joined: make(chan struct{})}
 }
 
@@ -59,7 +58,7 @@ func (m *Membership) AnnounceAgain() { m.forgotten.Store(true) }
 // Run keeps the session until ctx ends, and then says goodbye.
 func (m *Membership) Run(ctx context.Context) error {
 	log := m.log
-	log.ClientID += memberMark + m.ID()
+	log.ClientID += MemberMark + m.ID()
 	var group joiner
 	g, err := kafka.NewGroup(log, kafka.GroupConfig{Group: m.names.MembersGroup(), Topics: []string{m.names.PlatformTopic()}, SessionTimeout: m.session}, &group)
 	if err != nil {
@@ -124,3 +123,31 @@ func (j *joiner) Assigned([]kafka.TopicPartition) { j.joined = true }
 
 // Revoked implements kafka.Listener.
 func (j *joiner) Revoked([]kafka.TopicPartition, bool) {}
+
+// Roles of members.
+const (
+	// RoleAdmin: does nothing but the platform's chores.
+	RoleAdmin = "admin"
+	// RoleProcess: owns partitions and runs transactions.
+	RoleProcess = "process"
+)
+
+// stewardRoles are those of members that can do the chores, the first before the
+// others.
+var stewardRoles = [][]string{{RoleAdmin}, {RoleProcess, "storage"}}
+
+// Steward returns who does what has to be done once for the whole platform: of the
+// members that live, an admin before the others, and then the one that started
+// first; nil if nobody can. Two that look at the same time may not agree, so
+// whatever a steward does must do no harm when it is done twice.
+func (s *State) Steward(alive map[string]bool) *rkcyv1.Member {
+	members := s.Members()
+	for _, roles := range stewardRoles {
+		for _, m := range members {
+			if alive[m.GetId()] && slices.ContainsFunc(roles, func(r string) bool { return slices.Contains(m.GetRoles(), r) }) {
+				return m
+			}
+		}
+	}
+	return nil
+}

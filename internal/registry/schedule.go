@@ -1,12 +1,12 @@
 package registry
 
 import (
-	"encoding/json"
 	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -47,7 +47,7 @@ func (s *State) SchedulePaused(name string) *rkcyv1.Operation {
 // Due returns the time whose run is to begin now, and the next one that comes; zero if there
 // is none. Times of a paused schedule never are due.
 func (s *State) Due(c *platformv1.Schedule, now time.Time) (due, next time.Time) {
-	calendar, err := ParseCalendar(c.GetCron(), c.GetTimeZone())
+	calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone())
 	if err != nil || s.SchedulePaused(c.GetName()) != nil {
 		return due, next // it was checked before it was published
 	}
@@ -56,7 +56,7 @@ func (s *State) Due(c *platformv1.Schedule, now time.Time) (due, next time.Time)
 		return due, next
 	}
 	if due = next; c.GetMissed() != "all" {
-		due = calendar.latest(since, now)
+		due = calendar.Latest(since, now)
 	}
 	if c.GetMissed() == "skip" && now.Sub(due) > MissedAfter {
 		due = time.Time{}
@@ -158,13 +158,4 @@ func (s *State) run(r *rkcyv1.ScheduleRun) (counts bool) {
 		counts = true
 	})
 	return counts
-}
-
-// Request returns what a schedule sends for a planned time, as JSON.
-func Request(s *platformv1.Schedule, planned time.Time) ([]byte, error) {
-	fields := s.GetRequest().AsMap()
-	if s.GetTimeField() != "" {
-		fields[s.GetTimeField()] = planned.UTC().Format(time.RFC3339Nano)
-	}
-	return json.Marshal(fields)
 }

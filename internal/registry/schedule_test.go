@@ -3,7 +3,6 @@ package registry
 import (
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -86,7 +85,4 @@ func TestScheduleRecords(t *testing.T) {
 	nightly.Cron = new("0 4 * * *")
 	publish("08 12:00", nightly)
 	want("other times", due("all", "08 13:00"), "- 09")
-	if changes := strings.Join(Changes(j.state.Versions[1].GetConfig(), j.state.Current.GetConfig()), "; "); !strings.Contains(changes, "change schedule nightly") || !strings.Contains(changes, "remove schedule other") {
-		t.Error(changes)
-	}
 }

@@ -27,15 +27,6 @@ func (s *ConfigSet) With(version uint64, concern string, instances map[string]pr
 	return next
 }
 
-// ConfigVersion returns the version of the configuration that the handler sees,
-// 0 if there is none.
-func (c Context) ConfigVersion() uint64 {
-	if c.config == nil {
-		return 0
-	}
-	return c.config.Version
-}
-
 // ConfigOf returns an instance of a config Concern, a private copy; ok is false if
 // there is none.
 func ConfigOf[M proto.Message](c Context, concern, key string) (m M, ok bool) {

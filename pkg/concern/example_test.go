@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // teller are the rules of accounts, whose definition the generator makes.
@@ -22,7 +23,7 @@ func (teller) Credit(_ concern.Context, a *account.Account, in *account.Amount) 
 // Debit refuses what is not there; what it has changed by then does not count.
 func (teller) Debit(ctx concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
 	if a.Balance -= in.GetValue(); a.Balance < 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s has not enough on %s", ctx.Key(), ctx.EffectiveTime().Format(time.DateOnly))
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has not enough on %s", ctx.Key(), ctx.EffectiveTime().Format(time.DateOnly))
 	}
 	return a, nil
 }

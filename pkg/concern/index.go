@@ -9,6 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -70,9 +72,9 @@ func (u Unique) Definition() Definition {
 		Name:  u.Index,
 		New:   func() proto.Message { return &rkcyv1.UniqueEntry{} },
 		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() }, //nolint:forcetypeassert // what New returns
-		taken: func(ctx Context) error {
-			return txn.Errorf(txn.CodeAlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
-				With(txn.DetailConstraint, u.Index).With(txn.DetailField, u.Field)
+		Taken: func(ctx Context) error {
+			return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
+				With(errdetail.Constraint, u.Index).With(errdetail.Field, u.Field)
 		},
 	}
 }

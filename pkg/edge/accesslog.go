@@ -18,8 +18,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/accesslog"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // accessLog writes a line for each request. There are no payloads in it, no
@@ -101,7 +102,7 @@ func (e *logEntry) setTransaction(id string) {
 func txnIDIn(st *status.Status) string {
 	for _, d := range st.Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
-			return info.GetMetadata()[txn.DetailTxnID]
+			return info.GetMetadata()[errdetail.TxnID]
 		}
 	}
 	return ""
@@ -167,7 +168,7 @@ func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 		return
 	}
 	e.setTransaction(w.Header().Get(returned[TxnIDKey]))
-	traceID := traceIDIn(w.Header().Get(returned[txn.HeaderTraceparent]))
+	traceID := traceIDIn(w.Header().Get(returned[txnctx.HeaderTraceparent]))
 	line := []slog.Attr{slog.String("protocol", "http"), slog.String("method", r.Method), slog.String("path", r.URL.Path), slog.Int("code", code)}
 	if end != codes.OK {
 		line = append(line, slog.String("ended", end.String()))

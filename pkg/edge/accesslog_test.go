@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // line is one of the access log.
@@ -85,7 +85,7 @@ func TestContractAccessLog(t *testing.T) {
 			if lines[0].TxnID != good.txnID || lines[0].TxnID == "" || lines[0].Bytes == 0 {
 				t.Errorf("%+v, transaction %s", lines[0], good.txnID)
 			}
-			if id := bad.info().GetMetadata()[txn.DetailTxnID]; lines[1].TxnID != id || id == "" {
+			if id := bad.info().GetMetadata()[errdetail.TxnID]; lines[1].TxnID != id || id == "" {
 				t.Errorf("%+v, transaction %s", lines[1], id)
 			}
 			for _, secret := range []string{"top-secret", "new"} { // the token, the new name

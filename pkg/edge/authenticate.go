@@ -17,7 +17,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Authenticator tells who calls. *auth.Authenticator is one. Its methods are
@@ -31,10 +33,6 @@ type Authenticator interface {
 
 // apiKeyKey is the metadata, and on HTTP the header, of an API key.
 const apiKeyKey = "x-api-key"
-
-// ReasonRole is the reason in the google.rpc.ErrorInfo of a request that its
-// caller may not make.
-const ReasonRole = "ROLE_REQUIRED"
 
 // bearerProtocol is before a token among the subprotocols that a WebSocket
 // offers: browsers can give no other credentials.
@@ -87,7 +85,7 @@ func (i *identity) authorize(srv any, stream grpc.ServerStream, info *grpc.Strea
 		return newStatus(codes.Unauthenticated, "", nil, "credentials are missing").Err()
 	}
 	if role := i.methods[info.FullMethod].role; p.Role < role {
-		return newStatus(codes.PermissionDenied, ReasonRole, map[string]string{"required": role.String(), "role": p.Role.String()},
+		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": role.String(), "role": p.Role.String()},
 			"%s is for the role %s; %s has the role %s", info.FullMethod[1:], role, p.ID(), p.Role).Err()
 	}
 	return next(srv, stream)
@@ -173,7 +171,7 @@ func (i *identity) still(r *http.Request) func() bool {
 	was, _ := auth.PrincipalFrom(r.Context())
 	return func() bool { // which outlives the request
 		is, err := i.Authenticate(context.Background(), shown)
-		if txn.CodeOf(err) == txn.CodeUnavailable {
+		if txn.CodeOf(err) == errcode.Unavailable {
 			return true // nobody can be recognized at the moment
 		}
 		return err == nil && is.ID() == was.ID() && is.Role == was.Role

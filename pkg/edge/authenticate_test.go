@@ -22,9 +22,13 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -86,7 +90,7 @@ func TestContractRoles(t *testing.T) {
 		"an unknown key":      {as(reading, "Bearer rkcy_nonsense"), codes.Unauthenticated, "UNAUTHENTICATED", ""},
 		"another scheme":      {as(reading, "Basic YTpi"), codes.Unauthenticated, "UNAUTHENTICATED", ""},
 		"a viewer reads":      {as(reading, "Bearer "+keys[auth.Viewer]), codes.OK, "", "key:the-viewer (viewer)"},
-		"a viewer writes":     {as(creating, "Bearer "+keys[auth.Viewer]), codes.PermissionDenied, edge.ReasonRole, ""},
+		"a viewer writes":     {as(creating, "Bearer "+keys[auth.Viewer]), codes.PermissionDenied, errreason.Role, ""},
 		"a submitter writes":  {as(creating, "Bearer "+keys[auth.Submitter]), codes.OK, "", "key:the-submitter (submitter)"},
 		"an admin does, too":  {as(creating, "Bearer "+keys[auth.Admin]), codes.OK, "", "key:the-admin (admin)"},
 		"nobody writes":       {creating, codes.Unauthenticated, "UNAUTHENTICATED", ""},
@@ -258,7 +262,7 @@ func (s *short) Authenticate(context.Context, auth.Credentials) (auth.Principal,
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gone {
-		return auth.Principal{}, txn.Errorf(txn.CodeUnauthenticated, "gone")
+		return auth.Principal{}, txn.Errorf(errcode.Unauthenticated, "gone")
 	}
 	p := auth.Principal{Kind: auth.KindJWT, Name: "a", Role: auth.Admin}
 	if s.expires > 0 {
@@ -344,7 +348,7 @@ func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
 		seen = append(seen, record.GetVisit().GetTxn().GetIdempotency().GetKey())
 		return errors.New("enough")
 	})
-	client, err := txn.NewClient(txn.ClientConfig{Router: oneRouter{}, Sender: log})
+	client, err := txnclient.New(txnclient.Config{Router: oneRouter{}, Sender: log})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -362,7 +366,7 @@ func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
 	send := func(key, idempotency string) answer {
 		return s.do(http.MethodPost, "/v1/players", `{}`, "X-Api-Key", key, "Idempotency-Key", idempotency)
 	}
-	long := strings.Repeat("k", txn.MaxIdempotencyKeyBytes)
+	long := strings.Repeat("k", txnplan.MaxIdempotencyKeyBytes)
 	for _, c := range [][2]string{
 		{keys[auth.Submitter], "k"}, {keys[auth.Submitter], "k"}, {keys[auth.Admin], "k"}, {keys[auth.Submitter], long}, {keys[auth.Admin], long},
 	} {
@@ -374,7 +378,7 @@ func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
 		t.Errorf("keys %q", seen)
 	}
 	for _, key := range seen {
-		if len(key) > txn.MaxIdempotencyKeyBytes {
+		if len(key) > txnplan.MaxIdempotencyKeyBytes {
 			t.Errorf("%d bytes", len(key))
 		}
 	}

@@ -15,15 +15,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
 // BatchPath is where batches are posted over HTTP.
 const BatchPath = "/v1/batch"
-
-// ReasonNotRun is the reason in the google.rpc.ErrorInfo of an item that was
-// not begun. Nothing was done for it.
-const ReasonNotRun = "NOT_RUN"
 
 // defaultParallel is how many items of a PARALLEL batch run at once, unless it
 // says.
@@ -79,7 +76,7 @@ func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 	case n == 0:
 		return 0, newStatus(codes.InvalidArgument, "", nil, "the batch has no items")
 	case n > limit:
-		return 0, newStatus(codes.ResourceExhausted, ReasonTooLarge, map[string]string{"limit_items": strconv.Itoa(limit)},
+		return 0, newStatus(codes.ResourceExhausted, errreason.TooLarge, map[string]string{"limit_items": strconv.Itoa(limit)},
 			"the batch has %d items; the limit of this edge is %d", n, limit)
 	}
 	most := uint64(b.GetMaxParallel())
@@ -134,7 +131,7 @@ func (r *batchRun) work(ctx context.Context) {
 		r.answers[i] = answer
 		r.bytes.Add(int64(proto.Size(answer)))
 		if r.stop && answer.GetError() != nil {
-			failure = newStatus(codes.Aborted, ReasonNotRun, nil, "not begun, since item %d of the batch failed; nothing was done", i)
+			failure = newStatus(codes.Aborted, errreason.NotRun, nil, "not begun, since item %d of the batch failed; nothing was done", i)
 		}
 	}
 }
@@ -144,12 +141,12 @@ func (r *batchRun) hindrance(ctx context.Context) *status.Status {
 	switch {
 	case ctx.Err() == nil:
 	case context.Cause(ctx) == context.DeadlineExceeded: //nolint:errorlint // as it is set
-		return newStatus(codes.DeadlineExceeded, ReasonNotRun, nil, "not begun before the deadline of the batch; nothing was done")
+		return newStatus(codes.DeadlineExceeded, errreason.NotRun, nil, "not begun before the deadline of the batch; nothing was done")
 	default:
-		return newStatus(codes.Canceled, ReasonNotRun, nil, "not begun before the caller stopped waiting; nothing was done")
+		return newStatus(codes.Canceled, errreason.NotRun, nil, "not begun before the caller stopped waiting; nothing was done")
 	}
 	if limit := r.calls.cfg.MaxBatchAnswerBytes; r.bytes.Load() > int64(limit) {
-		return newStatus(codes.ResourceExhausted, ReasonNotRun, nil,
+		return newStatus(codes.ResourceExhausted, errreason.NotRun, nil,
 			"not begun, since the answers to the batch are longer than %d bytes, the limit of this edge; nothing was done", limit)
 	}
 	return nil

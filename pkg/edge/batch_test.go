@@ -19,7 +19,10 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -66,7 +69,7 @@ func TestBatchHasAResultForEach(t *testing.T) {
 		n, _ := strconv.Atoi(in.GetId()[1:])
 		switch n % 4 {
 		case 1:
-			return nil, txn.Errorf(txn.CodeNotFound, "no %s", in.GetId())
+			return nil, txn.Errorf(errcode.NotFound, "no %s", in.GetId())
 		case 2:
 			panic("on purpose")
 		}
@@ -102,7 +105,7 @@ func TestBatchModes(t *testing.T) {
 			seen = append(seen, in.GetId())
 			mu.Unlock()
 			if in.GetId() == "bad" {
-				return nil, txn.Errorf(txn.CodeFailedPrecondition, "no")
+				return nil, txn.Errorf(errcode.FailedPrecondition, "no")
 			}
 			return &rpgv1.Player{Id: in.GetId()}, nil
 		},
@@ -128,7 +131,7 @@ func TestBatchModes(t *testing.T) {
 		t.Errorf("ORDERED_STOP_ON_ERROR: %v %v", seen, results)
 	}
 	for _, r := range results[2:] {
-		if info := (told{status: status.FromProto(r.GetError())}).info(); info.GetReason() != edge.ReasonNotRun || r.GetError().GetCode() != int32(codes.Aborted) {
+		if info := (told{status: status.FromProto(r.GetError())}).info(); info.GetReason() != errreason.NotRun || r.GetError().GetCode() != int32(codes.Aborted) {
 			t.Errorf("after the failure: %v", r)
 		}
 	}
@@ -180,7 +183,7 @@ func TestBatchOfABusyEdge(t *testing.T) {
 func TestBatchesThatAreRefused(t *testing.T) {
 	s := start(t, edge.Config{MaxBatchItems: 3, MaxRequestBytes: 4096}, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		t.Error("an item ran")
-		return nil, txn.Errorf(txn.CodeInternal, "no")
+		return nil, txn.Errorf(errcode.Internal, "no")
 	}})
 	item := `{"method":"rpg.v1.RpgService/ReadPlayer"}`
 	for name, c := range map[string]struct {
@@ -235,7 +238,7 @@ func TestBatchDeadline(t *testing.T) {
 	f := &fake{read: func(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		if in.GetId() == "p1" {
 			<-ctx.Done()
-			return nil, txn.Errorf(txn.CodeDeadlineExceeded, "too late").With(txn.DetailTxnID, "t-1")
+			return nil, txn.Errorf(errcode.DeadlineExceeded, "too late").With(errdetail.TxnID, "t-1")
 		}
 		return &rpgv1.Player{Id: in.GetId()}, nil
 	}}
@@ -246,7 +249,7 @@ func TestBatchDeadline(t *testing.T) {
 			t.Fatalf("%s: %v", what, results)
 		}
 		for _, r := range results[2:] {
-			if info := (told{status: status.FromProto(r.GetError())}).info(); info.GetReason() != edge.ReasonNotRun || r.GetError().GetCode() != int32(codes.DeadlineExceeded) {
+			if info := (told{status: status.FromProto(r.GetError())}).info(); info.GetReason() != errreason.NotRun || r.GetError().GetCode() != int32(codes.DeadlineExceeded) {
 				t.Errorf("%s: %v", what, r)
 			}
 		}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -49,7 +49,7 @@ func (s *Server) Call(ctx context.Context, caller auth.Principal, asJSON bool, e
 func repeatable(st *status.Status) bool {
 	for _, d := range st.Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
-		if ok && info.GetMetadata()[txn.DetailOutcome] == txn.OutcomeUnknown {
+		if ok && info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
 			return true
 		}
 	}

@@ -19,12 +19,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
-
-// ReasonCallerLimit is the reason in the google.rpc.ErrorInfo of a request whose caller has used
-// up its rate or its share. Nothing was done.
-const ReasonCallerLimit = "CALLER_LIMIT"
 
 const (
 	callerPolicy = `"caller"` // in the headers of rate limits
@@ -218,7 +215,7 @@ func (o *caller) aboveShare(p *pool) bool {
 func (o *caller) hindrance(p *pool, now time.Time) *status.Status {
 	refuse := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
-		return retriableIn(wait, newStatus(codes.ResourceExhausted, ReasonCallerLimit, map[string]string{"limit": entry, "kind": kind},
+		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
 			"%s; nothing was done, try again later. The limit is that of %q among edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
 	}
 	if o.aboveShare(p) {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -60,24 +61,24 @@ func TestShares(t *testing.T) {
 	s := newShop(t, 100, &platformv1.CallerLimit{Caller: new("*"), Share: new(int32(10))},
 		&platformv1.CallerLimit{Caller: new("tenant:*"), Share: new(int32(20))}, &platformv1.CallerLimit{Caller: new("key:ops")})
 	// One caller may use what nobody else wants, and no more.
-	greedy := s.want("key:a", 200, 75, ReasonCallerLimit)
-	s.want("key:a", 1, 0, ReasonCallerLimit)
+	greedy := s.want("key:a", 200, 75, errreason.CallerLimit)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
 	// The others get their shares of the rest: of the entry that fits them best.
-	b := s.want("key:b", 200, 10, ReasonCallerLimit)
+	b := s.want("key:b", 200, 10, errreason.CallerLimit)
 	s.want("tenant:c", 10, 10, "")
-	s.want("key:ops", 200, 5, ReasonOverloaded)
+	s.want("key:ops", 200, 5, errreason.Overloaded)
 	if s.requests.shed != 1 || s.refused["*"] != 3 || s.refused["key:ops"] != 0 {
 		t.Errorf("%d shed, %v refused", s.requests.shed, s.refused)
 	}
 	s.empty(b)
-	s.want("key:a", 1, 0, ReasonCallerLimit)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
 	s.empty(greedy)
-	s.want("key:a", 200, 60, ReasonCallerLimit)
+	s.want("key:a", 200, 60, errreason.CallerLimit)
 }
 
 func TestRates(t *testing.T) {
 	s := newShop(t, 1000, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(2)), Burst: new(int32(5))})
-	mine := s.want("key:a", 10, 5, ReasonCallerLimit)
+	mine := s.want("key:a", 10, 5, errreason.CallerLimit)
 	s.want("key:b", 5, 5, "")
 	_, st := s.fill("key:a", 1)
 	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") || !strings.Contains(text, `"*" among edge.callers`) || retryAfter(st) != 1 {
@@ -89,25 +90,25 @@ func TestRates(t *testing.T) {
 		t.Errorf("%v", h)
 	}
 	s.at = s.at.Add(500 * time.Millisecond)
-	s.want("key:a", 10, 1, ReasonCallerLimit)
+	s.want("key:a", 10, 1, errreason.CallerLimit)
 	// The items of a batch are requests. What came at once is paid back.
 	s.at = s.at.Add(time.Minute)
 	s.want("key:a", 1, 1, "")
 	s.charge("key:a", 13) // 5 may come at once, so 9 are owed
 	s.at = s.at.Add(4900 * time.Millisecond)
-	s.want("key:a", 1, 0, ReasonCallerLimit)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
 	s.at = s.at.Add(100 * time.Millisecond)
-	s.want("key:a", 10, 1, ReasonCallerLimit)
+	s.want("key:a", 10, 1, errreason.CallerLimit)
 	// Other limits count at once, and what was used up stays so.
 	s.limit([]*platformv1.CallerLimit{{Caller: new("key:a"), Rate: new(int32(10))}})
-	s.want("key:a", 1, 0, ReasonCallerLimit)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
 	s.want("key:b", 100, 100, "")
 	s.at = s.at.Add(time.Minute)
-	s.want("key:a", 100, 10, ReasonCallerLimit)
+	s.want("key:a", 100, 10, errreason.CallerLimit)
 	s.want("source:orders", 100, 100, "")
 	s.limit([]*platformv1.CallerLimit{{Caller: new("*"), Rate: new(int32(1))}, {Caller: new("source:slow"), Rate: new(int32(2))}})
 	s.want("source:orders", 100, 100, "") // the platform's own requests
-	s.want("source:slow", 100, 2, ReasonCallerLimit)
+	s.want("source:slow", 100, 2, errreason.CallerLimit)
 	s.limit(nil)
 	s.want("key:a", 100, 100, "")
 }

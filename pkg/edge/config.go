@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/weborigin"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -166,7 +166,7 @@ func (c Config) WithDefaults() Config {
 		c.Clock = time.Now
 	}
 	if c.DefaultTimeout == 0 {
-		c.DefaultTimeout = txn.DefaultTimeout
+		c.DefaultTimeout = protocol.DefaultTimeout
 	}
 	if c.DrainTimeout == 0 {
 		c.DrainTimeout = 10 * time.Second

@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -80,7 +81,7 @@ func (c *conn) announcing(ctx context.Context, e *edgev1.Envelope) context.Conte
 		return ctx
 	}
 	e.Accepted = false
-	return txn.WithSubmitted(ctx, func(id txn.ID) {
+	return txnclient.WithSubmitted(ctx, func(id txn.ID) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.send(&edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Accepted{Accepted: &edgev1.Accepted{

@@ -14,7 +14,9 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -125,7 +127,7 @@ func TestContractBatchRefusals(t *testing.T) {
 		"no items":       {of(ordered, 0), codes.InvalidArgument, "INVALID_ARGUMENT"},
 		"no mode":        {of(edgev1.BatchRequest_MODE_UNSPECIFIED, 1), codes.InvalidArgument, "INVALID_ARGUMENT"},
 		"no such mode":   {of(7, 1), codes.InvalidArgument, "INVALID_ARGUMENT"},
-		"too many items": {of(ordered, 4), codes.ResourceExhausted, edge.ReasonTooLarge},
+		"too many items": {of(ordered, 4), codes.ResourceExhausted, errreason.TooLarge},
 		"order at once": {func(codec frame.Codec) *edgev1.BatchRequest {
 			b := of(ordered, 2)(codec)
 			b.MaxParallel = 2
@@ -200,7 +202,7 @@ func TestContractUndecodable(t *testing.T) {
 func TestContractTooLarge(t *testing.T) {
 	s := start(t, edge.Config{MaxRequestBytes: 4096}, &fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
 		t.Error("it ran")
-		return nil, txn.Errorf(txn.CodeInternal, "no")
+		return nil, txn.Errorf(errcode.Internal, "no")
 	}})
 	name := strings.Repeat("x", 8000)
 	a := ask{method: rpgv1.RpgService_CreatePlayer_FullMethodName, bodyFor: `{"player":{"username":"` + name + `"}}`}
@@ -217,7 +219,7 @@ func TestContractTooLarge(t *testing.T) {
 			if err != nil || got.code() != codes.ResourceExhausted || got.retry() {
 				t.Errorf("%v %v", got.status, err)
 			}
-			if strings.HasPrefix(w.name, "HTTP") && got.info().GetReason() != edge.ReasonTooLarge {
+			if strings.HasPrefix(w.name, "HTTP") && got.info().GetReason() != errreason.TooLarge {
 				t.Errorf("%v", got.info())
 			}
 		})

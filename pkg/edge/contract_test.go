@@ -19,7 +19,10 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // What a client learns does not depend on the way that it came.
@@ -39,7 +42,7 @@ func TestContract(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			return nil, fmt.Errorf("wrapped: %w", txn.Errorf(txn.Code(n), "no way").With(txn.DetailConcern, "Player")) //nolint:gosec // small
+			return nil, fmt.Errorf("wrapped: %w", txn.Errorf(errcode.Code(n), "no way").With(errdetail.Concern, "Player")) //nolint:gosec // small
 		case in.GetId() == "panic":
 			panic("secret")
 		case in.GetId() == "mistake":
@@ -48,7 +51,7 @@ func TestContract(t *testing.T) {
 			return nil, nil //nolint:nilnil // on purpose
 		case in.GetId() == "wait":
 			<-ctx.Done()
-			return nil, txn.Errorf(txn.CodeDeadlineExceeded, "too late").With(txn.DetailTxnID, "t-1")
+			return nil, txn.Errorf(errcode.DeadlineExceeded, "too late").With(errdetail.TxnID, "t-1")
 		case in.GetId() == "run":
 			if _, err := runner.Run(ctx, txn.New()); err != nil {
 				return nil, err
@@ -84,11 +87,11 @@ func TestContract(t *testing.T) {
 		"metadata":        {ask{method: method, player: "metadata", auth: "Bearer me", key: "k1", request: "r1"}, want{player: "Bearer me|k1|r1"}},
 		"no metadata":     {ask{method: method, player: "metadata"}, want{player: "||"}},
 		"long key":        {ask{method: method, player: "p", key: strings.Repeat("k", 300)}, want{code: codes.InvalidArgument, text: "300 bytes"}},
-		"deadline passes": {ask{method: method, player: "wait", timeout: 2 * time.Second}, want{code: codes.DeadlineExceeded, detail: [2]string{txn.DetailTxnID, "t-1"}}},
+		"deadline passes": {ask{method: method, player: "wait", timeout: 2 * time.Second}, want{code: codes.DeadlineExceeded, detail: [2]string{errdetail.TxnID, "t-1"}}},
 		"default":         {ask{method: method, player: "deadline"}, want{player: "true"}},
 		"not decodable": {ask{method: rpgv1.RpgService_CreatePlayer_FullMethodName, body: []byte{0x0a, 0xff}, bodyFor: `{"player":`},
 			want{code: codes.InvalidArgument}},
-		"internal":       {ask{method: "/lab.edge.v1.Lab/Secret"}, want{code: codes.PermissionDenied, reason: edge.ReasonInternal}},
+		"internal":       {ask{method: "/lab.edge.v1.Lab/Secret"}, want{code: codes.PermissionDenied, reason: errreason.Internal}},
 		"unknown method": {ask{method: "/rpg.v1.RpgService/ReadPlayers"}, want{code: codes.Unimplemented, text: "ReadPlayers"}},
 		"unknown other":  {ask{method: "/nobody.v1.Service/Do"}, want{code: codes.Unimplemented}},
 	}
@@ -98,7 +101,7 @@ func TestContract(t *testing.T) {
 			continue // has none of its own
 		}
 		cases["code "+c.String()] = check{ask{method: method, player: "code-" + strconv.Itoa(int(own))}, want{
-			code: c, text: "no way", detail: [2]string{txn.DetailConcern, "Player"}, retry: c == codes.Unavailable || c == codes.ResourceExhausted,
+			code: c, text: "no way", detail: [2]string{errdetail.Concern, "Player"}, retry: c == codes.Unavailable || c == codes.ResourceExhausted,
 		}}
 	}
 	if len(cases) < 25 {
@@ -138,9 +141,9 @@ func TestContract(t *testing.T) {
 				}
 				reason := expected.reason
 				if reason == "" {
-					reason = txn.CodeName(edge.TxnCode(expected.code))
+					reason = errcode.Name(edge.TxnCode(expected.code))
 				}
-				if info := got.info(); info.GetReason() != reason || info.GetDomain() != edge.ErrorDomain || got.retry() != expected.retry ||
+				if info := got.info(); info.GetReason() != reason || info.GetDomain() != errreason.Domain || got.retry() != expected.retry ||
 					expected.detail[0] != "" && info.GetMetadata()[expected.detail[0]] != expected.detail[1] {
 					t.Errorf("details %v, want %+v", got.status.Details(), expected)
 				}
@@ -178,7 +181,7 @@ func TestInternalMethods(t *testing.T) {
 	if a := s.do(http.MethodPost, "/v1/lab/Echo", ""); a.Code != http.StatusOK {
 		t.Errorf("Echo: %d %s", a.Code, a.Body)
 	}
-	if a := s.do(http.MethodPost, "/v1/lab/Secret", ""); a.Code != http.StatusForbidden || a.reason() != edge.ReasonInternal {
+	if a := s.do(http.MethodPost, "/v1/lab/Secret", ""); a.Code != http.StatusForbidden || a.reason() != errreason.Internal {
 		t.Errorf("Secret: %d %s", a.Code, a.Body)
 	}
 	ws := s.socket(frame.Proto)
@@ -240,7 +243,7 @@ func TestContractWithholdsCauses(t *testing.T) {
 		code codes.Code
 		text string
 	}{
-		"database": {fmt.Errorf("read: %w", txn.Errorf(txn.CodeUnavailable, "the database is away; try again later: %w", cause)), codes.Unavailable, "the database is away; try again later"},
+		"database": {fmt.Errorf("read: %w", txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", cause)), codes.Unavailable, "the database is away; try again later"},
 		"mistake":  {cause, codes.Internal, "internal error"},
 	} {
 		var l logs
@@ -250,7 +253,7 @@ func TestContractWithholdsCauses(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			id := got.info().GetMetadata()[txn.DetailErrorID]
+			id := got.info().GetMetadata()[errdetail.ErrorID]
 			if got.code() != c.code || got.status.Message() != c.text || id == "" || got.retry() != (c.code == codes.Unavailable) {
 				t.Errorf("%s, %s: %v", name, w.name, got.status)
 			}
@@ -283,7 +286,7 @@ func TestContractInFlight(t *testing.T) {
 			<-b.entered
 			for _, w := range ways() {
 				a, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
-				if err != nil || a.code() != codes.ResourceExhausted || a.info().GetReason() != edge.ReasonOverloaded || !a.retry() {
+				if err != nil || a.code() != codes.ResourceExhausted || a.info().GetReason() != errreason.Overloaded || !a.retry() {
 					t.Errorf("%s: %v %v", w.name, a, err)
 				}
 			}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	spb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -20,11 +21,10 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	spb "google.golang.org/genproto/googleapis/rpc/status"
-
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -286,7 +286,7 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 		if len(text) > 0 {
 			return out, fmt.Errorf("not modified, and a body: %s", text)
 		}
-		info := &errdetails.ErrorInfo{Reason: edge.ReasonNotModified, Domain: edge.ErrorDomain}
+		info := &errdetails.ErrorInfo{Reason: errreason.NotModified, Domain: errreason.Domain}
 		out.status, err = status.New(codes.FailedPrecondition, "not modified").WithDetails(info)
 		return out, err
 	default:

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/weborigin"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // preflightAge is how long a browser may remember what it was allowed.
@@ -42,7 +43,7 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		safe := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
 		if from := r.Header.Get("Origin"); !safe && !o.allowed(from, r.Host) {
-			fail(w, newStatus(codes.PermissionDenied, ReasonOrigin, nil, "pages from %q may not call this edge", from))
+			fail(w, newStatus(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not call this edge", from))
 			return
 		}
 		api.ServeHTTP(w, r)
@@ -96,7 +97,7 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 	o.warnUnknownHost.Do(func() {
 		o.logger.Warn("a request for a name that is not this machine's was refused; add its origin to the allowed ones if it comes through a proxy", "host", r.Host)
 	})
-	return newStatus(codes.PermissionDenied, ReasonOrigin, nil,
+	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
 		"%q is not a name of this machine, where all may do all; add its origin to the allowed ones if it is meant to be", r.Host)
 }
 

@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -70,7 +70,7 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (ans
 		traceID := ""
 		if call != nil {
 			answer.Headers = call.headersOfAnswer()
-			traceID = traceIDIn(answer.GetHeaders()[txn.HeaderTraceparent])
+			traceID = traceIDIn(answer.GetHeaders()[txnctx.HeaderTraceparent])
 		}
 		entryOf(ctx).setBytes(proto.Size(answer))
 		c.access.call(ctx, o.protocol, name, status.FromProto(answer.GetError()), start, traceID)

@@ -10,7 +10,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Names of metadata, and of headers of envelopes; on HTTP, headers of the same
@@ -25,14 +29,6 @@ const (
 	// instance has the version of one of the tags, or exists at all with *. The
 	// answer to a read is left out if it is the one that a tag is of.
 	IfNoneMatchKey = "if-none-match"
-)
-
-// Reasons in the google.rpc.ErrorInfo of a request with a condition.
-const (
-	// ReasonPrecondition: the instance has another version. Nothing was done.
-	ReasonPrecondition = "PRECONDITION_FAILED"
-	// ReasonNotModified: the answer is the one that the client has.
-	ReasonNotModified = "NOT_MODIFIED"
 )
 
 // tags is the value of If-Match or If-None-Match.
@@ -102,14 +98,14 @@ func parseTags(name string, values []string) (*tags, error) {
 	switch n := len(out.list); {
 	case n == 0:
 		return nil, badTags(name, text)
-	case n > txn.MaxPreconditionVersions:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "%s has %d tags; at most %d are allowed", name, n, txn.MaxPreconditionVersions)
+	case n > txnplan.MaxPreconditionVersions:
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s has %d tags; at most %d are allowed", name, n, txnplan.MaxPreconditionVersions)
 	}
 	return out, nil
 }
 
 func badTags(name, text string) error {
-	return txn.Errorf(txn.CodeInvalidArgument, `%s %q is not valid; it is *, or tags in quotes with commas between, like "3"`, name, text)
+	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; it is *, or tags in quotes with commas between, like "3"`, name, text)
 }
 
 // versions returns those of the tags that are ours.
@@ -137,8 +133,8 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		p.Exists = true
 	default:
 		if p.Versions = o.match.versions(); len(p.Versions) == 0 {
-			return nil, txn.Errorf(txn.CodeFailedPrecondition, "no tag of %s is one that If-Match can find here: those of this edge are like \"3\", and not weak; nothing was done",
-				strings.Join(o.match.list, ", ")).With(txn.DetailPrecondition, IfMatchKey)
+			return nil, txn.Errorf(errcode.FailedPrecondition, "no tag of %s is one that If-Match can find here: those of this edge are like \"3\", and not weak; nothing was done",
+				strings.Join(o.match.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}
 	}
 	switch {
@@ -196,7 +192,7 @@ func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
 	}
 	setHeader(ctx, ETagKey, tag)
 	if o.read && o.none != nil && o.none.names(tag) {
-		return newStatus(codes.FailedPrecondition, ReasonNotModified, map[string]string{ETagKey: tag},
+		return newStatus(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
 			"not modified: the answer is the one of %s", tag).Err()
 	}
 	return nil

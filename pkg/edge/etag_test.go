@@ -14,7 +14,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -44,17 +45,17 @@ func TestContractConditions(t *testing.T) {
 		"if-match, one of several":     {update(ask{match: `"7", "3" ,"foreign"`}), 0, "", "", `"4"`, true},
 		"if-match *":                   {update(ask{match: "*"}), 0, "", "", `"4"`, true},
 		"if-match on a read":           {read(ask{match: `"3"`}), 0, "", "", `"3-`, true},
-		"another version":              {update(ask{match: `"2"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "version 3, but version 2 is required", "", true},
-		"another version of a read":    {read(ask{match: `"2"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "", "", true},
-		"nothing there":                {update(ask{match: `"3"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "does not exist", "", false},
-		"nothing there, *":             {update(ask{match: "*"}), codes.FailedPrecondition, edge.ReasonPrecondition, "", "", false},
-		"weak":                         {update(ask{match: `W/"3"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "weak", "", true},
-		"foreign":                      {update(ask{match: `"abc"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "like", "", true},
-		"version 0":                    {update(ask{match: `"0"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "", "", false},
+		"another version":              {update(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "version 3, but version 2 is required", "", true},
+		"another version of a read":    {read(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
+		"nothing there":                {update(ask{match: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "does not exist", "", false},
+		"nothing there, *":             {update(ask{match: "*"}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
+		"weak":                         {update(ask{match: `W/"3"`}), codes.FailedPrecondition, errreason.Precondition, "weak", "", true},
+		"foreign":                      {update(ask{match: `"abc"`}), codes.FailedPrecondition, errreason.Precondition, "like", "", true},
+		"version 0":                    {update(ask{match: `"0"`}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
 		"if-none-match":                {update(ask{none: `"2"`}), 0, "", "", `"4"`, true},
-		"if-none-match, that version":  {update(ask{none: `"3"`}), codes.FailedPrecondition, edge.ReasonPrecondition, "", "", true},
+		"if-none-match, that version":  {update(ask{none: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
 		"if-none-match, weak":          {update(ask{none: `W/"3"`}), 0, "", "", `"4"`, true},
-		"if-none-match *":              {update(ask{none: "*"}), codes.FailedPrecondition, edge.ReasonPrecondition, "does not exist is required", "", true},
+		"if-none-match *":              {update(ask{none: "*"}), codes.FailedPrecondition, errreason.Precondition, "does not exist is required", "", true},
 		"if-none-match * of a new one": {update(ask{none: "*"}), 0, "", "", `"1"`, false},
 		"both":                         {update(ask{match: `"3"`, none: `"2"`}), 0, "", "", `"4"`, true},
 		"no quotes":                    {update(ask{match: `3`}), codes.InvalidArgument, "", "in quotes", "", true},
@@ -85,7 +86,7 @@ func TestContractConditions(t *testing.T) {
 				if v := o.version(a.player); (v != before) != changed {
 					t.Errorf("version %d was %d", v, before)
 				}
-				if c.text == "version 3, but version 2 is required" && got.info().GetMetadata()[txn.DetailVersion] != "3" {
+				if c.text == "version 3, but version 2 is required" && got.info().GetMetadata()[errdetail.Version] != "3" {
 					t.Errorf("details %v", got.info())
 				}
 			})
@@ -138,7 +139,7 @@ func TestContractNotModified(t *testing.T) {
 			}
 			tag := get("").etag
 			for _, none := range []string{tag, "W/" + tag, `"other", ` + tag, "*"} {
-				if got := get(none); got.code() != codes.FailedPrecondition || got.info().GetReason() != edge.ReasonNotModified || got.etag != tag {
+				if got := get(none); got.code() != codes.FailedPrecondition || got.info().GetReason() != errreason.NotModified || got.etag != tag {
 					t.Errorf("%s: %v %s", none, got.status, got.etag)
 				}
 			}
@@ -180,7 +181,7 @@ func TestContractLostUpdates(t *testing.T) {
 					t.Error(err)
 				case got.status == nil:
 					won.Add(1)
-				case got.info().GetReason() != edge.ReasonPrecondition:
+				case got.info().GetReason() != errreason.Precondition:
 					t.Error(got.status)
 				}
 			}

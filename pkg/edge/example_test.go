@@ -12,6 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // inn is a service; those of an application run transactions.
@@ -21,7 +22,7 @@ type inn struct {
 
 func (inn) ReadCharacter(_ context.Context, in *rpgv1.ReadCharacterRequest) (*rpgv1.Character, error) {
 	if in.GetId() != "brock" {
-		return nil, txn.Errorf(txn.CodeNotFound, "nobody here is %q", in.GetId())
+		return nil, txn.Errorf(errcode.NotFound, "nobody here is %q", in.GetId())
 	}
 	return &rpgv1.Character{Id: "brock", Fullname: "Brock the Bold"}, nil
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/httprule"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // forwarded are the request headers that reach a service as metadata.
@@ -182,7 +183,7 @@ func (g *gateway) serveMethod(w http.ResponseWriter, r *http.Request, m *method,
 	}
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
 	switch st := status.Convert(err); {
-	case err != nil && safe && reasonOf(st) == ReasonNotModified:
+	case err != nil && safe && reasonOf(st) == errreason.NotModified:
 		w.Header().Set("Cache-Control", cachePolicy)
 		w.WriteHeader(http.StatusNotModified)
 		return

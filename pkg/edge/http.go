@@ -14,7 +14,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // grace is how much longer than its handler a request lives, for the answer to
@@ -164,7 +166,7 @@ func (g *gateway) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *sta
 }
 
 func tooLarge(limit int64) *status.Status {
-	return newStatus(codes.ResourceExhausted, ReasonTooLarge, map[string]string{txn.DetailLimitBytes: strconv.FormatInt(limit, 10)},
+	return newStatus(codes.ResourceExhausted, errreason.TooLarge, map[string]string{errdetail.LimitBytes: strconv.FormatInt(limit, 10)},
 		"the request is larger than %d bytes, the limit of this edge", limit)
 }
 
@@ -254,8 +256,8 @@ func (w *recorder) WriteHeader(code int) {
 		if w.Header().Get("Cache-Control") == "" {
 			w.Header().Set("Cache-Control", "no-store")
 		}
-		if w.trace != "" && w.Header().Get(returned[txn.HeaderTraceparent]) == "" {
-			w.Header().Set(returned[txn.HeaderTraceparent], w.trace)
+		if w.trace != "" && w.Header().Get(returned[txnctx.HeaderTraceparent]) == "" {
+			w.Header().Set(returned[txnctx.HeaderTraceparent], w.trace)
 		}
 	}
 	w.ResponseWriter.WriteHeader(code)

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -41,10 +42,10 @@ func TestFingerprint(t *testing.T) {
 func TestIdempotencyKeysOfRequests(t *testing.T) {
 	for name, c := range map[string]struct {
 		keys []string
-		want txn.Code
+		want errcode.Code
 	}{
-		"none": {nil, 0}, "one": {[]string{"k"}, 0}, "empty": {[]string{""}, txn.CodeInvalidArgument},
-		"two": {[]string{"k", "l"}, txn.CodeInvalidArgument}, "long": {[]string{string(make([]byte, 257))}, txn.CodeInvalidArgument},
+		"none": {nil, 0}, "one": {[]string{"k"}, 0}, "empty": {[]string{""}, errcode.InvalidArgument},
+		"two": {[]string{"k", "l"}, errcode.InvalidArgument}, "long": {[]string{string(make([]byte, 257))}, errcode.InvalidArgument},
 	} {
 		ctx := metadata.NewIncomingContext(context.Background(), metadata.MD{IdempotencyKey: c.keys})
 		if _, err := withIdempotency(ctx, &method{}, &rkcyv1.Visit{}); txn.CodeOf(err) != c.want {

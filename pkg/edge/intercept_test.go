@@ -14,6 +14,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Interceptors are around each request, on every way: the first is the outermost,
@@ -43,7 +44,7 @@ func TestContractInterceptors(t *testing.T) {
 		},
 		func(ctx context.Context, in any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 			if r, ok := in.(*rpgv1.ReadPlayerRequest); ok && r.GetId() == "nobody" {
-				return nil, txn.Errorf(txn.CodePermissionDenied, "not this one").With("why", "policy")
+				return nil, txn.Errorf(errcode.PermissionDenied, "not this one").With("why", "policy")
 			}
 			note("second")
 			return next(ctx, in)
@@ -87,7 +88,7 @@ func TestStreamInterceptors(t *testing.T) {
 			if !info.IsServerStream || info.IsClientStream {
 				t.Errorf("%+v", info)
 			}
-			return txn.Errorf(txn.CodePermissionDenied, "no stream %s", info.FullMethod)
+			return txn.Errorf(errcode.PermissionDenied, "no stream %s", info.FullMethod)
 		},
 	}}, calls.service(t))
 	st, err := s.conn().NewStream(t.Context(), &grpc.StreamDesc{ServerStreams: true}, "/lab.edge.v1.Lab/Watch")

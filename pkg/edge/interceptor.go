@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -121,8 +122,8 @@ func (f faults) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 
 func (f faults) panicked(ctx context.Context, what string, p any) *status.Status {
 	id := txn.NewID().String()
-	f.logger.ErrorContext(ctx, "panic", "method", what, txn.DetailErrorID, id, "panic", p, "stack", string(debug.Stack()))
-	return newStatus(codes.Internal, "", map[string]string{txn.DetailErrorID: id}, "internal error")
+	f.logger.ErrorContext(ctx, "panic", "method", what, errdetail.ErrorID, id, "panic", p, "stack", string(debug.Stack()))
+	return newStatus(codes.Internal, "", map[string]string{errdetail.ErrorID: id}, "internal error")
 }
 
 // deadline bounds requests over gRPC. A client that gives up at the same moment as the

@@ -23,8 +23,10 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -309,7 +311,7 @@ func TestLastingLimits(t *testing.T) {
 			switch {
 			case i < 2 && err != nil:
 				t.Errorf("%s, watch %d: %v", name, i, err)
-			case i == 2 && (status.Code(err) != codes.ResourceExhausted || reasonIn(err) != edge.ReasonTooManyWatches):
+			case i == 2 && (status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManyWatches):
 				t.Errorf("%s, one too many on a connection: %v", name, err)
 			}
 			held = append(held, w)
@@ -319,7 +321,7 @@ func TestLastingLimits(t *testing.T) {
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)
 		}
-		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted || reasonIn(err) != edge.ReasonTooManyWatches {
+		if _, err := s.watchHTTP("1 on").next(); status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.TooManyWatches {
 			t.Errorf("%s: one too many at the edge: %v", name, err)
 		}
 		if a := s.do(http.MethodGet, "/v1/players/p", ""); a.Code != http.StatusOK {
@@ -351,7 +353,7 @@ func TestLastingDrain(t *testing.T) {
 	}
 	s.stop()
 	for way, w := range held {
-		if _, err := w.next(); status.Code(err) != codes.Unavailable || reasonIn(err) != edge.ReasonReconnect {
+		if _, err := w.next(); status.Code(err) != codes.Unavailable || reasonIn(err) != errreason.Reconnect {
 			t.Errorf("%s: %v", way, err)
 		}
 	}
@@ -389,7 +391,7 @@ func TestLastingSlowReader(t *testing.T) {
 			if err == nil {
 				continue
 			}
-			if status.Code(err) != codes.ResourceExhausted || reasonIn(err) != edge.ReasonSlowReader {
+			if status.Code(err) != codes.ResourceExhausted || reasonIn(err) != errreason.SlowReader {
 				t.Errorf("%s: %v", way, err)
 			}
 			break
@@ -469,7 +471,7 @@ func TestAccepted(t *testing.T) {
 	submitted, release := make(chan txn.ID, 1), make(chan struct{})
 	s := start(t, edge.Config{}, &fake{create: func(ctx context.Context, in *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
 		log := senderFunc(func() error { return nil })
-		client, err := txn.NewClient(txn.ClientConfig{Router: anywhere{}, Sender: log, EdgeID: 1})
+		client, err := txnclient.New(txnclient.Config{Router: anywhere{}, Sender: log, EdgeID: 1})
 		if err != nil {
 			return nil, err
 		}

@@ -21,7 +21,10 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 func codeOf(err error) codes.Code { return status.Code(err) }
@@ -62,7 +65,7 @@ func TestSizeLimit(t *testing.T) {
 					continue
 				}
 				if fits := n <= limit; fits != (a.Code == 200) ||
-					!fits && (a.Code != 413 || a.Status.Code != int(codes.ResourceExhausted) || a.reason() != edge.ReasonTooLarge || a.Header.Get("Retry-After") != "") {
+					!fits && (a.Code != 413 || a.Status.Code != int(codes.ResourceExhausted) || a.reason() != errreason.TooLarge || a.Header.Get("Retry-After") != "") {
 					t.Errorf("HTTP, limit %d, %d bytes, %s: %d %.200s", limit, n, name, a.Code, a.Body)
 				}
 			}
@@ -135,7 +138,7 @@ func (b *blocker) read(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1
 	case <-b.release:
 		return &rpgv1.Player{Id: in.GetId()}, nil
 	case <-ctx.Done():
-		return nil, txn.Errorf(txn.CodeDeadlineExceeded, "too late").With(txn.DetailTxnID, "the-id")
+		return nil, txn.Errorf(errcode.DeadlineExceeded, "too late").With(errdetail.TxnID, "the-id")
 	}
 }
 
@@ -158,7 +161,7 @@ func TestInFlightLimit(t *testing.T) {
 	<-b.entered
 	// Both protocols share the limit.
 	a := s.do(http.MethodGet, "/v1/players/3", "")
-	if a.Code != 429 || a.Status.Code != int(codes.ResourceExhausted) || a.Header.Get("Retry-After") != "1" || a.reason() != edge.ReasonOverloaded {
+	if a.Code != 429 || a.Status.Code != int(codes.ResourceExhausted) || a.Header.Get("Retry-After") != "1" || a.reason() != errreason.Overloaded {
 		t.Errorf("HTTP: %d %v %s", a.Code, a.Header, a.Body)
 	}
 	_, err := client.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{})

@@ -9,6 +9,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // Headers that tell clients of the limit before they meet it, of the IETF draft
@@ -32,7 +34,7 @@ type limiter struct {
 
 func newLimiter(c *callers, most int) *limiter {
 	return &limiter{callers: c, pool: &pool{
-		what: "requests in progress", max: most, full: retriable(newStatus(codes.ResourceExhausted, ReasonOverloaded, nil,
+		what: "requests in progress", max: most, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"%d requests are in flight at this edge, its limit; nothing was done, try again later", most)),
 	}}
 }

@@ -22,12 +22,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/httprule"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
-
-// ReasonInternal is the reason in the google.rpc.ErrorInfo of a method that is
-// marked internal.
-const ReasonInternal = "INTERNAL_METHOD"
 
 // method is a method of a registered service, with what its .proto file says of it.
 type method struct {
@@ -238,5 +235,5 @@ func (t methodTable) verbs(path string) (out []string) {
 }
 
 func (m *method) refuseInternal() *status.Status {
-	return newStatus(codes.PermissionDenied, ReasonInternal, nil, "%s is for the inside of the platform; no client may call it", m.name[1:])
+	return newStatus(codes.PermissionDenied, errreason.Internal, nil, "%s is for the inside of the platform; no client may call it", m.name[1:])
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -138,7 +139,7 @@ func TestServiceTwice(t *testing.T) {
 
 // What the document says of reasons is what the edge answers.
 func TestOpenAPIReasons(t *testing.T) {
-	for _, reason := range []string{edge.ErrorDomain, edge.ReasonRole, edge.ReasonPrecondition, edge.ReasonTooLarge, edge.ReasonOverloaded} {
+	for _, reason := range []string{errreason.Domain, errreason.Role, errreason.Precondition, errreason.TooLarge, errreason.Overloaded} {
 		if !strings.Contains(string(edgev1.OpenAPI), `"`+reason+`"`) {
 			t.Errorf("%s is not in it", reason)
 		}

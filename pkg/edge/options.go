@@ -16,8 +16,12 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Names of metadata; on HTTP, headers of the same names.
@@ -32,7 +36,7 @@ const (
 	ReplayedKey = "idempotent-replayed"
 	// ExplainKey, given by a client as "true", asks for the plan of the
 	// transaction instead of its execution. The plan comes as the message of a
-	// status ABORTED whose reason is ReasonExplained.
+	// status ABORTED whose reason is errreason.Explained.
 	ExplainKey = "rkcy-explain"
 )
 
@@ -109,9 +113,9 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 		ctx, cancel = context.WithTimeout(ctx, o.wait)
 		defer cancel()
 	}
-	ctx = txn.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
+	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
-	err = txn.ExplainedBy(ctx, err)
+	err = txnclient.ExplainedBy(ctx, err)
 	// A handler may have made another error of the one that it got.
 	if o.tellApplied(ctx) && err != nil {
 		return m.output.New().Interface(), nil //nolint:nilerr // it says that the transaction is not waited for
@@ -172,7 +176,7 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	case len(keys) == 0:
 		return ctx, nil
 	case len(keys) > 1:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "%s is given %d times", IdempotencyKey, len(keys))
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times", IdempotencyKey, len(keys))
 	case m.readOnly: // a repeat is told what is true then, not what was
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err
@@ -208,13 +212,13 @@ func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 // of another's request, or keeps it from taking effect, with a key that both use.
 func keyOfPrincipal(ctx context.Context, key string) string {
 	p, ok := auth.PrincipalFrom(ctx)
-	if !ok || key == "" || len(key) > txn.MaxIdempotencyKeyBytes || !utf8.ValidString(key) {
+	if !ok || key == "" || len(key) > txnplan.MaxIdempotencyKeyBytes || !utf8.ValidString(key) {
 		return key // which is refused, unless there is no principal
 	}
 	id := p.ID()
 	// The length in front says where the name ends, whatever is in it.
 	own := strconv.Itoa(len(id)) + ":" + id + ":" + key
-	if len(own) > txn.MaxIdempotencyKeyBytes {
+	if len(own) > txnplan.MaxIdempotencyKeyBytes {
 		sum := sha256.Sum256([]byte(own))
 		return "sha256:" + hex.EncodeToString(sum[:])
 	}

@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -16,7 +18,7 @@ import (
 // owner has players, and runs transactions of them as a processor does, as far as
 // edges can tell. Its client is what makes and waits for them.
 type owner struct {
-	*txn.Client
+	*txnclient.Client
 	t testing.TB
 
 	mu       sync.Mutex
@@ -37,17 +39,17 @@ func newOwner(t testing.TB) *owner {
 	t.Helper()
 	o := &owner{t: t, versions: map[string]uint64{}, players: map[string]*rpgv1.Player{}, view: map[string]*rpgv1.CharacterSummary{}, done: map[string]*rkcyv1.Response{}}
 	var err error
-	if o.Client, err = txn.NewClient(txn.ClientConfig{Router: o, Sender: o}); err != nil {
+	if o.Client, err = txnclient.New(txnclient.Config{Router: o, Sender: o}); err != nil {
 		t.Fatal(err)
 	}
 	return o
 }
 
-// Route and IdempotencyHome implement txn.Router.
+// Route and IdempotencyHome implement txnplan.Router.
 func (o *owner) Route(string, string) (string, int32, error) { return "topic", 0, nil }
 func (o *owner) IdempotencyHome() string                     { return rpgv1.PlayerConcern }
 
-// Send implements txn.Sender: the transaction is run at once.
+// Send implements txnclient.Sender: the transaction is run at once.
 func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) error {
 	r := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(value, r); err != nil {
@@ -69,7 +71,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 		o.done[claim.GetKey()] = out
 	}
 	for _, s := range r.GetVisit().GetTxn().GetSteps() {
-		if e := txn.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
+		if e := protocol.CheckPrecondition(s, o.versions[s.GetKey()]); e != nil {
 			out.Error = e.ToProto()
 			break
 		}

@@ -8,7 +8,10 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -47,7 +50,7 @@ func (o *requestOptions) parsePrefer(values []string) error {
 			value = strings.Trim(strings.TrimSpace(value), `"`)
 			n, err := strconv.ParseUint(value, 10, 31)
 			if err != nil || n == 0 && !o.async {
-				return txn.Errorf(txn.CodeInvalidArgument, "%s: wait=%s is not valid; it is a whole number of seconds, more than 0", PreferKey, value)
+				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it is a whole number of seconds, more than 0", PreferKey, value)
 			}
 			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, longestTimeout)
 		}
@@ -73,7 +76,7 @@ type synchronousInContext struct{}
 // isAsync reports whether the client of a transaction does not wait for its end.
 func (o *requestOptions) isAsync(ctx context.Context, b *txn.Builder) bool {
 	sync, _ := ctx.Value(synchronousInContext{}).(bool)
-	return o != nil && o.async && !sync && !b.ReadOnly() && !txn.Explaining(ctx)
+	return o != nil && o.async && !sync && !b.ReadOnly() && !txnctx.Explaining(ctx)
 }
 
 // runAsync runs a transaction as far as its client waits. Once one was accepted only,
@@ -96,7 +99,7 @@ func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Bui
 }
 
 func errAccepted(id txn.ID) error {
-	return txn.Errorf(txn.CodeAborted, "transaction %v was accepted, and its end is not waited for", id).With(txn.DetailTxnID, id.String())
+	return txn.Errorf(errcode.Aborted, "transaction %v was accepted, and its end is not waited for", id).With(errdetail.TxnID, id.String())
 }
 
 // tellApplied tells the client which of its preferences counted, and reports whether

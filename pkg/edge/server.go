@@ -23,7 +23,9 @@ import (
 	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/reflection"
 
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -80,7 +82,7 @@ func New(cfg Config, services ...Service) (_ *Server, err error) {
 	}
 	s.sockets = &sockets{
 		calls: c, draining: s.draining,
-		pool: &pool{what: "WebSockets", max: cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, ReasonOverloaded, nil,
+		pool: &pool{what: "WebSockets", max: cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
 			"%d WebSockets are open at this edge, its limit; try again later, or another edge", cfg.WebSocket.MaxConnections))},
 		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
 	}
@@ -256,7 +258,7 @@ func cannotListen(what string, err error) error {
 	if errors.Is(err, syscall.EADDRINUSE) {
 		hint = "; is another edge running there? Choose another address, or port 0 for a free one"
 	}
-	return txn.Errorf(txn.CodeFailedPrecondition, "edge: %s address: %w%s", what, err, hint)
+	return txn.Errorf(errcode.FailedPrecondition, "edge: %s address: %w%s", what, err, hint)
 }
 
 // drain stops both servers. cut ends what is left after DrainTimeout.

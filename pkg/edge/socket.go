@@ -13,14 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // SocketPath is where WebSockets are opened.
 const SocketPath = "/v1/ws"
-
-// ReasonOrigin is the reason in the google.rpc.ErrorInfo of a page that may not
-// connect.
-const ReasonOrigin = "FOREIGN_ORIGIN"
 
 // sockets serves WebSockets, and counts them: neither http.Server nor gRPC knows them.
 type sockets struct {
@@ -152,7 +149,7 @@ func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Statu
 		return 0, http.StatusMisdirectedRequest, st
 	}
 	if o := r.Header.Get("Origin"); !c.origins.allowed(o, r.Host) {
-		return 0, http.StatusForbidden, newStatus(codes.PermissionDenied, ReasonOrigin, nil, "pages from %q may not connect to this edge", o)
+		return 0, http.StatusForbidden, newStatus(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not connect to this edge", o)
 	}
 	offered := slices.DeleteFunc(headerTokens(r.Header, "Sec-WebSocket-Protocol"), func(p string) bool { return strings.HasPrefix(p, bearerProtocol) })
 	for _, p := range offered {

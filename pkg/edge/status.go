@@ -16,22 +16,10 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-)
-
-// ErrorDomain is the domain of every google.rpc.ErrorInfo.
-const ErrorDomain = "rocketcycle"
-
-// Reasons in a google.rpc.ErrorInfo that are not the name of a txn.Code.
-const (
-	// ReasonTooLarge: the request exceeds MaxRequestBytes. Trying again is
-	// pointless.
-	ReasonTooLarge = "REQUEST_TOO_LARGE"
-	// ReasonOverloaded: MaxInFlight is reached. Nothing was done.
-	ReasonOverloaded = "TOO_MANY_IN_FLIGHT"
-	// ReasonExplained: the message is the plan that was asked for. Nothing was
-	// done.
-	ReasonExplained = "EXPLAINED"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // retryDelay is what clients are told to wait before they try again.
@@ -39,35 +27,35 @@ const retryDelay = time.Second
 
 // grpcCode maps a code of the platform to gRPC's. A code that is not known
 // becomes Internal.
-func grpcCode(c txn.Code) codes.Code {
+func grpcCode(c errcode.Code) codes.Code {
 	switch c {
-	case txn.CodeInvalidArgument:
+	case errcode.InvalidArgument:
 		return codes.InvalidArgument
-	case txn.CodeNotFound:
+	case errcode.NotFound:
 		return codes.NotFound
-	case txn.CodeAlreadyExists:
+	case errcode.AlreadyExists:
 		return codes.AlreadyExists
-	case txn.CodeFailedPrecondition:
+	case errcode.FailedPrecondition:
 		return codes.FailedPrecondition
-	case txn.CodeResourceExhausted:
+	case errcode.ResourceExhausted:
 		return codes.ResourceExhausted
-	case txn.CodeUnavailable:
+	case errcode.Unavailable:
 		return codes.Unavailable
-	case txn.CodeUnimplemented:
+	case errcode.Unimplemented:
 		return codes.Unimplemented
-	case txn.CodeDeadlineExceeded:
+	case errcode.DeadlineExceeded:
 		return codes.DeadlineExceeded
-	case txn.CodeInternal:
+	case errcode.Internal:
 		return codes.Internal
-	case txn.CodeDataLoss:
+	case errcode.DataLoss:
 		return codes.DataLoss
-	case txn.CodeAborted:
+	case errcode.Aborted:
 		return codes.Aborted
-	case txn.CodeCancelled:
+	case errcode.Cancelled:
 		return codes.Canceled
-	case txn.CodePermissionDenied:
+	case errcode.PermissionDenied:
 		return codes.PermissionDenied
-	case txn.CodeUnauthenticated:
+	case errcode.Unauthenticated:
 		return codes.Unauthenticated
 	default:
 		return codes.Internal
@@ -75,49 +63,49 @@ func grpcCode(c txn.Code) codes.Code {
 }
 
 // TxnCode maps a gRPC code to the platform's; 0 for OK.
-func TxnCode(c codes.Code) txn.Code {
+func TxnCode(c codes.Code) errcode.Code {
 	switch c {
 	case codes.OK:
 		return 0
 	case codes.InvalidArgument, codes.OutOfRange:
-		return txn.CodeInvalidArgument
+		return errcode.InvalidArgument
 	case codes.NotFound:
-		return txn.CodeNotFound
+		return errcode.NotFound
 	case codes.AlreadyExists:
-		return txn.CodeAlreadyExists
+		return errcode.AlreadyExists
 	case codes.FailedPrecondition:
-		return txn.CodeFailedPrecondition
+		return errcode.FailedPrecondition
 	case codes.ResourceExhausted:
-		return txn.CodeResourceExhausted
+		return errcode.ResourceExhausted
 	case codes.Unavailable:
-		return txn.CodeUnavailable
+		return errcode.Unavailable
 	case codes.Unimplemented:
-		return txn.CodeUnimplemented
+		return errcode.Unimplemented
 	case codes.DeadlineExceeded:
-		return txn.CodeDeadlineExceeded
+		return errcode.DeadlineExceeded
 	case codes.DataLoss:
-		return txn.CodeDataLoss
+		return errcode.DataLoss
 	case codes.Aborted:
-		return txn.CodeAborted
+		return errcode.Aborted
 	case codes.Canceled:
-		return txn.CodeCancelled
+		return errcode.Cancelled
 	case codes.PermissionDenied:
-		return txn.CodePermissionDenied
+		return errcode.PermissionDenied
 	case codes.Unauthenticated:
-		return txn.CodeUnauthenticated
+		return errcode.Unauthenticated
 	case codes.Internal, codes.Unknown:
-		return txn.CodeInternal
+		return errcode.Internal
 	default:
-		return txn.CodeInternal
+		return errcode.Internal
 	}
 }
 
 // httpCode maps a status to HTTP. It is never a 2xx or 3xx.
 func httpCode(s *status.Status) int {
 	switch reasonOf(s) {
-	case ReasonTooLarge:
+	case errreason.TooLarge:
 		return http.StatusRequestEntityTooLarge
-	case ReasonPrecondition, ReasonNotModified:
+	case errreason.Precondition, errreason.NotModified:
 		return http.StatusPreconditionFailed
 	}
 	switch s.Code() {
@@ -158,12 +146,12 @@ func StatusOf(err error) *status.Status {
 	}
 	if _, ok := errors.AsType[*txn.Error](err); ok {
 		e := txn.AsError(err)
-		reason := txn.CodeName(e.Code)
+		reason := errcode.Name(e.Code)
 		switch {
-		case e.Details[txn.DetailPlan] != "":
-			reason = ReasonExplained
-		case e.Details[txn.DetailPrecondition] != "":
-			reason = ReasonPrecondition
+		case e.Details[errdetail.Plan] != "":
+			reason = errreason.Explained
+		case e.Details[errdetail.Precondition] != "":
+			reason = errreason.Precondition
 		}
 		s := newStatus(grpcCode(e.Code), reason, e.Details, "%s", e.Message)
 		if again(e) {
@@ -185,14 +173,14 @@ func StatusOf(err error) *status.Status {
 
 // again tells whether trying again is safe and may help.
 func again(e *txn.Error) bool {
-	if txn.KeptEffects(e.Details) {
+	if errdetail.KeptEffects(e.Details) {
 		return false
 	}
 	switch e.Code {
-	case txn.CodeUnavailable:
-		return e.Details[txn.DetailOutcome] != txn.OutcomeUnknown
-	case txn.CodeResourceExhausted:
-		return e.Details[txn.DetailLimitBytes] == "" // what is too large stays so
+	case errcode.Unavailable:
+		return e.Details[errdetail.Outcome] != errdetail.OutcomeUnknown
+	case errcode.ResourceExhausted:
+		return e.Details[errdetail.LimitBytes] == "" // what is too large stays so
 	default:
 		return false
 	}
@@ -213,7 +201,7 @@ func (f faults) refusal(ctx context.Context, method string, err error) *status.S
 		}
 	}
 	if id != "" || st.Code() == codes.Internal {
-		f.logger.ErrorContext(ctx, "request failed", "method", method, txn.DetailErrorID, id, "error", err)
+		f.logger.ErrorContext(ctx, "request failed", "method", method, errdetail.ErrorID, id, "error", err)
 	}
 	return st
 }
@@ -227,9 +215,9 @@ type grpcStatus interface {
 // name.
 func newStatus(c codes.Code, reason string, details map[string]string, format string, args ...any) *status.Status {
 	if reason == "" {
-		reason = txn.CodeName(TxnCode(c))
+		reason = errcode.Name(TxnCode(c))
 	}
-	info := &errdetails.ErrorInfo{Reason: reason, Domain: ErrorDomain, Metadata: validText(details)}
+	info := &errdetails.ErrorInfo{Reason: reason, Domain: errreason.Domain, Metadata: validText(details)}
 	return withDetail(status.New(c, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\uFFFD")), info)
 }
 
@@ -241,7 +229,7 @@ func complete(s *status.Status) *status.Status {
 	}
 	p := s.Proto()
 	p.Message = strings.ToValidUTF8(tidy(p.GetMessage()), "\uFFFD")
-	return withDetail(status.FromProto(p), &errdetails.ErrorInfo{Reason: txn.CodeName(TxnCode(s.Code())), Domain: ErrorDomain})
+	return withDetail(status.FromProto(p), &errdetails.ErrorInfo{Reason: errcode.Name(TxnCode(s.Code())), Domain: errreason.Domain})
 }
 
 func validText(details map[string]string) map[string]string {

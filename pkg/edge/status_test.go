@@ -16,41 +16,44 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // want is the mapping as documented; the test below walks the enum, so that a
 // new code cannot be forgotten.
-var want = map[txn.Code]struct {
+var want = map[errcode.Code]struct {
 	grpc codes.Code
 	http int
 }{
-	txn.CodeInvalidArgument:    {codes.InvalidArgument, 400},
-	txn.CodeNotFound:           {codes.NotFound, 404},
-	txn.CodeAlreadyExists:      {codes.AlreadyExists, 409},
-	txn.CodeFailedPrecondition: {codes.FailedPrecondition, 400},
-	txn.CodeResourceExhausted:  {codes.ResourceExhausted, 429},
-	txn.CodeUnavailable:        {codes.Unavailable, 503},
-	txn.CodeUnimplemented:      {codes.Unimplemented, 501},
-	txn.CodeDeadlineExceeded:   {codes.DeadlineExceeded, 504},
-	txn.CodeInternal:           {codes.Internal, 500},
-	txn.CodeDataLoss:           {codes.DataLoss, 500},
-	txn.CodeAborted:            {codes.Aborted, 409},
-	txn.CodeCancelled:          {codes.Canceled, 499},
-	txn.CodePermissionDenied:   {codes.PermissionDenied, 403},
-	txn.CodeUnauthenticated:    {codes.Unauthenticated, 401},
+	errcode.InvalidArgument:    {codes.InvalidArgument, 400},
+	errcode.NotFound:           {codes.NotFound, 404},
+	errcode.AlreadyExists:      {codes.AlreadyExists, 409},
+	errcode.FailedPrecondition: {codes.FailedPrecondition, 400},
+	errcode.ResourceExhausted:  {codes.ResourceExhausted, 429},
+	errcode.Unavailable:        {codes.Unavailable, 503},
+	errcode.Unimplemented:      {codes.Unimplemented, 501},
+	errcode.DeadlineExceeded:   {codes.DeadlineExceeded, 504},
+	errcode.Internal:           {codes.Internal, 500},
+	errcode.DataLoss:           {codes.DataLoss, 500},
+	errcode.Aborted:            {codes.Aborted, 409},
+	errcode.Cancelled:          {codes.Canceled, 499},
+	errcode.PermissionDenied:   {codes.PermissionDenied, 403},
+	errcode.Unauthenticated:    {codes.Unauthenticated, 401},
 }
 
 func TestEveryCodeOnBothProtocols(t *testing.T) {
 	f := &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
-		code := txn.Code(rkcyv1.Code_value["CODE_"+in.GetId()])
+		code := errcode.Code(rkcyv1.Code_value["CODE_"+in.GetId()])
 		return nil, fmt.Errorf("read player: %w", txn.Errorf(code, "because of %s", in.GetId()).With("concern", "player"))
 	}}
 	s := start(t, edge.Config{}, f)
 	client := s.client()
 	for number, name := range rkcyv1.Code_name {
-		code := txn.Code(number)
+		code := errcode.Code(number)
 		if code == rkcyv1.Code_CODE_UNSPECIFIED {
 			continue
 		}
@@ -59,7 +62,7 @@ func TestEveryCodeOnBothProtocols(t *testing.T) {
 			t.Errorf("%s is not mapped", name)
 			continue
 		}
-		name = txn.CodeName(code)
+		name = errcode.Name(code)
 		_, err := client.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: name})
 		st := status.Convert(err)
 		if st.Code() != w.grpc || st.Message() != "because of "+name {
@@ -71,7 +74,7 @@ func TestEveryCodeOnBothProtocols(t *testing.T) {
 				info = i
 			}
 		}
-		if info.GetReason() != name || info.GetDomain() != edge.ErrorDomain || info.GetMetadata()["concern"] != "player" {
+		if info.GetReason() != name || info.GetDomain() != errreason.Domain || info.GetMetadata()["concern"] != "player" {
 			t.Errorf("%s: details %v", name, st.Details())
 		}
 		a := s.do(http.MethodGet, "/v1/players/"+name, "")
@@ -97,8 +100,8 @@ func TestStatusOf(t *testing.T) {
 		"anything else":   {errors.New("password is hunter2"), codes.Internal, "internal error"},
 		"unknown code":    {&txn.Error{Code: 99, Message: "new"}, codes.Internal, "new"},
 		"no code":         {&txn.Error{Message: "none"}, codes.Internal, "none"},
-		"not UTF-8":       {txn.Errorf(txn.CodeNotFound, "no \xff").With("key", "\xff"), codes.NotFound, "no \uFFFD"},
-		"status of value": {txn.Errorf(txn.CodeNotFound, "100%% gone"), codes.NotFound, "100% gone"},
+		"not UTF-8":       {txn.Errorf(errcode.NotFound, "no \xff").With("key", "\xff"), codes.NotFound, "no \uFFFD"},
+		"status of value": {txn.Errorf(errcode.NotFound, "100%% gone"), codes.NotFound, "100% gone"},
 	} {
 		s := edge.StatusOf(c.err)
 		if s.Code() != c.code || !strings.Contains(s.Message(), c.text) {
@@ -117,7 +120,7 @@ func TestStatusOf(t *testing.T) {
 
 // Clients are told to come back only where that is safe and may help.
 func TestRetryAfter(t *testing.T) {
-	unknown := txn.Errorf(txn.CodeUnavailable, "the edge stops").With(txn.DetailOutcome, txn.OutcomeUnknown)
+	unknown := txn.Errorf(errcode.Unavailable, "the edge stops").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	var err error
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { return nil, err }}
 	s := start(t, edge.Config{}, f)
@@ -125,13 +128,13 @@ func TestRetryAfter(t *testing.T) {
 		err   error
 		retry string
 	}{
-		{txn.Errorf(txn.CodeUnavailable, "broker away"), "1"},
-		{txn.Errorf(txn.CodeResourceExhausted, "full"), "1"},
-		{txn.Errorf(txn.CodeResourceExhausted, "too large").With(txn.DetailLimitBytes, "4194304"), ""},
+		{txn.Errorf(errcode.Unavailable, "broker away"), "1"},
+		{txn.Errorf(errcode.ResourceExhausted, "full"), "1"},
+		{txn.Errorf(errcode.ResourceExhausted, "too large").With(errdetail.LimitBytes, "4194304"), ""},
 		{unknown, ""},
-		{txn.Errorf(txn.CodeNotFound, "none"), ""},
-		{txn.Errorf(txn.CodeUnavailable, "the database is away").With(txn.DetailKept, "0"), ""},
-		{txn.Errorf(txn.CodeUnavailable, "the database is away").With(txn.DetailSaga, txn.SagaStuck), ""},
+		{txn.Errorf(errcode.NotFound, "none"), ""},
+		{txn.Errorf(errcode.Unavailable, "the database is away").With(errdetail.Kept, "0"), ""},
+		{txn.Errorf(errcode.Unavailable, "the database is away").With(errdetail.Saga, errdetail.SagaStuck), ""},
 		{retryIn(t, 1400*time.Millisecond), "2"}, // not too early
 		{retryIn(t, 2*time.Second), "2"},
 		{retryIn(t, time.Millisecond), "1"},

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 )
 
 // telemetry traces and measures requests by otelgrpc, on every protocol: gRPC itself would
@@ -42,7 +42,7 @@ func (t telemetry) intercept(srv any, stream grpc.ServerStream, info *grpc.Strea
 	if trace.SpanContextFromContext(ctx).IsValid() {
 		carrier := propagation.MapCarrier{}
 		propagation.TraceContext{}.Inject(ctx, carrier)
-		setHeader(ctx, txn.HeaderTraceparent, carrier[txn.HeaderTraceparent])
+		setHeader(ctx, txnctx.HeaderTraceparent, carrier[txnctx.HeaderTraceparent])
 	}
 	setContext(stream, ctx)
 	return next(srv, stream)
@@ -54,7 +54,7 @@ func traceparentOf(h http.Header) string {
 	if text == "" {
 		return ""
 	}
-	ctx := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{txn.HeaderTraceparent: text})
+	ctx := propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{txnctx.HeaderTraceparent: text})
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return ""
 	}

@@ -10,17 +10,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
-)
 
-// Reasons in the google.rpc.ErrorInfo of watches, the streams that last as long as their
-// clients like.
-const (
-	// ReasonTooManyWatches: the edge, or the connection, has as many as it may.
-	ReasonTooManyWatches = "TOO_MANY_WATCHES"
-	// ReasonSlowReader: the client did not take what was told.
-	ReasonSlowReader = "SLOW_READER"
-	// ReasonReconnect: the edge stops; another one goes on from the last position.
-	ReasonReconnect = "RECONNECT"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 var (
@@ -47,7 +38,7 @@ func newWatches(cfg Config, c *callers, running *limiter, f faults) *watches {
 	w := &watches{
 		callers: c, maxPerConn: cfg.MaxWatchesPerConnection, slowReader: cfg.SlowReader,
 		running: running, faults: f, byConn: map[string]int{},
-		pool: &pool{what: "watches", max: cfg.MaxWatches, full: retriable(newStatus(codes.ResourceExhausted, ReasonTooManyWatches, nil,
+		pool: &pool{what: "watches", max: cfg.MaxWatches, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
 			"%d watches are open at this edge, its limit; try again later, or another edge", cfg.MaxWatches))},
 	}
 	w.drain, w.end = context.WithCancel(context.Background())
@@ -62,7 +53,7 @@ func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Stat
 	case w.drain.Err() != nil:
 		return nil, reconnect()
 	case conn != "" && w.byConn[conn] >= w.maxPerConn:
-		return nil, newStatus(codes.ResourceExhausted, ReasonTooManyWatches, nil,
+		return nil, newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
 			"%d watches are open on this connection, the limit; end one of them first", w.maxPerConn)
 	}
 	own, st := w.callers.enter(w.pool, accountOf(ctx, conn))
@@ -84,7 +75,7 @@ func (w *watches) leave(own *caller, conn string) {
 }
 
 func reconnect() *status.Status {
-	return retriable(newStatus(codes.Unavailable, ReasonReconnect, nil,
+	return retriable(newStatus(codes.Unavailable, errreason.Reconnect, nil,
 		"the edge stops; go on at another one, or here in a moment, from the position of the last event"))
 }
 
@@ -133,7 +124,7 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 		if !remote {
 			<-ended
 		}
-		return newStatus(codes.ResourceExhausted, ReasonSlowReader, nil,
+		return newStatus(codes.ResourceExhausted, errreason.SlowReader, nil,
 			"the client took nothing for %v; go on from the position of the last event, and read faster", w.slowReader).Err()
 	case <-w.drain.Done():
 		last := make(<-chan time.Time)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/consumer"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -60,7 +61,7 @@ func Consume[M proto.Message](name string, do func(context.Context, Change[M]) e
 		return m.(M), err //nolint:forcetypeassert // of its own type
 	}
 	return Consumer{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
-		id, err := txn.IDFromBytes(c.GetTxnId())
+		id, err := protocol.IDFromBytes(c.GetTxnId())
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -46,7 +46,7 @@ const (
 	// DefaultGRPCAddr is where the edge serves gRPC unless the platform file says otherwise.
 	DefaultGRPCAddr = platformv1.Default_Edge_Grpc
 	// EnvPostgresDSN names the variable with the address of the primary database.
-	EnvPostgresDSN = registry.EnvPostgresDSN
+	EnvPostgresDSN = platformfile.EnvPostgresDSN
 )
 
 // ExitError is an error of one of the application's own commands that chooses the exit code.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 )
 
 // tracedMax is how many traced changes of a partition are kept for spans.
@@ -66,7 +66,7 @@ func (t *writerTelemetry) took(p *writerPartition, r *kafka.Record) {
 	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(p.traced) == tracedMax {
 		return
 	}
-	if parent := txn.Trace(r.Header(txn.HeaderTraceparent), r.Header(txn.HeaderTracestate)); parent.IsValid() {
+	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
 		p.traced = append(p.traced, tracedChange{
 			parent: parent, at: kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, offset: r.Offset, time: r.Time,
 		})

@@ -1,35 +1,27 @@
 package txn
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"strconv"
 	"time"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-)
-
-// Limits of a transaction. They keep a mistake from becoming a record that
-// every hop has to carry.
-const (
-	// MaxSteps is the largest number of steps in a transaction.
-	MaxSteps = 16_384
-	// MaxKeyBytes is the longest key of an instance, in bytes.
-	MaxKeyBytes = 512
-	// MaxRecordBytes is the largest record that the platform writes: a
-	// transaction together with the results of the steps that have run.
-	MaxRecordBytes = 4 << 20
 )
 
 // Builder collects the steps of one transaction. It is used once and by one
 // goroutine.
 type Builder struct {
+	// Router is set by the Runner. With it, a large transaction visits one partition after another.
+	Router txnplan.Router
+
 	mode       rkcyv1.Mode
 	steps      []Step
 	inputs     map[int][]*rkcyv1.Input
@@ -38,7 +30,6 @@ type Builder struct {
 	results    []protoreflect.MessageDescriptor
 	notBefore  time.Time
 	newKeys    map[string]bool
-	router     Router // nil: the order of visits does not go by partition
 	// about is the instance that the transaction is about; nil: not said.
 	about        *instanceName
 	precondition *Precondition
@@ -61,17 +52,17 @@ func (b *Builder) fault(format string, args ...any) {
 // database are down then, the transaction starts later. Its timeout counts per attempt.
 func (b *Builder) NotBefore(at time.Time) { b.notBefore = at }
 
-// delay returns how long after now the transaction may start.
-func (b *Builder) delay(now time.Time) time.Duration {
+// Delay returns how long after now the transaction may start.
+func (b *Builder) Delay(now time.Time) time.Duration {
 	if b.notBefore.IsZero() {
 		return 0
 	}
 	return max(b.notBefore.Sub(now), 0)
 }
 
-// lasts returns how long the transaction may take from its start on, if that is timeout without calls of
+// Lasts returns how long the transaction may take from its start on, if that is timeout without calls of
 // other services.
-func (b *Builder) lasts(timeout time.Duration) time.Duration {
+func (b *Builder) Lasts(timeout time.Duration) time.Duration {
 	all := timeout
 	for _, s := range b.steps {
 		all += s.Within
@@ -143,16 +134,16 @@ func (b *Builder) bind(from int, fromPath string, to int, toPath string) error {
 		return fmt.Errorf("step %d has no payload", to)
 	}
 	src, dst := b.results[from], b.steps[to].Payload.ProtoReflect().Descriptor()
-	sf, err := fieldAt(src, fromPath)
+	sf, err := txnplan.FieldAt(src, fromPath)
 	if err != nil {
 		return fmt.Errorf("result of step %d: %w", from, err)
 	}
-	df, err := fieldAt(dst, toPath)
+	df, err := txnplan.FieldAt(dst, toPath)
 	if err != nil {
 		return fmt.Errorf("payload of step %d: %w", to, err)
 	}
-	if !sameType(src, sf, dst, df) {
-		return fmt.Errorf("%s and %s differ in type", describe(src, sf), describe(dst, df))
+	if !txnplan.SameType(src, sf, dst, df) {
+		return fmt.Errorf("%s and %s differ in type", txnplan.DescribeField(src, sf), txnplan.DescribeField(dst, df))
 	}
 	b.inputs[to] = append(b.inputs[to], &rkcyv1.Input{
 		FromStep: uint32(from), FromType: string(src.FullName()), FromPath: fromPath, ToPath: toPath, //nolint:gosec // < MaxSteps
@@ -180,7 +171,7 @@ func (b *Builder) Len() int { return len(b.steps) }
 
 // Build validates the steps, plans the visits and returns the transaction as
 // it will travel. Every fault is reported, as one Error with
-// CodeInvalidArgument. now and deadline have a resolution of ms. deadline is that
+// errcode.InvalidArgument. now and deadline have a resolution of ms. deadline is that
 // of a transaction that starts now; a delayed one has as much time from its start
 // on, and one that calls other services as much more as these steps are tried, up to MaxTimeout.
 func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo) (*rkcyv1.Transaction, error) {
@@ -192,17 +183,17 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 	if len(b.steps) == 0 {
 		faults = append(faults, errors.New("no step was added"))
 	}
-	if len(b.steps) > MaxSteps {
-		return nil, Errorf(CodeInvalidArgument, "%d steps; a transaction has at most %d", len(b.steps), MaxSteps)
+	if len(b.steps) > txnplan.MaxSteps {
+		return nil, Errorf(errcode.InvalidArgument, "%d steps; a transaction has at most %d", len(b.steps), txnplan.MaxSteps)
 	}
 	if timeout := deadline.Sub(now); timeout > MaxTimeout {
 		faults = append(faults, fmt.Errorf("the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), MaxTimeout))
 	}
-	delay := b.delay(now)
+	delay := b.Delay(now)
 	t := &rkcyv1.Transaction{
 		Id:              id[:],
 		SubmitTimeMs:    now.UnixMilli(),
-		DeadlineMs:      now.Add(delay + b.lasts(deadline.Sub(now))).UnixMilli(),
+		DeadlineMs:      now.Add(delay + b.Lasts(deadline.Sub(now))).UnixMilli(),
 		EffectiveTimeMs: now.Add(delay).UnixMilli(),
 		ReplyTo:         replyTo,
 		Mode:            b.mode,
@@ -212,11 +203,11 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 		t.NotBeforeMs = b.notBefore.UnixMilli()
 	}
 	for i, s := range b.steps {
-		if s.Within > 0 && !IsSaga(t) {
+		if s.Within > 0 && !txnplan.IsSaga(t) {
 			faults = append(faults, fmt.Errorf("step %d (%s %s) calls another service, which nobody can take back or wait for under a lock; "+
 				"make the transaction with txn.Saga() instead of txn.New()", i, s.Concern, s.Command))
 		}
-		if IsSaga(t) {
+		if txnplan.IsSaga(t) {
 			if err := checkCompensation(s); err != nil {
 				faults = append(faults, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
 			}
@@ -231,7 +222,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 			SkipWhen: b.conditions[i], NewKey: s.Command == CommandCreate && b.newKeys[s.Key],
 			Outside: s.Within > 0,
 		}
-		if IsSaga(t) && !s.NoCompensation {
+		if txnplan.IsSaga(t) && !s.NoCompensation {
 			t.Steps[i].Compensation, t.Steps[i].CompensateWithResult = s.Compensation, s.CompensateWithResult
 		}
 	}
@@ -241,9 +232,9 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 		}
 	}
 	if len(faults) > 0 {
-		return nil, Errorf(CodeInvalidArgument, "%w", errors.Join(faults...))
+		return nil, Errorf(errcode.InvalidArgument, "%w", errors.Join(faults...))
 	}
-	t.Visits = plan(t.GetSteps(), b.after, b.router)
+	t.Visits = txnplan.Visits(t.GetSteps(), b.after, b.Router)
 	return t, nil
 }
 
@@ -254,7 +245,7 @@ func encodePayload(s Step) ([]byte, error) {
 	if !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) {
 		return nil, errors.New("the name of the Concern or of the command is not valid UTF-8")
 	}
-	if err := CheckKey(s.Key); err != nil {
+	if err := txnplan.CheckKey(s.Key); err != nil {
 		return nil, err
 	}
 	switch p := s.Payload.(type) {
@@ -264,65 +255,67 @@ func encodePayload(s Step) ([]byte, error) {
 		return nil, p.err
 	}
 	// What a client has sent and nobody here knows could not be stored.
-	raw, err := proto.Marshal(withoutUnknown(s.Payload))
+	raw, err := proto.Marshal(txnplan.WithoutUnknown(s.Payload))
 	if err != nil {
 		return nil, err
 	}
-	return raw, CheckText(s.Payload, raw)
+	return raw, txnplan.CheckText(s.Payload, raw)
 }
 
-// CheckKey returns an error unless key can be the key of an instance: valid
-// UTF-8 without NUL, 1 to MaxKeyBytes bytes.
-func CheckKey(key string) error {
-	switch {
-	case key == "":
-		return errors.New("the key is empty")
-	case len(key) > MaxKeyBytes:
-		return fmt.Errorf("the key has %d bytes; at most %d are allowed", len(key), MaxKeyBytes)
-	case !utf8.ValidString(key):
-		return errors.New("the key is not valid UTF-8")
-	case strings.IndexByte(key, 0) >= 0:
-		return errors.New("the key contains a NUL character")
+// SkipWhen makes a step not run if the field path of an earlier step's result
+// compares to value as op says: "==", "!=", "<", "<=", ">", ">=", "set" or "not set". Several conditions of
+// one step must all hold. value is a bool, an integer, a float, a string, a value of the field's enum, or
+// nil with "set" and "not set". A field without presence is set unless it is zero.
+// A fault is returned by Build.
+func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], path, op string, value any) {
+	if from.of != b || step.of != b {
+		b.fault("skip: a step belongs to another builder")
+		return
 	}
-	return nil
+	c := &rkcyv1.Condition{FromStep: uint32(from.index), FromPath: path, Operator: txnplan.Operators[op]} //nolint:gosec // < MaxSteps
+	switch v := value.(type) {
+	case nil:
+	case protoreflect.Enum:
+		c.Value = strconv.Itoa(int(v.Number()))
+	default:
+		c.Value = fmt.Sprint(value)
+	}
+	src := b.results[from.index]
+	if from.index >= step.index {
+		b.fault("skip step %d: a condition can use results of earlier steps only", step.index)
+		return
+	}
+	c.FromType = string(src.FullName())
+	fd, err := txnplan.FieldAt(src, path)
+	switch {
+	case err != nil:
+		b.fault("skip step %d: result of step %d: %w", step.index, from.index, err)
+		return
+	case fd == nil:
+		b.fault("skip step %d: a condition is on a field, and the path is empty", step.index)
+		return
+	}
+	if _, err := txnplan.Compare(fd, fd.Default(), c); err != nil {
+		b.fault("skip step %d: %w", step.index, err)
+		return
+	}
+	b.conditions[step.index] = append(b.conditions[step.index], c)
 }
 
-// CheckText returns an error if a text field of m contains a NUL character,
-// which PostgreSQL cannot store in text or jsonb. raw is m serialized: where it
-// has no zero byte the fields need not be looked at.
-func CheckText(m proto.Message, raw []byte) error {
-	if bytes.IndexByte(raw, 0) < 0 {
+// Saga returns an empty builder of a saga: each visit commits at once, and when
+// a later one fails, the compensations of the steps that ran are run in reverse
+// order (Garcia-Molina, Salem: Sagas, 1987). Every step that writes needs a
+// compensation or says that it needs none.
+func Saga() *Builder {
+	b := New()
+	b.mode = rkcyv1.Mode_MODE_SAGA
+	return b
+}
+
+// checkCompensation refuses a step that a saga could not undo.
+func checkCompensation(s Step) error {
+	if s.Access == rkcyv1.Access_ACCESS_READ || s.Compensation != "" || s.NoCompensation {
 		return nil
 	}
-	return checkText(m.ProtoReflect())
-}
-
-func checkText(m protoreflect.Message) (err error) {
-	check := func(fd protoreflect.FieldDescriptor, v protoreflect.Value) {
-		switch {
-		case err != nil:
-		case fd.Kind() == protoreflect.StringKind && strings.IndexByte(v.String(), 0) >= 0:
-			err = fmt.Errorf("field %s contains a NUL character", fd.Name())
-		case fd.Kind() == protoreflect.MessageKind:
-			err = checkText(v.Message())
-		}
-	}
-	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		switch {
-		case fd.IsMap():
-			v.Map().Range(func(k protoreflect.MapKey, mv protoreflect.Value) bool {
-				check(fd.MapKey(), k.Value())
-				check(fd.MapValue(), mv)
-				return err == nil
-			})
-		case fd.IsList():
-			for i := range v.List().Len() {
-				check(fd, v.List().Get(i))
-			}
-		default:
-			check(fd, v)
-		}
-		return err == nil
-	})
-	return err
+	return fmt.Errorf("a saga cannot undo it: name a compensation in the option of %s, use CompensatedBy, or say WithoutCompensation", s.Command)
 }

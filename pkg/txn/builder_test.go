@@ -1,4 +1,4 @@
-package txn
+package txn_test
 
 import (
 	"bytes"
@@ -9,65 +9,59 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/txntest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func newVisit() *rkcyv1.Visit { return &rkcyv1.Visit{} }
-
-// visitStep has a nested message both as payload and as result.
-func visitStep(key string) TypedStep[*rkcyv1.Visit] {
-	return NewStep("thing", key, "Do", rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{}, newVisit)
-}
-
-func build(b *Builder) (*rkcyv1.Transaction, error) {
-	return b.Build(NewID(), time.UnixMilli(1000), time.UnixMilli(2000), nil)
-}
-
 func TestBuildRefuses(t *testing.T) {
-	add := func(s Step) func(*Builder) { return func(b *Builder) { b.AddStep(s) } }
-	with := func(change func(*Step)) func(*Builder) {
-		s := Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.Visit{}}
+	add := func(s txn.Step) func(*txn.Builder) { return func(b *txn.Builder) { b.AddStep(s) } }
+	with := func(change func(*txn.Step)) func(*txn.Builder) {
+		s := txn.Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.Visit{}}
 		change(&s)
 		return add(s)
 	}
-	bind := func(fromPath, toPath string) func(*Builder) {
-		return func(b *Builder) {
-			one, two := Add(b, visitStep("a")), Add(b, visitStep("b"))
-			Bind(b, one, fromPath, two, toPath)
+	bind := func(fromPath, toPath string) func(*txn.Builder) {
+		return func(b *txn.Builder) {
+			one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
+			txn.Bind(b, one, fromPath, two, toPath)
 		}
 	}
 	for name, c := range map[string]struct {
-		fill func(*Builder)
+		fill func(*txn.Builder)
 		want string
 	}{
-		"no step":           {func(*Builder) {}, "no step"},
-		"no concern":        {with(func(s *Step) { s.Concern = "" }), "names a Concern"},
-		"no command":        {with(func(s *Step) { s.Command = "" }), "names a Concern"},
-		"no key":            {with(func(s *Step) { s.Key = "" }), "key is empty"},
-		"long key":          {with(func(s *Step) { s.Key = strings.Repeat("k", MaxKeyBytes+1) }), "at most 512"},
-		"key not UTF-8":     {with(func(s *Step) { s.Key = "\xff" }), "not valid UTF-8"},
-		"key with NUL":      {with(func(s *Step) { s.Key = "a\x00" }), "NUL"},
-		"text with NUL":     {with(func(s *Step) { s.Payload = &rkcyv1.UpdatePayload{Paths: []string{"a\x00b"}} }), "field paths contains a NUL"},
-		"nested NUL":        {with(func(s *Step) { s.Payload = &rkcyv1.Visit{Participants: []*rkcyv1.Participant{{Topic: "\x00"}}} }), "field topic contains a NUL"},
-		"NUL in a map":      {with(func(s *Step) { s.Payload = &rkcyv1.Error{Details: map[string]string{"a": "\x00"}} }), "field value contains a NUL"},
-		"NUL as map key":    {with(func(s *Step) { s.Payload = &rkcyv1.Error{Details: map[string]string{"\x00": "a"}} }), "field key contains a NUL"},
-		"text not UTF-8":    {with(func(s *Step) { s.Payload = &rkcyv1.UpdatePayload{Paths: []string{"\xff"}} }), "UTF-8"},
-		"bad update":        {with(func(s *Step) { s.Payload = UpdatePayload(&rkcyv1.Participant{Topic: "\xff"}, AllFields) }), "UTF-8"},
-		"update of nothing": {with(func(s *Step) { s.Payload = UpdatePayload(&rkcyv1.Participant{Topic: "t"}) }), "names no field"},
-		"after a later step": {func(b *Builder) {
-			one, two := Add(b, visitStep("a")), Add(b, visitStep("b"))
-			After(b, one, two)
+		"no step":           {func(*txn.Builder) {}, "no step"},
+		"no concern":        {with(func(s *txn.Step) { s.Concern = "" }), "names a Concern"},
+		"no command":        {with(func(s *txn.Step) { s.Command = "" }), "names a Concern"},
+		"no key":            {with(func(s *txn.Step) { s.Key = "" }), "key is empty"},
+		"long key":          {with(func(s *txn.Step) { s.Key = strings.Repeat("k", txnplan.MaxKeyBytes+1) }), "at most 512"},
+		"key not UTF-8":     {with(func(s *txn.Step) { s.Key = "\xff" }), "not valid UTF-8"},
+		"key with NUL":      {with(func(s *txn.Step) { s.Key = "a\x00" }), "NUL"},
+		"text with NUL":     {with(func(s *txn.Step) { s.Payload = &rkcyv1.UpdatePayload{Paths: []string{"a\x00b"}} }), "field paths contains a NUL"},
+		"nested NUL":        {with(func(s *txn.Step) { s.Payload = &rkcyv1.Visit{Participants: []*rkcyv1.Participant{{Topic: "\x00"}}} }), "field topic contains a NUL"},
+		"NUL in a map":      {with(func(s *txn.Step) { s.Payload = &rkcyv1.Error{Details: map[string]string{"a": "\x00"}} }), "field value contains a NUL"},
+		"NUL as map key":    {with(func(s *txn.Step) { s.Payload = &rkcyv1.Error{Details: map[string]string{"\x00": "a"}} }), "field key contains a NUL"},
+		"text not UTF-8":    {with(func(s *txn.Step) { s.Payload = &rkcyv1.UpdatePayload{Paths: []string{"\xff"}} }), "UTF-8"},
+		"bad update":        {with(func(s *txn.Step) { s.Payload = txn.UpdatePayload(&rkcyv1.Participant{Topic: "\xff"}, txn.AllFields) }), "UTF-8"},
+		"update of nothing": {with(func(s *txn.Step) { s.Payload = txn.UpdatePayload(&rkcyv1.Participant{Topic: "t"}) }), "names no field"},
+		"after a later step": {func(b *txn.Builder) {
+			one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
+			txn.After(b, one, two)
 		}, "step 0 cannot run after step 1"},
-		"after itself": {func(b *Builder) {
-			one := Add(b, visitStep("a"))
-			After(b, one, one)
+		"after itself": {func(b *txn.Builder) {
+			one := txn.Add(b, txntest.VisitStep("a"))
+			txn.After(b, one, one)
 		}, "step 0 cannot run after step 0"},
-		"after another builder's": {func(b *Builder) {
-			After(b, Add(b, visitStep("a")), Add(New(), visitStep("b")))
+		"after another builder's": {func(b *txn.Builder) {
+			txn.After(b, txn.Add(b, txntest.VisitStep("a")), txn.Add(txn.New(), txntest.VisitStep("b")))
 		}, "after: a step belongs to another builder"},
-		"too many steps": {func(b *Builder) {
-			for range MaxSteps + 1 {
-				b.AddStep(visitStep("k").Step)
+		"too many steps": {func(b *txn.Builder) {
+			for range txnplan.MaxSteps + 1 {
+				b.AddStep(txntest.VisitStep("k").Step)
 			}
 		}, "at most 16384"},
 		"unknown source field":   {bind("nope", "attempt"), `has no field "nope"`},
@@ -81,22 +75,24 @@ func TestBuildRefuses(t *testing.T) {
 		"list of other messages": {bind("participants", "results"), "differ in type"},
 		"map to list":            {bind("txn.headers", "results"), "differ in type"},
 		"enum to number":         {bind("txn.mode", "attempt"), "differ in type"},
-		"result of a later step": {func(b *Builder) {
-			one, two := Add(b, visitStep("a")), Add(b, visitStep("b"))
-			Bind(b, two, "", one, "")
+		"result of a later step": {func(b *txn.Builder) {
+			one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
+			txn.Bind(b, two, "", one, "")
 		}, "earlier steps only"},
-		"its own result":          {func(b *Builder) { one := Add(b, visitStep("a")); Bind(b, one, "", one, "") }, "earlier steps only"},
-		"step of another builder": {func(b *Builder) { Bind(b, Add(New(), visitStep("a")), "", Add(b, visitStep("b")), "") }, "another builder"},
-		"no payload to bind to": {func(b *Builder) {
-			one := Add(b, visitStep("a"))
-			Bind(b, one, "", Add(b, NewStep("thing", "b", "Do", rkcyv1.Access_ACCESS_WRITE, nil, newVisit)), "")
+		"its own result": {func(b *txn.Builder) { one := txn.Add(b, txntest.VisitStep("a")); txn.Bind(b, one, "", one, "") }, "earlier steps only"},
+		"step of another builder": {func(b *txn.Builder) {
+			txn.Bind(b, txn.Add(txn.New(), txntest.VisitStep("a")), "", txn.Add(b, txntest.VisitStep("b")), "")
+		}, "another builder"},
+		"no payload to bind to": {func(b *txn.Builder) {
+			one := txn.Add(b, txntest.VisitStep("a"))
+			txn.Bind(b, one, "", txn.Add(b, txn.NewStep("thing", "b", "Do", rkcyv1.Access_ACCESS_WRITE, nil, txntest.NewVisit)), "")
 		}, "has no payload"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := New()
+			b := txn.New()
 			c.fill(b)
-			got, err := build(b)
-			if CodeOf(err) != CodeInvalidArgument || got != nil {
+			got, err := txntest.Build(b)
+			if txn.CodeOf(err) != errcode.InvalidArgument || got != nil {
 				t.Fatalf("%v, %v; want a refusal", got, err)
 			}
 			if !strings.Contains(err.Error(), c.want) {
@@ -107,12 +103,12 @@ func TestBuildRefuses(t *testing.T) {
 }
 
 func TestBuildReportsEveryFault(t *testing.T) {
-	b := New()
-	b.AddStep(Step{Concern: "thing", Key: "", Command: "Do"})
-	b.AddStep(Step{Concern: "", Key: "k", Command: "Do"})
-	one, two := Add(b, visitStep("a")), Add(b, visitStep("b"))
-	Bind(b, one, "nope", two, "")
-	_, err := build(b)
+	b := txn.New()
+	b.AddStep(txn.Step{Concern: "thing", Key: "", Command: "Do"})
+	b.AddStep(txn.Step{Concern: "", Key: "k", Command: "Do"})
+	one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
+	txn.Bind(b, one, "nope", two, "")
+	_, err := txntest.Build(b)
 	for _, want := range []string{"step 0", "step 1", "bind step 2 to step 3"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not name %s", err, want)
@@ -121,22 +117,22 @@ func TestBuildReportsEveryFault(t *testing.T) {
 }
 
 func TestBuildOnce(t *testing.T) {
-	b := New()
-	Add(b, visitStep("k"))
-	if _, err := build(b); err != nil {
+	b := txn.New()
+	txn.Add(b, txntest.VisitStep("k"))
+	if _, err := txntest.Build(b); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := build(b); CodeOf(err) != CodeInvalidArgument {
+	if _, err := txntest.Build(b); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("a second transaction from one builder: %v", err)
 	}
 }
 
 func TestBuildAtTheLimits(t *testing.T) {
-	b := New()
-	for range MaxSteps {
-		b.AddStep(Step{Concern: "thing", Key: strings.Repeat("k", MaxKeyBytes), Command: "Do"})
+	b := txn.New()
+	for range txnplan.MaxSteps {
+		b.AddStep(txn.Step{Concern: "thing", Key: strings.Repeat("k", txnplan.MaxKeyBytes), Command: "Do"})
 	}
-	got, err := build(b)
+	got, err := txntest.Build(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,11 +143,11 @@ func TestBuildAtTheLimits(t *testing.T) {
 
 // What travels is what was added, and it passes the check of processors.
 func TestBuildCarriesSteps(t *testing.T) {
-	b := New()
-	one := Add(b, visitStep("a"))
-	two := Add(b, NewStep("other", "b", "Look", rkcyv1.Access_ACCESS_READ, &rkcyv1.Visit{Attempt: 5}, newVisit))
-	Bind(b, one, "txn.id", two, "txn.id")
-	id := NewID()
+	b := txn.New()
+	one := txn.Add(b, txntest.VisitStep("a"))
+	two := txn.Add(b, txn.NewStep("other", "b", "Look", rkcyv1.Access_ACCESS_READ, &rkcyv1.Visit{Attempt: 5}, txntest.NewVisit))
+	txn.Bind(b, one, "txn.id", two, "txn.id")
+	id := txn.NewID()
 	reply := &rkcyv1.ReplyTo{Partition: 3, Edge: 4}
 	got, err := b.Build(id, time.UnixMilli(1000), time.UnixMilli(2000), reply)
 	if err != nil {
@@ -171,7 +167,7 @@ func TestBuildCarriesSteps(t *testing.T) {
 	if !proto.Equal(got, want) {
 		t.Errorf("built %v, want %v", got, want)
 	}
-	if err := CheckVisit(&rkcyv1.Visit{Txn: got, Attempt: 1}); err != nil {
+	if err := protocol.CheckVisit(&rkcyv1.Visit{Txn: got, Attempt: 1}); err != nil {
 		t.Error(err)
 	}
 }
@@ -185,25 +181,27 @@ func TestPayloadsHaveKnownFieldsOnly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := encodePayload(Step{Concern: "thing", Key: "k", Command: "create", Payload: in}); err != nil || !bytes.Equal(got, want) {
-		t.Errorf("create has %x, %v; want %x", got, err, want)
+	b := txn.New()
+	b.AddStep(txn.Step{Concern: "thing", Key: "k", Command: "create", Payload: in})
+	if got, err := txntest.Build(b); err != nil || !bytes.Equal(got.GetSteps()[0].GetPayload(), want) {
+		t.Errorf("create is %v, %v; want the payload %x", got, err, want)
 	}
-	if got := UpdatePayload(in, AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a test
+	if got := txn.UpdatePayload(in, txn.AllFields).(*rkcyv1.UpdatePayload).GetValue(); !bytes.Equal(got, want) { //nolint:forcetypeassert // a test
 		t.Errorf("update has %x, want %x", got, want)
 	}
 }
 
 // Only a create under a key that was made for this very transaction needs no look.
 func TestNewKeysAreMarked(t *testing.T) {
-	b := New()
-	key, other := b.NewKey(), NewKey()
-	for _, s := range []Step{
-		{Concern: "thing", Key: key, Command: CommandCreate}, {Concern: "thing", Key: other, Command: CommandCreate},
-		{Concern: "thing", Key: key, Command: "Do"}, {Concern: "thing", Key: New().NewKey(), Command: CommandCreate},
+	b := txn.New()
+	key, other := b.NewKey(), txn.NewKey()
+	for _, s := range []txn.Step{
+		{Concern: "thing", Key: key, Command: txn.CommandCreate}, {Concern: "thing", Key: other, Command: txn.CommandCreate},
+		{Concern: "thing", Key: key, Command: "Do"}, {Concern: "thing", Key: txn.New().NewKey(), Command: txn.CommandCreate},
 	} {
 		b.AddStep(s)
 	}
-	built, err := build(b)
+	built, err := txntest.Build(b)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,9 +28,9 @@ type echo struct{}
 
 func (echo) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
 	if b.Len() == 0 {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "no step was added")
+		return nil, txn.Errorf(errcode.InvalidArgument, "no step was added")
 	}
-	return nil, fmt.Errorf("run: %w", txn.Errorf(txn.CodeNotFound, "place %q does not exist", "north").With(txn.DetailKey, "north"))
+	return nil, fmt.Errorf("run: %w", txn.Errorf(errcode.NotFound, "place %q does not exist", "north").With(errdetail.Key, "north"))
 }
 
 func ExampleBuilder() {
@@ -82,10 +84,10 @@ func ExampleBind() {
 
 func ExampleDo() {
 	_, err := txn.Do(context.Background(), echo{}, read("north"))
-	fmt.Println(txn.CodeOf(err) == txn.CodeNotFound)
+	fmt.Println(txn.CodeOf(err) == errcode.NotFound)
 	var e *txn.Error
 	if errors.As(err, &e) {
-		fmt.Println(e.Message, e.Details[txn.DetailKey])
+		fmt.Println(e.Message, e.Details[errdetail.Key])
 	}
 	// Output:
 	// true
@@ -93,23 +95,8 @@ func ExampleDo() {
 }
 
 func ExampleErrorf() {
-	err := txn.Errorf(txn.CodeFailedPrecondition, "the purse holds %d, not %d", 3, 5).With(txn.DetailField, "amount")
+	err := txn.Errorf(errcode.FailedPrecondition, "the purse holds %d, not %d", 3, 5).With(errdetail.Field, "amount")
 	fmt.Println(err)
 	// Output:
 	// FAILED_PRECONDITION: the purse holds 3, not 5 (field=amount)
-}
-
-func ExampleHoldQueue() {
-	older, younger := txn.Age{SubmitMs: 1}, txn.Age{SubmitMs: 2, ID: txn.ID{1}}
-	var q txn.HoldQueue[string]
-	q.Grant(txn.Request{Age: younger, Write: true})
-	r := txn.Request{Age: older, Write: true, HoldsOther: true}
-	fmt.Println(q.Ask(r) == txn.Wait) // the older one may wait although it holds something
-	q.Park(r, "older")
-	q.Release(younger.ID)
-	w, ok := q.Next()
-	fmt.Println(w.Value, ok)
-	// Output:
-	// true
-	// older true
 }

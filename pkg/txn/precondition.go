@@ -4,20 +4,16 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Precondition is what must be so of an instance before a transaction changes
 // it. It is looked at where the instance is owned, as part of the transaction.
 type Precondition = rkcyv1.Precondition
-
-// MaxPreconditionVersions is how many versions a Precondition may list.
-const MaxPreconditionVersions = 64
 
 // About says which instance a transaction is about: that of a step. Clients are
 // told its version, and Require is about it. It goes without saying for a
@@ -34,8 +30,8 @@ func About[R proto.Message](b *Builder, step *Handle[R]) {
 // instanceName names an instance.
 type instanceName struct{ concern, key string }
 
-// Require makes the transaction be refused, with CodeFailedPrecondition and the
-// details DetailPrecondition and DetailVersion, unless p holds for the instance
+// Require makes the transaction be refused, with errcode.FailedPrecondition and the
+// details errdetail.Precondition and errdetail.Version, unless p holds for the instance
 // that it is about when it gets there. Nothing may change that until its end.
 func (b *Builder) Require(p *Precondition) { b.precondition = p }
 
@@ -87,10 +83,10 @@ func (b *Builder) ReadOnly() bool {
 // about, as it left it: 0 if there is none, or it is not known which one.
 func (r *Result) SubjectVersion(b *Builder) uint64 {
 	_, last, ok := b.Subject()
-	if !ok || last >= len(r.steps) {
+	if !ok || last >= len(r.Steps) {
 		return 0
 	}
-	return r.steps[last].GetVersion()
+	return r.Steps[last].GetVersion()
 }
 
 // require puts the precondition into the transaction.
@@ -111,56 +107,11 @@ func (b *Builder) require(t *rkcyv1.Transaction) error {
 	switch n := len(p.GetVersions()) + len(p.GetOtherThan()); {
 	case !ok:
 		return fmt.Errorf("a version is required of the instance that the transaction is about, but it has several; About names one")
-	case n > MaxPreconditionVersions:
-		return fmt.Errorf("%d versions are listed; at most %d are allowed", n, MaxPreconditionVersions)
+	case n > txnplan.MaxPreconditionVersions:
+		return fmt.Errorf("%d versions are listed; at most %d are allowed", n, txnplan.MaxPreconditionVersions)
 	case t.GetSteps()[first].GetPrecondition() != nil:
 		return fmt.Errorf("%s %q has to be unchanged already; it can have no other precondition", t.GetSteps()[first].GetConcern(), t.GetSteps()[first].GetKey())
 	}
 	t.Steps[first].Precondition = p
 	return nil
-}
-
-// CheckPrecondition returns nil if the precondition of a step holds for an
-// instance of a version, 0 if it does not exist.
-func CheckPrecondition(s *rkcyv1.Step, version uint64) *Error {
-	p := s.GetPrecondition()
-	switch {
-	case p == nil,
-		(len(p.GetVersions()) == 0 || version > 0 && slices.Contains(p.GetVersions(), version)) &&
-			(version == 0 || !slices.Contains(p.GetOtherThan(), version)) &&
-			(!p.GetExists() || version > 0) && (!p.GetAbsent() || version == 0):
-		return nil
-	}
-	is := fmt.Sprintf("has version %d", version)
-	if version == 0 {
-		is = "does not exist"
-	}
-	wanted := describePrecondition(p)
-	return Errorf(CodeFailedPrecondition, "%s %q %s, but %s is required; nothing was done", s.GetConcern(), s.GetKey(), is, wanted).
-		With(DetailPrecondition, wanted).With(DetailVersion, strconv.FormatUint(version, 10))
-}
-
-// describePrecondition returns what is required, for people.
-func describePrecondition(p *Precondition) string {
-	list := func(versions []uint64) string {
-		words := make([]string, len(versions))
-		for i, v := range versions {
-			words[i] = strconv.FormatUint(v, 10)
-		}
-		return strings.Join(words, " or ")
-	}
-	var all []string
-	if len(p.GetVersions()) > 0 {
-		all = append(all, "version "+list(p.GetVersions()))
-	}
-	if len(p.GetOtherThan()) > 0 {
-		all = append(all, "another version than "+list(p.GetOtherThan()))
-	}
-	if p.GetExists() {
-		all = append(all, "that it exists")
-	}
-	if p.GetAbsent() {
-		all = append(all, "that it does not exist")
-	}
-	return strings.Join(all, " and ")
 }

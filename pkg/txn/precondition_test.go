@@ -1,4 +1,4 @@
-package txn
+package txn_test
 
 import (
 	"fmt"
@@ -6,48 +6,53 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/txntest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestSubject(t *testing.T) {
-	b := New()
-	one := Add(b, visitStep("a"))
+	b := txn.New()
+	one := txn.Add(b, txntest.VisitStep("a"))
 	if first, last, ok := b.Subject(); first != 0 || last != 0 || !ok {
 		t.Error("of a single step", first, last, ok)
 	}
-	Add(b, visitStep("a"))
+	txn.Add(b, txntest.VisitStep("a"))
 	if first, last, ok := b.Subject(); first != 0 || last != 1 || !ok {
 		t.Error("of a single instance", first, last, ok)
 	}
-	other := Add(b, visitStep("b"))
+	other := txn.Add(b, txntest.VisitStep("b"))
 	if _, _, ok := b.Subject(); ok {
 		t.Error("of several instances, and none was named")
 	}
-	About(b, other)
+	txn.About(b, other)
 	if first, last, ok := b.Subject(); first != 2 || last != 2 || !ok {
 		t.Error("named", first, last, ok)
 	}
-	r := &Result{steps: []*rkcyv1.StepResult{{Version: 1}, {Version: 2}, {Version: 7}}}
-	if r.SubjectVersion(b) != 7 || (&Result{}).SubjectVersion(b) != 0 {
+	r := &txn.Result{Steps: []*rkcyv1.StepResult{{Version: 1}, {Version: 2}, {Version: 7}}}
+	if r.SubjectVersion(b) != 7 || (&txn.Result{}).SubjectVersion(b) != 0 {
 		t.Error("version")
 	}
-	About(b, one)
+	txn.About(b, one)
 	if r.SubjectVersion(b) != 2 {
 		t.Error("the version is that of the last step on the instance")
 	}
-	if _, _, ok := New().Subject(); ok || New().ReadOnly() != true || b.ReadOnly() {
+	if _, _, ok := txn.New().Subject(); ok || txn.New().ReadOnly() != true || b.ReadOnly() {
 		t.Error("an empty transaction")
 	}
 }
 
 func TestUnchanged(t *testing.T) {
-	b := New()
-	one := Add(b, visitStep("a"))
-	two := Add(b, visitStep("b"))
-	Add(b, visitStep("a"))
-	Unchanged(b, one, 3)
-	Unchanged(b, two, 7)
-	out, err := build(b)
+	b := txn.New()
+	one := txn.Add(b, txntest.VisitStep("a"))
+	two := txn.Add(b, txntest.VisitStep("b"))
+	txn.Add(b, txntest.VisitStep("a"))
+	txn.Unchanged(b, one, 3)
+	txn.Unchanged(b, two, 7)
+	out, err := txntest.Build(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,29 +61,29 @@ func TestUnchanged(t *testing.T) {
 			t.Errorf("step %d requires %v, want %v", i, got, want)
 		}
 	}
-	b = New()
-	Unchanged(b, Add(b, visitStep("a")), 3)
-	b.Require(&Precondition{Exists: true})
-	if _, err := build(b); !strings.Contains(fmt.Sprint(err), "no other precondition") {
+	b = txn.New()
+	txn.Unchanged(b, txn.Add(b, txntest.VisitStep("a")), 3)
+	b.Require(&txn.Precondition{Exists: true})
+	if _, err := txntest.Build(b); !strings.Contains(fmt.Sprint(err), "no other precondition") {
 		t.Error(err)
 	}
-	other := New()
-	Add(other, visitStep("a"))
-	Unchanged(other, one, 1)
-	if _, err := build(other); !strings.Contains(fmt.Sprint(err), "another builder") {
+	other := txn.New()
+	txn.Add(other, txntest.VisitStep("a"))
+	txn.Unchanged(other, one, 1)
+	if _, err := txntest.Build(other); !strings.Contains(fmt.Sprint(err), "another builder") {
 		t.Error(err)
 	}
 }
 
 func TestRequire(t *testing.T) {
-	p := &Precondition{Versions: []uint64{3}}
-	b := New()
-	Add(b, visitStep("b"))
-	second := Add(b, visitStep("a"))
-	Add(b, visitStep("a"))
-	About(b, second)
+	p := &txn.Precondition{Versions: []uint64{3}}
+	b := txn.New()
+	txn.Add(b, txntest.VisitStep("b"))
+	second := txn.Add(b, txntest.VisitStep("a"))
+	txn.Add(b, txntest.VisitStep("a"))
+	txn.About(b, second)
 	b.Require(p)
-	out, err := build(b)
+	out, err := txntest.Build(b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,21 +92,25 @@ func TestRequire(t *testing.T) {
 			t.Errorf("step %d: %v", i, s.GetPrecondition())
 		}
 	}
-	text, err := Explain(out, oneTopic{})
+	text, err := txnclient.Explain(out, txntest.OneTopic{})
 	if err != nil || !strings.Contains(text, "requires version 3") {
 		t.Error(text, err)
 	}
-	for name, fill := range map[string]func(*Builder){
-		"several instances": func(b *Builder) { Add(b, visitStep("a")); Add(b, visitStep("b")); b.Require(p) },
-		"too many versions": func(b *Builder) {
-			Add(b, visitStep("a"))
-			b.Require(&Precondition{OtherThan: make([]uint64, MaxPreconditionVersions+1)})
+	for name, fill := range map[string]func(*txn.Builder){
+		"several instances": func(b *txn.Builder) {
+			txn.Add(b, txntest.VisitStep("a"))
+			txn.Add(b, txntest.VisitStep("b"))
+			b.Require(p)
 		},
-		"another builder": func(b *Builder) { Add(b, visitStep("a")); About(b, second) },
+		"too many versions": func(b *txn.Builder) {
+			txn.Add(b, txntest.VisitStep("a"))
+			b.Require(&txn.Precondition{OtherThan: make([]uint64, txnplan.MaxPreconditionVersions+1)})
+		},
+		"another builder": func(b *txn.Builder) { txn.Add(b, txntest.VisitStep("a")); txn.About(b, second) },
 	} {
-		b := New()
+		b := txn.New()
 		fill(b)
-		if _, err := build(b); CodeOf(err) != CodeInvalidArgument {
+		if _, err := txntest.Build(b); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

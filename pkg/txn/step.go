@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -105,7 +106,7 @@ func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if slices.Contains(paths, AllFields) {
 		paths = nil
 	}
-	value, err := proto.Marshal(withoutUnknown(in))
+	value, err := proto.Marshal(txnplan.WithoutUnknown(in))
 	if err != nil {
 		return unserializable{err}
 	}

@@ -15,7 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -65,9 +66,9 @@ type nodeConfig struct {
 	Tunnel string `json:"tunnel,omitempty"`
 }
 
-func (c nodeConfig) platform() registry.Config {
+func (c nodeConfig) platform() platformfile.Config {
 	partitions := new(cmp.Or(int32(c.Partitions), platformv1.Default_Concern_Partitions))
-	return application().Complete(registry.Config{File: &platformv1.File{
+	return application().Complete(platformfile.Config{File: &platformv1.File{
 		Name: new(platformName), Environment: new(cmp.Or(c.Environment, platformv1.Default_File_Environment)),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(c.Bootstrap), Extra: c.Settings},
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: partitions}, {Name: new(concernName), Partitions: partitions}},
@@ -83,7 +84,7 @@ func (c nodeConfig) platform() registry.Config {
 // prepare makes the topics and tables of a platform.
 func (c nodeConfig) prepare(ctx context.Context, logger *slog.Logger) error {
 	p := c.platform()
-	update, err := registry.PrepareUpdate(ctx, node.Stream(p, "bench", logger), p)
+	update, err := rollout.PrepareUpdate(ctx, node.Stream(p, "bench", logger), p)
 	if err != nil {
 		return err
 	}

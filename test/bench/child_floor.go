@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/heap"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )
 
 // The floor is the bare commit: a request goes through the log to a worker, which appends one
@@ -37,7 +38,7 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 		return err
 	}
 	defer p.Close()
-	journal, err := kafka.ClaimJournal(ctx, log, p, kafka.TopicPartition{Topic: floorJournal})
+	journal, err := journal.Claim(ctx, log, p, kafka.TopicPartition{Topic: floorJournal})
 	if err != nil {
 		return err
 	}
@@ -47,7 +48,7 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 	}
 	done := make(chan error, 1)
 	go func() {
-		done <- kafka.Live(ctx, log, from, nil, func(requests []kafka.Record) error {
+		done <- log.Live(ctx, from, nil, func(requests []kafka.Record) error {
 			answers := make([]kafka.Record, len(requests))
 			commit := make([]byte, 0, len(requests)*floorBytes)
 			for i, r := range requests {
@@ -57,9 +58,10 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 			if _, err := journal.Append(ctx, commit); err != nil {
 				return err
 			}
-			p.Deliver(ctx, kafka.Pack(answers)) // who waits for one notices if it is lost
+			p.Deliver(ctx, kafka.Pack(answers))
 			return nil
 		})
+
 	}()
 	err = serveChild(os.Stdin, os.Stdout, struct{}{}, childHooks{})
 	stop()

@@ -19,11 +19,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // client submits transactions from this process, as an edge does: the
-// services of the example make them, a txn.Client sends them through a producer
+// services of the example make them, a txnclient.Client sends them through a producer
 // and gets the answers from the response topic.
 type client struct {
 	game     rpgv1.RpgServiceServer
@@ -31,7 +33,7 @@ type client struct {
 	txns     atomic.Uint64
 
 	edge     uint64
-	client   *txn.Client
+	client   *txnclient.Client
 	tunnel   *tunnel.Client // nil: everything goes through the log
 	producer *kafka.Packer
 	reader   *kafka.Reader
@@ -47,7 +49,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	if err != nil {
 		return nil, err
 	}
-	router := registry.NewRouter(version.GetConfig())
+	router := topology.NewRouter(version.GetConfig())
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
 	// The node's edge, if there is one, follows a slot of its own choice. It
@@ -69,7 +71,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	if c.reader, err = kafka.NewReader(log); err != nil {
 		return nil, err
 	}
-	c.client, err = txn.NewClient(txn.ClientConfig{
+	c.client, err = txnclient.New(txnclient.Config{
 		Router: router, Sender: c.producer, ReplyPartition: slot.Partition, EdgeID: c.edge, Logger: logger,
 	})
 	if err != nil {

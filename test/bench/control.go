@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
 // A child does its work in a process of its own, so that its memory and
@@ -52,7 +52,7 @@ type usage struct {
 	PeakRSSBytes uint64        `json:"peak_rss_bytes"`
 	CPU          time.Duration `json:"cpu_ns"`
 	// Processor is there for nodes only.
-	Processor concern.Status `json:"processor"`
+	Processor processor.Status `json:"processor"`
 }
 
 // childHooks are what only a node can do.

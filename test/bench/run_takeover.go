@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // takeoverCache is the cache of the node that takes over: all that is not
@@ -76,7 +77,7 @@ func startOthers(ctx context.Context, c *client) *others {
 	const callers, players = 4, 100
 	read := func(ctx context.Context, i int) error {
 		_, err := c.game.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: fmt.Sprintf("nobody-%d", i)})
-		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == txn.CodeNotFound {
+		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == errcode.NotFound {
 			return nil
 		}
 		return errors.Join(err, errors.New("a player that does not exist was not told so"))

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -92,10 +93,10 @@ func definition(name string) concern.Definition {
 				next := &instance{Paths: append(at.GetPaths(), in.GetPaths()...)}
 				_, sum, err := entries(next)
 				if err != nil {
-					return nil, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+					return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 				}
 				if sum < 0 {
-					return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s would have %d", at.GetValue(), sum)
+					return nil, txn.Errorf(errcode.FailedPrecondition, "%s would have %d", at.GetValue(), sum)
 				}
 				at.Paths = next.Paths
 				return &instance{}, nil
@@ -107,7 +108,7 @@ func definition(name string) concern.Definition {
 					_, amount, err = entries(in)
 				}
 				if err != nil {
-					return nil, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+					return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 				}
 				at.Paths = []string{entry{0, have + amount}.String()}
 				return &instance{}, nil
@@ -163,7 +164,7 @@ const (
 func (s service) run(ctx context.Context, in *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
 	var steps []step
 	if err := json.Unmarshal(in.GetValue(), &steps); err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	b := txn.New()
 	handles := make([]*txn.Handle[*instance], len(steps))

@@ -18,9 +18,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -64,8 +66,8 @@ type site struct {
 
 const partitions = 2
 
-func (s site) platform() registry.Config {
-	cfg := registry.Config{File: &platformv1.File{
+func (s site) platform() platformfile.Config {
+	cfg := platformfile.Config{File: &platformv1.File{
 		Name: new(s.Name),
 		Kafka: &platformv1.Kafka{Bootstrap: new(s.Bootstrap), Extra: map[string]string{
 			"delivery.timeout.ms": "4000", "socket.timeout.ms": "4000",
@@ -86,7 +88,7 @@ func (s site) platform() registry.Config {
 func (s site) prepare(ctx context.Context) error {
 	logger := slog.New(slog.DiscardHandler)
 	p := s.platform()
-	update, err := registry.PrepareUpdate(ctx, node.Stream(p, "chaos", logger), p)
+	update, err := rollout.PrepareUpdate(ctx, node.Stream(p, "chaos", logger), p)
 	if err != nil {
 		return err
 	}
@@ -135,7 +137,7 @@ func child(s site) error {
 	}
 	n, err := node.New(node.Config{
 		Application: application(), Platform: s.platform(), Roles: s.Roles, SessionTimeout: s.Session, Now: clockFrom(s.Clock),
-		Store:  node.StoreConfig{MemoryBytes: s.ResultBytes},
+		Store:  resultcache.StoreConfig{MemoryBytes: s.ResultBytes},
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
 	if err != nil {

@@ -14,6 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 	"github.com/rocketcycle/rocketcycle/test/isolation/workload"
@@ -176,7 +178,7 @@ func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 		l.t.Fatal(err)
 	}
 	defer producer.Close()
-	client, err := txn.NewClient(txn.ClientConfig{Router: registry.NewRouter(version.GetConfig()), Sender: producer})
+	client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(version.GetConfig()), Sender: producer})
 	if err != nil {
 		l.t.Fatal(err)
 	}

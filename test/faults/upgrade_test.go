@@ -15,8 +15,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -129,7 +132,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	}
 	version, err := registry.Current(t.Context(), a.stream(), a.site.platform().Names())
 	must(err)
-	router := registry.NewRouter(version.GetConfig())
+	router := topology.NewRouter(version.GetConfig())
 	producer, err := kafka.NewProducer(a.stream())
 	must(err)
 	defer producer.Close()
@@ -142,7 +145,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	id := txn.NewID()
 	made, err := b.Build(id, time.Now(), time.Now().Add(time.Minute), &rkcyv1.ReplyTo{})
 	must(err)
-	made.Wire = txn.WireVersion + 1
+	made.Wire = protocol.WireVersion + 1
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: made, Attempt: 1}}})
 	must(err)
 	topic, partition, err := router.Route(left, key(0))
@@ -153,7 +156,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	ops := admin.New(admin.Config{Log: a.stream(), Router: router})
 	s, err := ops.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
 	must(err)
-	if s.GetState() != adminv1.TransactionStatus_STATE_REFUSED || s.GetError().GetCode() != txn.CodeUnimplemented {
+	if s.GetState() != adminv1.TransactionStatus_STATE_REFUSED || s.GetError().GetCode() != errcode.Unimplemented {
 		t.Fatalf("a transaction of the next version: %v", s)
 	}
 	redrive := func() *adminv1.RedriveItem {

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -56,7 +56,7 @@ func TestAuditOfOne(t *testing.T) {
 	}
 	want := []string{
 		"cancel|transaction " + first + "|wrong amount|it is refused", "cancel|transaction " + second + "||it is refused",
-		"retry|transaction " + first + "|once more|" + txn.CodeName(txn.CodeFailedPrecondition),
+		"retry|transaction " + first + "|once more|" + errcode.Name(errcode.FailedPrecondition),
 	}
 	slices.Sort(got)
 	slices.Sort(want)

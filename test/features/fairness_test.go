@@ -18,7 +18,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -33,7 +33,7 @@ func TestLimitsOfCallers(t *testing.T) {
 	w.cast(one)
 	w.cfg = w.cfg.Clone()
 	w.cfg.Edge.Callers = []*platformv1.CallerLimit{{Caller: new("address:127.0.0.1"), Rate: new(int32(1)), Burst: new(int32(3))}}
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
 	}

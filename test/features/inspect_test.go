@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -120,8 +122,8 @@ func TestAskLater(t *testing.T) {
 	})
 	stop()
 	e := txn.AsError(<-done)
-	id := e.Details[txn.DetailTxnID]
-	if e.Details[txn.DetailOutcome] != txn.OutcomeUnknown || id == "" {
+	id := e.Details[errdetail.TxnID]
+	if e.Details[errdetail.Outcome] != errdetail.OutcomeUnknown || id == "" {
 		t.Fatalf("%v", e)
 	}
 	if got := state(t, two, id); got != adminv1.TransactionStatus_STATE_UNKNOWN {
@@ -193,7 +195,7 @@ func TestCancelRacesCommit(t *testing.T) {
 				switch {
 				case s.GetState() == adminv1.TransactionStatus_STATE_COMMITTED:
 					committed++
-				case s.GetError().GetCode() == txn.CodeCancelled:
+				case s.GetError().GetCode() == errcode.Cancelled:
 					cancelled++
 				default:
 					t.Errorf("it ended as %v", s)

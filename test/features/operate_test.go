@@ -16,7 +16,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -206,7 +210,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer producer.Close()
-		client, err := txn.NewClient(txn.ClientConfig{Router: registry.NewRouter(s.Current.GetConfig()), Sender: producer, EdgeID: asleep})
+		client, err := txnclient.New(txnclient.Config{Router: topology.NewRouter(s.Current.GetConfig()), Sender: producer, EdgeID: asleep})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -233,7 +237,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 	}
 	cfg := w.cfg.Clone()
 	cfg.Concerns[0].Retention = &platformv1.Retention{Error: new("2d")}
-	u, err := registry.PrepareUpdate(ctx, w.stream, cfg)
+	u, err := rollout.PrepareUpdate(ctx, w.stream, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -250,7 +254,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 	}
 	eventually(t, "refused", func() bool {
 		s := submit()
-		return s.GetState() == adminv1.TransactionStatus_STATE_REFUSED && s.GetError().GetCode() == txn.CodeUnavailable
+		return s.GetState() == adminv1.TransactionStatus_STATE_REFUSED && s.GetError().GetCode() == errcode.Unavailable
 	})
 	// Others are not refused.
 	if _, err := p.FundCharacter(ctx, fund(1)); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
 // The records of all topics are a lasting stream: it is there on a WebSocket and as
@@ -154,14 +155,14 @@ func TestRecordsOnEveryWay(t *testing.T) {
 	f := next()
 	for ; f.Answer == nil; f = next() { //nolint:revive // what was on its way
 	}
-	if f.Answer.Error == nil || len(f.Answer.Error.Details) == 0 || f.Answer.Error.Details[0].Reason != edge.ReasonReconnect {
+	if f.Answer.Error == nil || len(f.Answer.Error.Details) == 0 || f.Answer.Error.Details[0].Reason != errreason.Reconnect {
 		t.Errorf("%+v", f.Answer)
 	}
 	text := nextLine()
 	for strings.Contains(text, `"result"`) {
 		text = nextLine()
 	}
-	if !strings.Contains(text, edge.ReasonReconnect) {
+	if !strings.Contains(text, errreason.Reconnect) {
 		t.Errorf("the end is %s", text)
 	}
 	<-stopped

@@ -22,7 +22,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -61,7 +63,7 @@ func TestRedrive(t *testing.T) {
 	w.broken.Store(true)
 	// The second takes what the first gives, so the order shows.
 	for _, b := range []*txn.Builder{give("c1", "c2", 50), give("c2", "c1", 150)} {
-		if _, err := p.runner.Run(ctx, b); txn.AsError(err).Code != txn.CodeInternal {
+		if _, err := p.runner.Run(ctx, b); txn.AsError(err).Code != errcode.Internal {
 			t.Fatal(err)
 		}
 	}
@@ -278,7 +280,7 @@ func TestRedriveInterrupted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	victim := admin.New(admin.Config{Log: w.stream, Router: registry.NewRouter(published.Versions[len(published.Versions)-1].GetConfig())})
+	victim := admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(published.Versions[len(published.Versions)-1].GetConfig())})
 	defer failpoint.Reset()
 	for i, at := range []failpoint.Name{failpoint.RedriveBefore, failpoint.RedriveNoted, failpoint.RedriveSent} {
 		w.broken.Store(true)

@@ -11,6 +11,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -64,10 +65,10 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	defer cancel()
 	_, err := p.runner.Run(ctx, b)
 	e := txn.AsError(err)
-	if e == nil || e.Details[txn.DetailSaga] != txn.SagaStuck {
+	if e == nil || e.Details[errdetail.Saga] != errdetail.SagaStuck {
 		t.Fatalf("the saga is not stuck: %v", err)
 	}
-	id := e.Details[txn.DetailTxnID]
+	id := e.Details[errdetail.TxnID]
 	// A retry can come before the state topic shows the saga.
 	if at, err := p.txns.RetryTransaction(ctx, &adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Fatalf("a retry at once: %v, %v", at, err)

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -126,7 +126,7 @@ func (w *world) source(admin *kafka.Admin, fill func(topic string)) string {
 	w.t.Helper()
 	topic := kafkatest.Name("wages")
 	w.cfg.Sources = []*platformv1.Source{{Name: new("wages"), Topic: &topic, Method: new("rpg.v1.RpgService/FundCharacter"), From: new("latest")}}
-	if _, err := registry.PrepareUpdate(w.t.Context(), w.stream, w.cfg); err == nil || !strings.Contains(err.Error(), "topic "+topic+" of source wages does not exist") {
+	if _, err := rollout.PrepareUpdate(w.t.Context(), w.stream, w.cfg); err == nil || !strings.Contains(err.Error(), "topic "+topic+" of source wages does not exist") {
 		w.t.Errorf("without the topic: %v", err)
 	}
 	_, err := admin.EnsureTopics(w.t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: 1}})
@@ -134,7 +134,7 @@ func (w *world) source(admin *kafka.Admin, fill func(topic string)) string {
 		w.t.Fatal(err)
 	}
 	fill(topic)
-	update, err := registry.PrepareUpdate(w.t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(w.t.Context(), w.stream, w.cfg)
 	if err == nil {
 		_, err = update.Apply(w.t.Context(), "test")
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 )
 
 // scrape asks for metrics as Prometheus does.
@@ -82,7 +82,7 @@ func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, req
 		t.Fatal("a player was made twice")
 	}
 	request = trace.TraceID{0xab, 1}
-	traced := metadata.AppendToOutgoingContext(ctx, txn.HeaderTraceparent, "00-"+request.String()+"-0200000000000000-01")
+	traced := metadata.AppendToOutgoingContext(ctx, txnctx.HeaderTraceparent, "00-"+request.String()+"-0200000000000000-01")
 	if _, err := c.CreateCharacter(traced, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "secret-c", PlayerId: "secret-one", Fullname: "c"}},
 		grpc.Header(&answer)); err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, req
 func TestTelemetry(t *testing.T) {
 	addr, spans, request, answer := measured(t)
 	t.Run("one trace per transaction", func(t *testing.T) {
-		if got := answer.Get(txn.HeaderTraceparent); len(got) != 1 || !strings.Contains(got[0], request.String()) {
+		if got := answer.Get(txnctx.HeaderTraceparent); len(got) != 1 || !strings.Contains(got[0], request.String()) {
 			t.Errorf("the client is told of the traces %q", got)
 		}
 		want := []string{"rpg.v1.RpgService/CreateCharacter", "commit", "character.create", "apply", "store"}

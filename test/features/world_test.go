@@ -29,11 +29,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -44,10 +48,10 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 // world is a published platform with topics and tables, and nodes on it.
 type world struct {
 	t      testing.TB
-	cfg    registry.Config
+	cfg    platformfile.Config
 	stream kafka.Config
 	// client submits what the game's edge cannot.
-	client *txn.Client
+	client *txnclient.Client
 	// closed makes the characters refuse what they are given, 10 s later each time, so
 	// that nobody waits for the pauses of a compensation; broken makes them panic.
 	closed, broken atomic.Bool
@@ -68,7 +72,7 @@ func (g gate) CreditFunds(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Fu
 	}
 	if g.world.closed.Load() {
 		g.world.ahead.Add(int64(10 * time.Second))
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "the gate is closed")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "the gate is closed")
 	}
 	return g.Character.CreditFunds(ctx, to, in)
 }
@@ -80,7 +84,7 @@ func newWorld(t testing.TB) *world {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.cfg = w.application(nil).Complete(registry.Config{File: &platformv1.File{
+	w.cfg = w.application(nil).Complete(platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("features")), Environment: new("test"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(w.stream.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(3))}},
@@ -89,7 +93,7 @@ func newWorld(t testing.TB) *world {
 		// It gives c1 a piece of gold when a test asks for it.
 		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new("0 0 1 1 *"), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold}},
 	}})
-	update, err := registry.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	var published *rkcyv1.PlatformVersion
 	if err == nil {
 		published, err = update.Apply(t.Context(), "test")
@@ -103,7 +107,7 @@ func newWorld(t testing.TB) *world {
 	}
 	if err == nil {
 		t.Cleanup(func() { producer.Close() })
-		w.client, err = txn.NewClient(txn.ClientConfig{Router: registry.NewRouter(published.GetConfig()), Sender: producer})
+		w.client, err = txnclient.New(txnclient.Config{Router: topology.NewRouter(published.GetConfig()), Sender: producer})
 	}
 	if err != nil {
 		t.Fatal(err)

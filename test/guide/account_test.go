@@ -7,9 +7,10 @@ import (
 	"time"
 
 	account "github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 type (
@@ -35,7 +36,7 @@ func (Accounts) Credit(_ concern.Context, a *Account, in *Amount) (*Account, err
 
 func (Accounts) Debit(_ concern.Context, a *Account, in *Amount) (*Account, error) {
 	if a.Balance < in.GetValue() {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "account %s has %d, not %d", a.GetId(), a.Balance, in.GetValue())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "account %s has %d, not %d", a.GetId(), a.Balance, in.GetValue())
 	}
 	a.Balance -= in.GetValue()
 	return a, nil
@@ -59,18 +60,18 @@ func (p *planned) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
 	t, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Minute), nil)
 	p.visits = len(t.GetVisits())
 	if err == nil {
-		err = txn.Errorf(txn.CodeUnavailable, "nothing runs it")
+		err = txn.Errorf(errcode.Unavailable, "nothing runs it")
 	}
 	return nil, err
 }
 
 func TestAccount(t *testing.T) {
 	p := &planned{}
-	if _, err := transfer(t.Context(), p, &Amount{Value: 5}); txn.CodeOf(err) != txn.CodeUnavailable || p.visits != 2 {
+	if _, err := transfer(t.Context(), p, &Amount{Value: 5}); txn.CodeOf(err) != errcode.Unavailable || p.visits != 2 {
 		t.Errorf("%v, %d visits", err, p.visits)
 	}
 	a := &Account{Id: "alice", Balance: 4}
-	if _, err := (Accounts{}).Debit(concern.Context{}, a, &Amount{Value: 5}); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := (Accounts{}).Debit(concern.Context{}, a, &Amount{Value: 5}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Error(err)
 	}
 	if got, err := (Accounts{}).Debit(concern.Context{}, a, &Amount{Value: 3}); err != nil || got.GetBalance() != 1 {
@@ -83,7 +84,7 @@ func TestAccount(t *testing.T) {
 
 // The platform file that the guide shows is one.
 func TestTargetsFile(t *testing.T) {
-	cfg, err := registry.Load(filepath.Join(root, "docs", "guide", "targets.yaml"), func(string) string { return "" })
+	cfg, err := platformfile.Load(filepath.Join(root, "docs", "guide", "targets.yaml"), func(string) string { return "" })
 	if err != nil || len(cfg.GetStorage().GetTargets()) != 2 || cfg.GetStorage().GetTargets()[1].GetRole() != "secondary" {
 		t.Errorf("%+v, %v", cfg.Storage, err)
 	}

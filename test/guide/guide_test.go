@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 )
 
 // root of the repository.
@@ -158,7 +158,7 @@ func ofPlatformFile(lines []string) error {
 			text += needed
 		}
 	}
-	_, err := registry.Parse([]byte(text), "guide.yaml")
+	_, err := platformfile.Parse([]byte(text), "guide.yaml")
 	return err
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // What docs/guide/import.md shows: a shop whose tables are moved while customers buy.
@@ -80,7 +81,7 @@ func (shopWallets) Pay(_ concern.Context, w *shop.Wallet, in *shop.Order) (*shop
 func others(t *testing.T, db *pgxpool.Pool, p *platformtest.Platform) {
 	t.Helper()
 	price := func(product string) (*shop.Stock, error) { return txn.Do(t.Context(), p, shop.StockRead(product)) }
-	if s, err := price("6"); txn.CodeOf(err) != txn.CodeNotFound {
+	if s, err := price("6"); txn.CodeOf(err) != errcode.NotFound {
 		t.Errorf("product 6: %v, %v", s, err)
 	}
 	if _, err := db.Exec(t.Context(), "INSERT INTO shop.stock VALUES (6, 0, 7, 'b2'); UPDATE shop.stock SET price = 12 WHERE id < 6"); err != nil {

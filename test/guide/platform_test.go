@@ -18,7 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,14 +42,14 @@ func platformOf(t *testing.T) txn.Runner {
 		Services: func(r txn.Runner) []edge.Service { runner = r; return rpgedge.Services(r) },
 	}
 	stream := kafkatest.Config(t)
-	cfg := app.Complete(registry.Config{File: &platformv1.File{
+	cfg := app.Complete(platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("guide")), Environment: new("test"),
 		Kafka:    &platformv1.Kafka{Bootstrap: new(stream.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(3))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 	}})
-	update, err := registry.PrepareUpdate(t.Context(), stream, cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), stream, cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "test")
 	}

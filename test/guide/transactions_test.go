@@ -8,6 +8,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // What docs/guide/transactions.md shows. Each function runs on a platform of its
@@ -35,7 +37,7 @@ func refused(ctx context.Context, runner txn.Runner) error {
 	txn.Add(b, rpgv1.CharacterDebitFunds("thora", gold(1000)))
 	_, err := runner.Run(ctx, b)
 	e := txn.AsError(err)
-	if e == nil || e.Code != txn.CodeFailedPrecondition || e.Details[txn.DetailKey] != "thora" {
+	if e == nil || e.Code != errcode.FailedPrecondition || e.Details[errdetail.Key] != "thora" {
 		return fmt.Errorf("it should have been refused by thora: %w", err)
 	}
 	return nil // and brock has what he had
@@ -59,7 +61,7 @@ func dataFlowIsChecked(ctx context.Context, runner txn.Runner) error {
 	taken := txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(7)))
 	given := txn.Add(b, rpgv1.CharacterCreditFunds("thora", &rpgv1.Funds{}))
 	txn.Bind(b, taken, "currency.gold", given, "items")
-	if _, err := runner.Run(ctx, b); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if _, err := runner.Run(ctx, b); txn.CodeOf(err) != errcode.InvalidArgument {
 		return fmt.Errorf("it should not have been built: %w", err)
 	}
 	return nil
@@ -70,7 +72,7 @@ func condition(ctx context.Context, runner txn.Runner) error {
 	b := txn.New()
 	thora := txn.Add(b, rpgv1.CharacterRead("thora"))
 	bonus := txn.Add(b, rpgv1.CharacterFund("thora", gold(50)))
-	txn.SkipWhen(b, bonus, thora, "currency.gold", txn.GreaterOrEqual, 100)
+	txn.SkipWhen(b, bonus, thora, "currency.gold", ">=", 100)
 	_, err := runner.Run(ctx, b)
 	return err
 }
@@ -99,7 +101,7 @@ func sagaIsUndone(ctx context.Context, runner txn.Runner) error {
 	txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(20)))
 	txn.Add(b, rpgv1.CharacterDebitFunds("thora", gold(1000)))
 	_, err := runner.Run(ctx, b)
-	if e := txn.AsError(err); e == nil || e.Details[txn.DetailSaga] != txn.SagaCompensated {
+	if e := txn.AsError(err); e == nil || e.Details[errdetail.Saga] != errdetail.SagaCompensated {
 		return fmt.Errorf("it should have been undone: %w", err)
 	}
 	return nil
@@ -111,7 +113,7 @@ func sagaIsChecked(ctx context.Context, runner txn.Runner) error {
 	brock := &rpgv1.Character{Id: "brock", Active: true}
 	b := txn.Saga()
 	txn.Add(b, rpgv1.CharacterUpdate(brock, "active"))
-	if _, err := runner.Run(ctx, b); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if _, err := runner.Run(ctx, b); txn.CodeOf(err) != errcode.InvalidArgument {
 		return fmt.Errorf("it should not have been built: %w", err)
 	}
 	b = txn.Saga()
@@ -134,7 +136,7 @@ func idempotency(ctx context.Context, runner txn.Runner) error {
 	if err != nil {
 		return err
 	}
-	if _, err = txn.Do(ctx, runner, rpgv1.CharacterFund("brock", gold(11))); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if _, err = txn.Do(ctx, runner, rpgv1.CharacterFund("brock", gold(11))); txn.CodeOf(err) != errcode.InvalidArgument {
 		return fmt.Errorf("another request with the same key should have been refused: %w", err)
 	}
 	return nil
@@ -144,8 +146,8 @@ func deadline(ctx context.Context, runner txn.Runner) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // bounds the work, not only the waiting
 	defer cancel()
 	_, err := txn.Do(ctx, runner, rpgv1.CharacterFund("brock", gold(10)))
-	if e := txn.AsError(err); e != nil && e.Details[txn.DetailOutcome] == txn.OutcomeUnknown {
-		fmt.Println("ask later what became of", e.Details[txn.DetailTxnID]) // rpg txn wait ID
+	if e := txn.AsError(err); e != nil && e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
+		fmt.Println("ask later what became of", e.Details[errdetail.TxnID]) // rpg txn wait ID
 	}
 	return err
 }
@@ -175,7 +177,7 @@ func explained(ctx context.Context, runner txn.Runner) error {
 	txn.Add(b, rpgv1.CharacterCreditFunds("brock", gold(5)))
 	_, err := runner.Run(txn.WithExplain(ctx), b)
 	e := txn.AsError(err)
-	if e == nil || e.Details[txn.DetailPlan] != "explained" {
+	if e == nil || e.Details[errdetail.Plan] != "explained" {
 		return fmt.Errorf("there is no plan: %w", err)
 	}
 	fmt.Print(e.Message) // two visits, sorted by key: brock prepares, thora commits

@@ -8,7 +8,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -80,7 +80,7 @@ func (s *system) readAll(topic string, fn func(kafka.Record) error) {
 func openHolds(s *system) int {
 	s.t.Helper()
 	sum := 0
-	for _, topic := range s.topicsOf(registry.KindState) {
+	for _, topic := range s.topicsOf(topology.KindState) {
 		n, err := audit.OpenHolds(s.t.Context(), s.stream(), topic, partitions)
 		if err != nil {
 			s.t.Fatal(err)
@@ -95,7 +95,7 @@ func openHolds(s *system) int {
 func undone(s *system) int64 {
 	s.t.Helper()
 	sum := int64(0)
-	for _, topic := range s.topicsOf(registry.KindProcess) {
+	for _, topic := range s.topicsOf(topology.KindProcess) {
 		n, err := audit.Undone(s.t.Context(), s.stream(), s.names().ProcessGroup(), topic, partitions)
 		if err != nil {
 			s.t.Fatal(err)
@@ -105,10 +105,10 @@ func undone(s *system) int64 {
 	return sum
 }
 
-func (s *system) topicsOf(kind registry.Kind) (out []string) {
+func (s *system) topicsOf(kind topology.Kind) (out []string) {
 	s.t.Helper()
 	for topic := range s.topics() {
-		if name, _, _, k, _, _ := registry.ParseTopic(topic); name == s.name && k == kind {
+		if name, _, _, k, _, _ := topology.ParseTopic(topic); name == s.name && k == kind {
 			out = append(out, topic)
 		}
 	}

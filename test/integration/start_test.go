@@ -9,7 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 )
 
 // silent is an address where nobody listens. Test servers get none of the ports below
@@ -115,11 +116,11 @@ func TestServersOtherApplication(t *testing.T) {
 	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 2, `has no Concern "monster"`, "there is no character")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 3, "no configuration")
 	// Another program has it.
-	cfg, err := registry.Load(s.file, func(string) string { return "" })
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
 	}
-	u, err := registry.PrepareUpdate(t.Context(), kafka.Config{Bootstrap: s.kafka}, cfg)
+	u, err := rollout.PrepareUpdate(t.Context(), kafka.Config{Bootstrap: s.kafka}, cfg)
 	if err == nil {
 		_, err = u.Apply(t.Context(), "test")
 	}

@@ -14,7 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -118,9 +119,9 @@ func (s *system) env() []string {
 	if s.dataDir != "" {
 		return nil
 	}
-	env := []string{registry.EnvKafkaBootstrap + "=" + s.kafka}
+	env := []string{platformfile.EnvKafkaBootstrap + "=" + s.kafka}
 	if s.dsn != "" {
-		env = append(env, registry.EnvPostgresDSN+"="+s.dsn)
+		env = append(env, platformfile.EnvPostgresDSN+"="+s.dsn)
 	}
 	return env
 }
@@ -144,8 +145,8 @@ func (s *system) start(args ...string) *process {
 }
 
 // names returns the topics of the system.
-func (s *system) names() registry.Names {
-	return registry.Config{File: &platformv1.File{Name: new(s.name), Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}}}}.Names()
+func (s *system) names() topology.Names {
+	return platformfile.Config{File: &platformv1.File{Name: new(s.name), Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}}}}.Names()
 }
 
 func (s *system) stream() kafka.Config {

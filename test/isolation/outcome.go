@@ -5,8 +5,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	gateway "github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // OutcomeOf tells what the answer to a transaction means, as its client has it
@@ -19,7 +19,7 @@ func OutcomeOf(err error) (Outcome, error) {
 	s := status.Convert(err)
 	var info *errdetails.ErrorInfo
 	for _, d := range s.Details() {
-		if i, is := d.(*errdetails.ErrorInfo); is && i.GetDomain() == gateway.ErrorDomain {
+		if i, is := d.(*errdetails.ErrorInfo); is && i.GetDomain() == errreason.Domain {
 			info = i
 		}
 	}
@@ -29,7 +29,7 @@ func OutcomeOf(err error) (Outcome, error) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted:
 		// Only the platform's own word counts: what gRPC says of a broken
 		// connection leaves open what became of the request.
-		if info == nil || info.GetMetadata()[txn.DetailOutcome] == txn.OutcomeUnknown {
+		if info == nil || info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
 			return Unknown, nil
 		}
 		return Failed, nil

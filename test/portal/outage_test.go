@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // refuse makes the server answer 503 to what the page asks of a path;
@@ -46,7 +47,7 @@ func TestTransactionWhileNothingCanBeRead(t *testing.T) {
 	p.button("main", "Cancel…")
 	p.reason("enough")
 	p.await("it is cancelled", "document.querySelector('main .badge').innerText.includes('refused')")
-	if err := <-ended; txn.CodeOf(err) != txn.CodeCancelled {
+	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}
 }

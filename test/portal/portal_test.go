@@ -13,6 +13,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Every page shows what there is, can be read by everybody, in light and in dark,
@@ -412,7 +413,7 @@ func TestRoles(t *testing.T) {
 	p.button("main", "Cancel…")
 	p.reason("a wrong amount")
 	p.await("it is cancelled", "!document.querySelector('dialog') && document.querySelector('main .badge').innerText.includes('refused')")
-	if err := <-ended; txn.CodeOf(err) != txn.CodeCancelled {
+	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}
 	// And all that a filter names, once it has shown them.
@@ -425,7 +426,7 @@ func TestRoles(t *testing.T) {
 	p.press("all of them")
 	p.press(kb.Enter)
 	p.await("they are cancelled", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('1 transaction cancelled')")
-	if err := <-ended; txn.CodeOf(err) != txn.CodeCancelled {
+	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}
 	p.visit("#/platform/audit")

@@ -28,7 +28,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -60,7 +61,7 @@ func (c clumsy) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) 
 // world is a running platform with a portal.
 type world struct {
 	t      *testing.T
-	cfg    registry.Config
+	cfg    platformfile.Config
 	broken atomic.Bool
 	node   *node.Node
 	game   rpgv1.RpgServiceClient
@@ -84,7 +85,7 @@ func newWorld(t *testing.T, authenticated bool) *world {
 			return rpgedge.Services(r)
 		},
 	}
-	w.cfg = app.Complete(registry.Config{File: &platformv1.File{
+	w.cfg = app.Complete(platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("portal")), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(4))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
@@ -98,7 +99,7 @@ func newWorld(t *testing.T, authenticated bool) *world {
 	if authenticated {
 		w.cfg.Edge.Auth = &platformv1.Auth{Keys: new(w.keyFile())}
 	}
-	update, err := registry.PrepareUpdate(t.Context(), log, w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), log, w.cfg)
 	if err == nil {
 		_, err = update.Apply(t.Context(), "anna@ops")
 	}

@@ -31,11 +31,11 @@ type call struct {
 }
 
 // inMemory are packages whose tests work in memory, and fast with the race detector.
-var inMemory = []string{"pkg/txn", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
+var inMemory = []string{"internal/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
 
 // platformPackages are what a node is made of, besides pkg/ and the edge.
 var platformPackages = []string{
-	"pkg/platform/...", "internal/registry", "internal/node", "internal/cli/...", "internal/admin", "internal/configset", "internal/portal/...",
+	"pkg/platform/...", "internal/registry", "internal/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/configset", "internal/portal/...",
 }
 
 // push is what a contributor runs before each push. Workloads are small (-short). Long calls come first, so
@@ -43,17 +43,17 @@ var platformPackages = []string{
 var push = slice{"push", "every package once", []call{
 	short([]string{"internal/node", "internal/cli"}),
 	short([]string{"test/portal", "test/features"}),
-	short([]string{"internal/..."}, "internal/node", "internal/cli"),
-	short([]string{"pkg/storage/...", "pkg/platform/...", "..."}, "internal/...", "pkg/concern"),
+	short([]string{"internal/..."}, "internal/node", "internal/cli", "internal/processor"),
+	short([]string{"pkg/storage/...", "pkg/platform/...", "..."}, "internal/..."),
 	short([]string{"test/integration", "test/isolation"}),
 	{packages: inMemory, but: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
 	{packages: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
-	{packages: []string{"pkg/concern"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
+	{packages: []string{"internal/processor"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
 	short([]string{"test/..."}, "test/portal", "test/features", "test/integration", "test/isolation"),
 	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
 	// An engine has one goroutine, so simulations have no races.
-	{packages: []string{"pkg/concern"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
+	{packages: []string{"internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
 
 // short tests packages without the race detector, except some, and those of inMemory.
@@ -67,12 +67,12 @@ var lessGC = []string{"GOGC=400"}
 // all is everything, in parts of some minutes. Continuous integration runs one of
 // them each time.
 var all = []slice{
-	{"race-core", "transactions, Concerns, storage and streams, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "pkg/storage/...", "internal/kafka/...")},
+	{"race-core", "transactions, Concerns, storage and streams, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},
+	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},
 	{"kafka-core", "what uses a broker, on Apache Kafka", []call{{
-		packages: []string{"internal/kafka/...", "pkg/concern/...", "pkg/storage/..."},
+		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/..."},
 		choice:   []string{"-skip", "^TestSimulation"}, flags: []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
@@ -81,9 +81,9 @@ var all = []slice{
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestNothingIsLost$"}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"simulation", "10,000 seeds of the simulation", []call{{
-		packages: []string{"pkg/concern"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
+		packages: []string{"internal/processor"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
-		packages: []string{"pkg/concern"}, choice: []string{"-run", "^TestSimulationRe(partition|plays)$"}, flags: []string{"-sim.seeds=2000"},
+		packages: []string{"internal/processor"}, choice: []string{"-run", "^TestSimulationRe(partition|plays)$"}, flags: []string{"-sim.seeds=2000"},
 	}}},
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},

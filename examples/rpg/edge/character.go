@@ -6,6 +6,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // CreateCharacter implements rpgv1.RpgServiceServer.
@@ -42,8 +44,8 @@ func (s *service) withPlayer(
 	result, err := s.runner.Run(ctx, b)
 	if err != nil {
 		e := txn.AsError(err)
-		if e.Code == txn.CodeNotFound && e.Details[txn.DetailConcern] == rpgv1.PlayerConcern {
-			return nil, txn.Errorf(txn.CodeFailedPrecondition, "player %q does not exist", c.GetPlayerId()).With(txn.DetailField, "player_id")
+		if e.Code == errcode.NotFound && e.Details[errdetail.Concern] == rpgv1.PlayerConcern {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "player %q does not exist", c.GetPlayerId()).With(errdetail.Field, "player_id")
 		}
 		return nil, err
 	}

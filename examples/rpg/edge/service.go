@@ -11,6 +11,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Services returns the services of the game's edge.
@@ -46,7 +48,7 @@ func only[R proto.Message](ctx context.Context, s *service, b *txn.Builder, step
 // need refuses a request that lacks a field.
 func need(field, value string) error {
 	if value == "" {
-		return txn.Errorf(txn.CodeInvalidArgument, "%s is missing", field).With(txn.DetailField, field)
+		return txn.Errorf(errcode.InvalidArgument, "%s is missing", field).With(errdetail.Field, field)
 	}
 	return nil
 }
@@ -55,7 +57,7 @@ func need(field, value string) error {
 // changed.
 func paths(in proto.Message, mask *fieldmaskpb.FieldMask) ([]string, error) {
 	refuse := func(format string, args ...any) error {
-		return txn.Errorf(txn.CodeInvalidArgument, format, args...).With(txn.DetailField, "update_mask")
+		return txn.Errorf(errcode.InvalidArgument, format, args...).With(errdetail.Field, "update_mask")
 	}
 	switch {
 	case len(mask.GetPaths()) == 0:

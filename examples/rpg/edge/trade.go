@@ -5,6 +5,8 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Trade implements rpgv1.RpgServiceServer. Each side gives its part and gets that of the other, or
@@ -18,7 +20,7 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 		return nil, err
 	}
 	if lhs.GetCharacterId() == rhs.GetCharacterId() {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "a character cannot trade with itself").With(txn.DetailField, "rhs.character_id")
+		return nil, txn.Errorf(errcode.InvalidArgument, "a character cannot trade with itself").With(errdetail.Field, "rhs.character_id")
 	}
 	var b *txn.Builder
 	switch in.GetMode() {
@@ -27,7 +29,7 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 	case rpgv1.TradeMode_TRADE_MODE_SAGA:
 		b = txn.Saga()
 	default:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "mode %v is not known", in.GetMode()).With(txn.DetailField, "mode")
+		return nil, txn.Errorf(errcode.InvalidArgument, "mode %v is not known", in.GetMode()).With(errdetail.Field, "mode")
 	}
 	// A compensation returns exactly what was taken.
 	debit := func(side *rpgv1.TradeSide) txn.TypedStep[*rpgv1.Funds] {

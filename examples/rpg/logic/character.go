@@ -6,6 +6,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // MaxItems is how many items a character can carry.
@@ -30,7 +32,7 @@ func (Character) ValidateUpdate(_ concern.Context, _, after *rpgv1.Character) er
 
 func checkCharacter(c *rpgv1.Character) error {
 	if c.GetPlayerId() == "" {
-		return txn.Errorf(txn.CodeInvalidArgument, "player_id is missing").With(txn.DetailField, "player_id")
+		return txn.Errorf(errcode.InvalidArgument, "player_id is missing").With(errdetail.Field, "player_id")
 	}
 	if err := checkName("fullname", c.GetFullname()); err != nil {
 		return err
@@ -61,16 +63,16 @@ func (Character) DebitFunds(_ concern.Context, c *rpgv1.Character, in *rpgv1.Fun
 		amount := *k.of(orZero(in.GetCurrency()))
 		have := k.of(wallet(c))
 		if *have < amount {
-			return nil, txn.Errorf(txn.CodeFailedPrecondition, "character %q has %d %s, not %d", c.GetId(), *have, k.name, amount).
-				With(txn.DetailField, "currency."+k.name)
+			return nil, txn.Errorf(errcode.FailedPrecondition, "character %q has %d %s, not %d", c.GetId(), *have, k.name, amount).
+				With(errdetail.Field, "currency."+k.name)
 		}
 		*have -= amount
 	}
 	for _, want := range in.GetItems() {
 		at := slices.IndexFunc(c.GetItems(), func(i *rpgv1.Item) bool { return i.GetId() == want.GetId() })
 		if at < 0 {
-			return nil, txn.Errorf(txn.CodeFailedPrecondition, "character %q does not carry item %q", c.GetId(), want.GetId()).
-				With(txn.DetailField, "items")
+			return nil, txn.Errorf(errcode.FailedPrecondition, "character %q does not carry item %q", c.GetId(), want.GetId()).
+				With(errdetail.Field, "items")
 		}
 		taken.Items = append(taken.Items, c.GetItems()[at])
 		c.Items = slices.Delete(c.Items, at, at+1)
@@ -85,8 +87,8 @@ func add(c *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
 	for _, k := range kinds {
 		have, more := k.of(wallet(c)), *k.of(orZero(in.GetCurrency()))
 		if *have+more < *have {
-			return nil, txn.Errorf(txn.CodeFailedPrecondition, "character %q cannot hold %d %s more", c.GetId(), more, k.name).
-				With(txn.DetailField, "currency."+k.name)
+			return nil, txn.Errorf(errcode.FailedPrecondition, "character %q cannot hold %d %s more", c.GetId(), more, k.name).
+				With(errdetail.Field, "currency."+k.name)
 		}
 		*have += more
 	}
@@ -96,16 +98,16 @@ func add(c *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
 func addItems(c *rpgv1.Character, items []*rpgv1.Item) error {
 	for _, i := range items {
 		if i.GetId() == "" {
-			return txn.Errorf(txn.CodeInvalidArgument, "an item has no id").With(txn.DetailField, "items")
+			return txn.Errorf(errcode.InvalidArgument, "an item has no id").With(errdetail.Field, "items")
 		}
 		if slices.ContainsFunc(c.GetItems(), func(have *rpgv1.Item) bool { return have.GetId() == i.GetId() }) {
-			return txn.Errorf(txn.CodeAlreadyExists, "character %q carries item %q already", c.GetId(), i.GetId()).
-				With(txn.DetailField, "items")
+			return txn.Errorf(errcode.AlreadyExists, "character %q carries item %q already", c.GetId(), i.GetId()).
+				With(errdetail.Field, "items")
 		}
 		c.Items = append(c.Items, i)
 	}
 	if len(c.GetItems()) > MaxItems {
-		return txn.Errorf(txn.CodeFailedPrecondition, "a character can carry %d items", MaxItems).With(txn.DetailField, "items")
+		return txn.Errorf(errcode.FailedPrecondition, "a character can carry %d items", MaxItems).With(errdetail.Field, "items")
 	}
 	return nil
 }
@@ -144,8 +146,8 @@ func checkNotNegative(c *rpgv1.Currency) error {
 	}
 	for _, k := range kinds {
 		if amount := *k.of(c); amount < 0 {
-			return txn.Errorf(txn.CodeInvalidArgument, "%s is %d; an amount is not negative", k.name, amount).
-				With(txn.DetailField, "currency."+k.name)
+			return txn.Errorf(errcode.InvalidArgument, "%s is %d; an amount is not negative", k.name, amount).
+				With(errdetail.Field, "currency."+k.name)
 		}
 	}
 	return nil

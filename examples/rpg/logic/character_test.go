@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 var (
@@ -40,22 +40,22 @@ func numbered(n int) []*rpgv1.Item {
 func TestCharacterValidate(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*rpgv1.Character)
-		code   txn.Code
+		code   errcode.Code
 		field  string
 	}{
 		"as it must be":       {func(*rpgv1.Character) {}, 0, ""},
 		"without money":       {func(c *rpgv1.Character) { c.Currency = nil }, 0, ""},
-		"without player":      {func(c *rpgv1.Character) { c.PlayerId = "" }, txn.CodeInvalidArgument, "player_id"},
-		"without name":        {func(c *rpgv1.Character) { c.Fullname = " " }, txn.CodeInvalidArgument, "fullname"},
-		"name too long":       {func(c *rpgv1.Character) { c.Fullname = strings.Repeat("x", logic.MaxNameBytes+1) }, txn.CodeInvalidArgument, "fullname"},
-		"gold below 0":        {func(c *rpgv1.Character) { c.Currency.Gold = -1 }, txn.CodeInvalidArgument, "currency.gold"},
-		"faction_0 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_0 = -1 }, txn.CodeInvalidArgument, "currency.faction_0"},
-		"faction_1 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_1 = -1 }, txn.CodeInvalidArgument, "currency.faction_1"},
-		"faction_2 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_2 = math.MinInt64 }, txn.CodeInvalidArgument, "currency.faction_2"},
-		"item without id":     {func(c *rpgv1.Character) { c.Items = items("a", "") }, txn.CodeInvalidArgument, "items"},
-		"an item twice":       {func(c *rpgv1.Character) { c.Items = items("a", "b", "a") }, txn.CodeAlreadyExists, "items"},
+		"without player":      {func(c *rpgv1.Character) { c.PlayerId = "" }, errcode.InvalidArgument, "player_id"},
+		"without name":        {func(c *rpgv1.Character) { c.Fullname = " " }, errcode.InvalidArgument, "fullname"},
+		"name too long":       {func(c *rpgv1.Character) { c.Fullname = strings.Repeat("x", logic.MaxNameBytes+1) }, errcode.InvalidArgument, "fullname"},
+		"gold below 0":        {func(c *rpgv1.Character) { c.Currency.Gold = -1 }, errcode.InvalidArgument, "currency.gold"},
+		"faction_0 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_0 = -1 }, errcode.InvalidArgument, "currency.faction_0"},
+		"faction_1 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_1 = -1 }, errcode.InvalidArgument, "currency.faction_1"},
+		"faction_2 below 0":   {func(c *rpgv1.Character) { c.Currency.Faction_2 = math.MinInt64 }, errcode.InvalidArgument, "currency.faction_2"},
+		"item without id":     {func(c *rpgv1.Character) { c.Items = items("a", "") }, errcode.InvalidArgument, "items"},
+		"an item twice":       {func(c *rpgv1.Character) { c.Items = items("a", "b", "a") }, errcode.AlreadyExists, "items"},
 		"all it can carry":    {func(c *rpgv1.Character) { c.Items = numbered(logic.MaxItems) }, 0, ""},
-		"more than that":      {func(c *rpgv1.Character) { c.Items = numbered(logic.MaxItems + 1) }, txn.CodeFailedPrecondition, "items"},
+		"more than that":      {func(c *rpgv1.Character) { c.Items = numbered(logic.MaxItems + 1) }, errcode.FailedPrecondition, "items"},
 		"as much as there is": {func(c *rpgv1.Character) { c.Currency.Gold = math.MaxInt64 }, 0, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -92,13 +92,13 @@ func TestDebit(t *testing.T) {
 		_, err := rules.DebitFunds(none, proto.CloneOf(c), in)
 		return err
 	}
-	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 1}}), txn.CodeFailedPrecondition, "currency.gold", "c1", "0 gold, not 1")
+	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 1}}), errcode.FailedPrecondition, "currency.gold", "c1", "0 gold, not 1")
 	// Each kind is checked by itself: plenty of one does not pay for another.
-	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), txn.CodeFailedPrecondition, "currency.faction_1")
-	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: 3}}), txn.CodeFailedPrecondition, "currency.faction_2")
-	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: -1}}), txn.CodeInvalidArgument, "currency.faction_2", "-1")
-	refused(t, debit(&rpgv1.Funds{Items: items("hat")}), txn.CodeFailedPrecondition, "items", "hat")
-	refused(t, debit(&rpgv1.Funds{Items: items("boot", "boot")}), txn.CodeFailedPrecondition, "items", "boot")
+	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), errcode.FailedPrecondition, "currency.faction_1")
+	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: 3}}), errcode.FailedPrecondition, "currency.faction_2")
+	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: -1}}), errcode.InvalidArgument, "currency.faction_2", "-1")
+	refused(t, debit(&rpgv1.Funds{Items: items("hat")}), errcode.FailedPrecondition, "items", "hat")
+	refused(t, debit(&rpgv1.Funds{Items: items("boot", "boot")}), errcode.FailedPrecondition, "items", "boot")
 	refused(t, debit(&rpgv1.Funds{}), 0, "")
 }
 
@@ -120,11 +120,11 @@ func TestCredit(t *testing.T) {
 				_, err := add(none, proto.CloneOf(c), in)
 				return err
 			}
-			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: -1}}), txn.CodeInvalidArgument, "currency.gold")
-			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), txn.CodeFailedPrecondition, "currency.faction_1", "c1")
-			refused(t, credit(&rpgv1.Funds{Items: items("hat")}), txn.CodeAlreadyExists, "items", "hat")
-			refused(t, credit(&rpgv1.Funds{Items: []*rpgv1.Item{{Description: "nameless"}}}), txn.CodeInvalidArgument, "items")
-			refused(t, credit(&rpgv1.Funds{Items: numbered(logic.MaxItems)}), txn.CodeFailedPrecondition, "items")
+			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: -1}}), errcode.InvalidArgument, "currency.gold")
+			refused(t, credit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), errcode.FailedPrecondition, "currency.faction_1", "c1")
+			refused(t, credit(&rpgv1.Funds{Items: items("hat")}), errcode.AlreadyExists, "items", "hat")
+			refused(t, credit(&rpgv1.Funds{Items: []*rpgv1.Item{{Description: "nameless"}}}), errcode.InvalidArgument, "items")
+			refused(t, credit(&rpgv1.Funds{Items: numbered(logic.MaxItems)}), errcode.FailedPrecondition, "items")
 			refused(t, credit(&rpgv1.Funds{}), 0, "")
 		})
 	}

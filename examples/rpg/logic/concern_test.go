@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // The commands as a processor runs them: with the provided commands, the rules,
@@ -30,13 +30,13 @@ func TestCharacterCommands(t *testing.T) {
 		Becomes(brock(6)).
 		Returns(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 4}, Items: items("sword")})
 	concerntest.Run(t, given, rpgv1.CharacterDebitFunds("brock", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 11}})).
-		Refused(txn.CodeFailedPrecondition, "10 gold, not 11").About("currency.gold")
+		Refused(errcode.FailedPrecondition, "10 gold, not 11").About("currency.gold")
 	concerntest.Run(t, given, rpgv1.CharacterFund("brock", &rpgv1.Funds{Items: items("sword")})).
-		Refused(txn.CodeAlreadyExists, "sword").About("items")
+		Refused(errcode.AlreadyExists, "sword").About("items")
 	concerntest.Run(t, given, rpgv1.CharacterUpdate(&rpgv1.Character{Id: "brock"}, "fullname")).
-		Refused(txn.CodeInvalidArgument).About("fullname")
+		Refused(errcode.InvalidArgument).About("fullname")
 	concerntest.Run(t, characters, rpgv1.CharacterFund("brock", &rpgv1.Funds{})).
-		Refused(txn.CodeNotFound)
+		Refused(errcode.NotFound)
 }
 
 func TestPlayerCommands(t *testing.T) {
@@ -53,11 +53,11 @@ func TestPlayerCommands(t *testing.T) {
 	concerntest.Run(t, players, rpgv1.PlayerCreate(loud)).Becomes(loud).Takes("player_username", "anna01")
 
 	busy := given.WithChild(rpgv1.CharacterConcern, "brock", &rpgv1.Character{Id: "brock", Fullname: "Brock"})
-	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Refused(txn.CodeFailedPrecondition, "1 in number")
+	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Refused(errcode.FailedPrecondition, "1 in number")
 	concerntest.Run(t, busy, rpgv1.PlayerShow("anna", &emptypb.Empty{})).Unchanged().
 		Returns(&rpgv1.PlayerView{Id: "anna", Username: "anna01", Characters: []*rpgv1.CharacterSummary{{Id: "brock", Fullname: "Brock"}}})
 	one := busy.WithConfig(limits, &rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1})
 	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "thora"})).
-		Refused(txn.CodeFailedPrecondition, "max_characters_per_player is 1").About("player_id")
+		Refused(errcode.FailedPrecondition, "max_characters_per_player is 1").About("player_id")
 	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "brock"})).Unchanged()
 }

@@ -9,6 +9,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // MaxNameBytes is the longest username and full name, in bytes.
@@ -41,7 +43,7 @@ func (Player) ValidateDelete(ctx concern.Context, before *rpgv1.Player) error {
 		return err
 	}
 	if n := len(characters); n > 0 {
-		return txn.Errorf(txn.CodeFailedPrecondition, "player %q has characters, %d in number; delete them first, or give them to another player",
+		return txn.Errorf(errcode.FailedPrecondition, "player %q has characters, %d in number; delete them first, or give them to another player",
 			before.GetId(), n)
 	}
 	return nil
@@ -71,8 +73,8 @@ func (Player) AddCharacter(ctx concern.Context, p *rpgv1.Player, in *rpgv1.Chara
 		return p, nil
 	}
 	if most := maxCharacters(ctx, p); len(characters) >= most {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "player %q has characters, %d in number; its limit max_characters_per_player is %d",
-			p.GetId(), len(characters), most).With(txn.DetailField, "player_id")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q has characters, %d in number; its limit max_characters_per_player is %d",
+			p.GetId(), len(characters), most).With(errdetail.Field, "player_id")
 	}
 	return p, nil
 }
@@ -90,10 +92,10 @@ func maxCharacters(ctx concern.Context, p *rpgv1.Player) int {
 func checkName(field, name string) error {
 	switch {
 	case strings.TrimSpace(name) == "":
-		return txn.Errorf(txn.CodeInvalidArgument, "%s is missing", field).With(txn.DetailField, field)
+		return txn.Errorf(errcode.InvalidArgument, "%s is missing", field).With(errdetail.Field, field)
 	case len(name) > MaxNameBytes:
-		return txn.Errorf(txn.CodeInvalidArgument, "%s has %d bytes; at most %d are allowed", field, len(name), MaxNameBytes).
-			With(txn.DetailField, field)
+		return txn.Errorf(errcode.InvalidArgument, "%s has %d bytes; at most %d are allowed", field, len(name), MaxNameBytes).
+			With(errdetail.Field, field)
 	}
 	return nil
 }

@@ -13,10 +13,12 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // refused checks the code of an error and what it names.
-func refused(t *testing.T, err error, code txn.Code, field string, words ...string) {
+func refused(t *testing.T, err error, code errcode.Code, field string, words ...string) {
 	t.Helper()
 	if code == 0 {
 		if err != nil {
@@ -29,8 +31,8 @@ func refused(t *testing.T, err error, code txn.Code, field string, words ...stri
 		return
 	}
 	e := txn.AsError(err)
-	if e.Code != code || e.Details[txn.DetailField] != field {
-		t.Errorf("%v with field %q, want %v with %q: %v", e.Code, e.Details[txn.DetailField], code, field, err)
+	if e.Code != code || e.Details[errdetail.Field] != field {
+		t.Errorf("%v with field %q, want %v with %q: %v", e.Code, e.Details[errdetail.Field], code, field, err)
 	}
 	for _, w := range words {
 		if !strings.Contains(e.Message, w) {
@@ -42,14 +44,14 @@ func refused(t *testing.T, err error, code txn.Code, field string, words ...stri
 func TestPlayer(t *testing.T) {
 	for _, c := range []struct {
 		username string
-		code     txn.Code
+		code     errcode.Code
 	}{
 		{"brock01", 0},
 		{strings.Repeat("x", logic.MaxNameBytes), 0},
-		{strings.Repeat("x", logic.MaxNameBytes+1), txn.CodeInvalidArgument},
-		{strings.Repeat("ü", logic.MaxNameBytes/2+1), txn.CodeInvalidArgument},
-		{"", txn.CodeInvalidArgument},
-		{" \t\u2003", txn.CodeInvalidArgument},
+		{strings.Repeat("x", logic.MaxNameBytes+1), errcode.InvalidArgument},
+		{strings.Repeat("ü", logic.MaxNameBytes/2+1), errcode.InvalidArgument},
+		{"", errcode.InvalidArgument},
+		{" \t\u2003", errcode.InvalidArgument},
 	} {
 		p := &rpgv1.Player{Id: "p", Username: c.username}
 		refused(t, logic.Player{}.ValidateCreate(concern.Context{}, p), c.code, "username")
@@ -87,7 +89,7 @@ func TestPlayerShowsCharacters(t *testing.T) {
 
 func TestPlayerWithCharactersIsKept(t *testing.T) {
 	refused(t, logic.Player{}.ValidateDelete(with(0), &rpgv1.Player{Id: "p"}), 0, "")
-	refused(t, logic.Player{}.ValidateDelete(with(3), &rpgv1.Player{Id: "p"}), txn.CodeFailedPrecondition, "", `"p"`, "3")
+	refused(t, logic.Player{}.ValidateDelete(with(3), &rpgv1.Player{Id: "p"}), errcode.FailedPrecondition, "", `"p"`, "3")
 }
 
 func TestLimitOfCharacters(t *testing.T) {
@@ -121,8 +123,8 @@ func TestLimitOfCharacters(t *testing.T) {
 				return err
 			}
 			refused(t, add(c.most-1, "new"), 0, "")
-			refused(t, add(c.most, "new"), txn.CodeFailedPrecondition, "player_id", "max_characters_per_player", fmt.Sprint(c.most))
-			refused(t, add(c.most+1, "new"), txn.CodeFailedPrecondition, "player_id")
+			refused(t, add(c.most, "new"), errcode.FailedPrecondition, "player_id", "max_characters_per_player", fmt.Sprint(c.most))
+			refused(t, add(c.most+1, "new"), errcode.FailedPrecondition, "player_id")
 			refused(t, add(c.most, "c00"), 0, "") // is there already
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // database is a database that is read directly, with SQL.
@@ -44,7 +45,7 @@ func openAll(cfg Config) ([]*database, func(), error) {
 		if err != nil {
 			closeAll()
 			code := platform.ExitRefused
-			if txn.CodeOf(err) == txn.CodeUnavailable {
+			if txn.CodeOf(err) == errcode.Unavailable {
 				code = platform.ExitUnavailable
 			}
 			return nil, nil, &platform.ExitError{Code: code, Err: fmt.Errorf("database %s: %w", d.Name, err)}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // tally contains the counts of one runner, or of all.
@@ -71,7 +71,7 @@ func outcomeOf(err error) outcome {
 	said := false // the platform itself said something
 	for _, d := range s.Details() {
 		info, is := d.(*errdetails.ErrorInfo)
-		if is && info.GetMetadata()[txn.DetailOutcome] == txn.OutcomeUnknown {
+		if is && info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
 			return unknown
 		}
 		said = said || is

@@ -7,6 +7,7 @@ import (
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Order implements the commands of an order.
@@ -19,7 +20,7 @@ type Order struct {
 func (Order) ValidateCreate(_ concern.Context, in *shopv1.Order) error {
 	switch {
 	case len(in.GetItems()) == 0:
-		return txn.Errorf(txn.CodeFailedPrecondition, "the cart is empty")
+		return txn.Errorf(errcode.FailedPrecondition, "the cart is empty")
 	case !strings.Contains(in.GetEmail(), "@"):
 		return invalid("email", "%q is no email address", in.GetEmail())
 	}

@@ -4,6 +4,8 @@ import (
 	shopv1 "github.com/rocketcycle/rocketcycle/examples/shop/proto/shop/v1"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // The highest price in cents, and the most of one product in a cart. A total cannot overflow.
@@ -32,9 +34,9 @@ func (Product) ValidateCreate(_ concern.Context, in *shopv1.Product) error {
 func (Product) Reserve(_ concern.Context, p *shopv1.Product, in *shopv1.Item) (*shopv1.Product, error) {
 	switch {
 	case in.GetPrice() != p.GetPrice():
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s now costs %d, not %d; put it into the cart again", p.GetName(), p.GetPrice(), in.GetPrice())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s now costs %d, not %d; put it into the cart again", p.GetName(), p.GetPrice(), in.GetPrice())
 	case in.GetQuantity() > p.GetStock():
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "there are %d of %s, not %d", p.GetStock(), p.GetName(), in.GetQuantity())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "there are %d of %s, not %d", p.GetStock(), p.GetName(), in.GetQuantity())
 	}
 	p.Stock -= in.GetQuantity()
 	return p, nil
@@ -50,5 +52,5 @@ func (Product) Restock(_ concern.Context, p *shopv1.Product, in *shopv1.Item) (*
 }
 
 func invalid(field, format string, args ...any) error {
-	return txn.Errorf(txn.CodeInvalidArgument, format, args...).With(txn.DetailField, field)
+	return txn.Errorf(errcode.InvalidArgument, format, args...).With(errdetail.Field, field)
 }

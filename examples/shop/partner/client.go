@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Client calls the partners at a URL. Every request has an idempotency key: however often it is
@@ -25,7 +26,7 @@ type Charge struct {
 }
 
 // Charge charges a card and returns the number of the payment. A card that is refused has
-// txn.CodeFailedPrecondition; after any other error it is worth asking again.
+// errcode.FailedPrecondition; after any other error it is worth asking again.
 func (c Client) Charge(ctx context.Context, key string, in Charge) (payment string, err error) {
 	return c.call(ctx, http.MethodPost, "/charges", key, in)
 }
@@ -86,7 +87,7 @@ func (c Client) call(ctx context.Context, method, path, key string, in any) (id 
 	case out.Key != key: // the answer to another request, which came twice
 		return "", fmt.Errorf("%s %s: the answer is for %q, not %q", method, path, out.Key, key)
 	case out.Refused != "":
-		return "", txn.Errorf(txn.CodeFailedPrecondition, "%s", out.Refused)
+		return "", txn.Errorf(errcode.FailedPrecondition, "%s", out.Refused)
 	}
 	return out.ID, nil
 }

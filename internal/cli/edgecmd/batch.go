@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -269,7 +269,7 @@ func (b *batch) until(from int) int {
 // skip shows what becomes of the items that are not sent.
 func (b *batch) skip(from int) error {
 	st, err := status.New(codes.Aborted, "not sent, since a request before it failed; nothing was done").
-		WithDetails(&errdetails.ErrorInfo{Reason: edge.ReasonNotRun, Domain: edge.ErrorDomain})
+		WithDetails(&errdetails.ErrorInfo{Reason: errreason.NotRun, Domain: errreason.Domain})
 	if err != nil {
 		return err
 	}

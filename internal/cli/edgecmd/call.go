@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
 // address says where the edge is: flag, variable, one nearby, default. There may be
@@ -107,7 +107,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 		return err
 	}
 	if flags.Lookup("timeout") == nil {
-		opts.timeout = txn.DefaultTimeout // of a stream, which has no end
+		opts.timeout = protocol.DefaultTimeout // of a stream, which has no end
 	} else if opts.timeout, err = flags.GetDuration("timeout"); err != nil {
 		return err
 	}

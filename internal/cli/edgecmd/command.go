@@ -17,9 +17,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // DefaultAddr is where a local edge serves gRPC.
@@ -99,7 +99,7 @@ func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 	flags, s := cmd.PersistentFlags(), &secure{}
 	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf("address of the edge, host:port; separate several with commas (default: %s, else %s%s)", cfg.env(), cfg.nearby(), cfg.DefaultAddr))
 	flags.BoolVar(&o.json, "json", false, "print the answer or the error as JSON")
-	flags.DurationVar(&o.timeout, "timeout", txn.DefaultTimeout, "how long to wait for the answer")
+	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the answer")
 	s.add(cmd, cfg)
 	return s
 }

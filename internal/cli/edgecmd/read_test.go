@@ -13,6 +13,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -44,7 +45,7 @@ func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRe
 	a := &edgev1.ReadAnswer{Key: in.GetKeys()[0]}
 	switch a.GetKey() {
 	case "late":
-		a.Error = txn.Errorf(txn.CodeDeadlineExceeded, "not applied in time").ToProto()
+		a.Error = txn.Errorf(errcode.DeadlineExceeded, "not applied in time").ToProto()
 	case "c1":
 		var err error
 		if a.Instance, err = anypb.New(&rpgv1.Character{Id: "c1", Fullname: "Brock"}); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Node is a member of the cluster.
@@ -75,7 +76,7 @@ func Open(cfg Config) (*Cluster, error) {
 	if len(cfg.Keys) > 0 {
 		keys, err := memberlist.NewKeyring(cfg.Keys, cfg.Keys[0])
 		if err != nil {
-			return nil, txn.Errorf(txn.CodeInvalidArgument, "cluster: %w", err)
+			return nil, txn.Errorf(errcode.InvalidArgument, "cluster: %w", err)
 		}
 		c.keys, m.Keyring = keys, keys
 	}
@@ -85,7 +86,7 @@ func Open(cfg Config) (*Cluster, error) {
 	m.Events, m.Alive = events{c}, guard{c}
 	list, err := memberlist.Create(m)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "cluster: cannot listen at %s: %w", cfg.Listen, err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "cluster: cannot listen at %s: %w", cfg.Listen, err)
 	}
 	c.list = list
 	if len(cfg.Join) > 0 {
@@ -97,10 +98,10 @@ func Open(cfg Config) (*Cluster, error) {
 }
 
 // Join makes this node and others known to each other. It fails with
-// CodeUnavailable if none of the addresses answers.
+// errcode.Unavailable if none of the addresses answers.
 func (c *Cluster) Join(addrs []string) error {
 	if _, err := c.list.Join(addrs); err != nil {
-		return txn.Errorf(txn.CodeUnavailable,
+		return txn.Errorf(errcode.Unavailable,
 			"cluster: none of %s could be joined; are they there, of platform %s, and do they have the same key? %w",
 			strings.Join(addrs, ", "), c.cfg.Label, err)
 	}

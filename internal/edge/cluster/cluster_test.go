@@ -13,6 +13,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -181,7 +182,7 @@ func TestForgedNodeIsRefused(t *testing.T) {
 		"no key":           {ID: "forged", Join: join},
 		"another platform": {ID: "forged", Keys: keys, Join: join, Label: "rpg.prod"},
 	} {
-		if _, err := open(t, forged); txn.CodeOf(err) != txn.CodeUnavailable {
+		if _, err := open(t, forged); txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("%s: %v", name, err)
 		}
 		if n := len(a.Nodes()); n != 1 {
@@ -243,13 +244,13 @@ func TestServe(t *testing.T) {
 		n, _ := b.Find("a")
 		return n.HTTP == "127.0.0.1:1" && n.GRPC == "127.0.0.1:2"
 	})
-	if err := a.Serve(strings.Repeat("x", 600), ""); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if err := a.Serve(strings.Repeat("x", 600), ""); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Error(err)
 	}
-	if err := a.Serve("nowhere", ""); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if err := a.Serve("nowhere", ""); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Error(err)
 	}
-	if err := b.Join([]string{"127.0.0.1:1"}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := b.Join([]string{"127.0.0.1:1"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Error(err)
 	}
 }
@@ -273,11 +274,11 @@ func TestKeysRotate(t *testing.T) {
 	for _, n := range []*Cluster{a, b, c} {
 		eventually(t, "a node was lost with the old key", func() bool { return len(n.Nodes()) == 3 })
 	}
-	if _, err := open(t, Config{ID: "late", Keys: before, Join: []string{a.Self().Addr}}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := open(t, Config{ID: "late", Keys: before, Join: []string{a.Self().Addr}}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("the old key: %v", err)
 	}
 	plain := mustOpen(t, Config{})
-	if err := plain.SetKeys(after); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if err := plain.SetKeys(after); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a node without keys: %v", err)
 	}
 }
@@ -294,12 +295,12 @@ func TestConfigIsChecked(t *testing.T) {
 		"at most 512":        {Label: "l", Role: "r", ReplicaSets: []string{strings.Repeat("x", 600)}},
 		"the label has 300 ": {Label: strings.Repeat("l", 300), Role: "r"},
 	} {
-		if _, err := Open(cfg); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := Open(cfg); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", want, err)
 		}
 	}
 	for _, file := range []string{"", "# nothing\n", "not base64!", "c2hvcnQ="} {
-		if _, err := ParseKeys([]byte(file)); txn.CodeOf(err) != txn.CodeInvalidArgument || strings.Contains(err.Error(), "c2hvcnQ") {
+		if _, err := ParseKeys([]byte(file)); txn.CodeOf(err) != errcode.InvalidArgument || strings.Contains(err.Error(), "c2hvcnQ") {
 			t.Errorf("%q: %v", file, err)
 		}
 	}

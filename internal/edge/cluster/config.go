@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures a Cluster.
@@ -96,7 +97,7 @@ func (c Config) Validate() error {
 		faults = append(faults, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
 	}
 	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "cluster: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "cluster: %w", err)
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // NewKey returns a new key, as a line of a key file.
@@ -37,15 +38,15 @@ func ParseKeys(file []byte) ([][]byte, error) {
 		}
 		if err != nil {
 			// Without the line itself: it may be a key.
-			return nil, txn.Errorf(txn.CodeInvalidArgument, "key file: line %d is not a key of 16, 24 or 32 bytes in base64", n)
+			return nil, txn.Errorf(errcode.InvalidArgument, "key file: line %d is not a key of 16, 24 or 32 bytes in base64", n)
 		}
 		keys = append(keys, key)
 	}
 	if err := lines.Err(); err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "key file: %w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "key file: %w", err)
 	}
 	if len(keys) == 0 {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "key file: there is no key in it")
+		return nil, txn.Errorf(errcode.InvalidArgument, "key file: there is no key in it")
 	}
 	return keys, nil
 }
@@ -54,11 +55,11 @@ func ParseKeys(file []byte) ([][]byte, error) {
 // cluster that was opened with keys.
 func (c *Cluster) SetKeys(keys [][]byte) error {
 	if c.keys == nil || len(keys) == 0 {
-		return txn.Errorf(txn.CodeFailedPrecondition, "cluster: a node changes its keys, it cannot begin or end to have some")
+		return txn.Errorf(errcode.FailedPrecondition, "cluster: a node changes its keys, it cannot begin or end to have some")
 	}
 	for _, key := range keys {
 		if err := c.keys.AddKey(key); err != nil {
-			return txn.Errorf(txn.CodeInvalidArgument, "cluster: %w", err)
+			return txn.Errorf(errcode.InvalidArgument, "cluster: %w", err)
 		}
 	}
 	if err := c.keys.UseKey(keys[0]); err != nil {

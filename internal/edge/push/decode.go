@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -80,5 +81,5 @@ func (e *entry) first() bool {
 func (e *entry) last() bool { return e.response != nil && !stuck(e.response) }
 
 func stuck(r *rkcyv1.Response) bool {
-	return r.GetError().GetDetails()[txn.DetailSaga] == txn.SagaStuck
+	return r.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck
 }

@@ -13,8 +13,11 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -109,7 +112,7 @@ func parsePosition(p Partition, text string) (offset int64, ok bool, err error) 
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
-		return 0, false, txn.Errorf(txn.CodeInvalidArgument, "after: %q is not a position", text)
+		return 0, false, txn.Errorf(errcode.InvalidArgument, "after: %q is not a position", text)
 	}
 	return offset, text == position(p, offset), nil
 }
@@ -189,7 +192,7 @@ func (h *instances) change(concern string, r Record) *change {
 	e := &edgev1.InstanceEvent{
 		Kind: edgev1.InstanceEvent_CHANGED, Position: position(r.Partition, r.Offset), Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
 	}
-	if id, err := txn.IDFromBytes(m.GetTxnId()); err == nil {
+	if id, err := protocol.IDFromBytes(m.GetTxnId()); err == nil {
 		e.TxnId = id.String()
 	}
 	c := &change{offset: r.Offset, version: e.GetVersion(), deleted: e.GetVersion() == 0, position: e.GetPosition(), brief: edge.Prepare(e)}
@@ -226,7 +229,7 @@ func (h *instances) refresh() {
 }
 
 func movedAway() error {
-	return refusal(codes.Unavailable, edge.ReasonReconnect, "the instance has moved to other partitions; subscribe again")
+	return refusal(codes.Unavailable, errreason.Reconnect, "the instance has moved to other partitions; subscribe again")
 }
 
 // join makes a subscriber of an instance. What is written from the offset on, which
@@ -259,7 +262,7 @@ func (h *instances) join(ctx context.Context, concern string, at address) (*topi
 	if _, reading := h.next[at.Partition]; !reading {
 		if end < 0 { // it was read a moment ago
 			h.drop(t)
-			return nil, nil, 0, txn.Errorf(txn.CodeUnavailable, "the log was just let go of; try again")
+			return nil, nil, 0, txn.Errorf(errcode.Unavailable, "the log was just let go of; try again")
 		}
 		h.next[at.Partition] = end
 		h.kick()

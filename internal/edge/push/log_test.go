@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -128,7 +129,7 @@ func (l *fakeLog) Changes(concern, _ string) (push.Partition, error) {
 	}
 	defer l.mu.Unlock()
 	if concern != "a" {
-		return push.Partition{}, txn.Errorf(txn.CodeUnimplemented, "no Concern %q", concern)
+		return push.Partition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
 	}
 	return l.storage, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -80,7 +81,7 @@ func (s *Service) started() (*hubs, error) {
 	if h := s.hubs.Load(); h != nil {
 		return h, nil
 	}
-	return nil, txn.Errorf(txn.CodeUnavailable, "the edge is starting; try again")
+	return nil, txn.Errorf(errcode.Unavailable, "the edge is starting; try again")
 }
 
 // Service returns what an edge serves.

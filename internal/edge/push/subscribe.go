@@ -5,8 +5,10 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -17,7 +19,7 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return err
 	}
 	if edgev1.SubscribeRequest_Content_name[int32(in.GetContent())] == "" {
-		return txn.Errorf(txn.CodeInvalidArgument, "content %d is not known", in.GetContent())
+		return txn.Errorf(errcode.InvalidArgument, "content %d is not known", in.GetContent())
 	}
 	at := address{key: in.GetKey()}
 	if at.Partition, err = s.partition(h, in); err != nil {
@@ -28,10 +30,10 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 
 func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (Partition, error) {
 	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
-		return Partition{}, txn.Errorf(txn.CodeUnimplemented, "there is no Concern %q", in.GetConcern())
+		return Partition{}, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", in.GetConcern())
 	}
-	if err := txn.CheckKey(in.GetKey()); err != nil {
-		return Partition{}, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+	if err := txnplan.CheckKey(in.GetKey()); err != nil {
+		return Partition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -331,7 +332,7 @@ func TestSubscribeRefused(t *testing.T) {
 	close(log.moved)
 	log.moved = make(chan struct{})
 	log.mu.Unlock()
-	w.ends(codes.Unavailable, edge.ReasonReconnect)
+	w.ends(codes.Unavailable, errreason.Reconnect)
 	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position}).ends(codes.OutOfRange, push.ReasonPositionExpired)
 	w = ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k"})
 	w.want("CURRENT 0")
@@ -354,7 +355,7 @@ func TestSubscribeMoved(t *testing.T) {
 		notice := log.move()
 		other := ask("l") // in a partition that was not read
 		other.want("CURRENT 0")
-		first.ends(codes.Unavailable, edge.ReasonReconnect)
+		first.ends(codes.Unavailable, errreason.Reconnect)
 		notice()
 
 		// Its client takes nothing, so the partition is read on.
@@ -365,9 +366,9 @@ func TestSubscribeMoved(t *testing.T) {
 			synctest.Wait()
 		}
 		late := ask("m")
-		late.ends(codes.Unavailable, edge.ReasonReconnect)
+		late.ends(codes.Unavailable, errreason.Reconnect)
 		other.want("CHANGED 1")
-		other.ends(codes.Unavailable, edge.ReasonReconnect)
+		other.ends(codes.Unavailable, errreason.Reconnect)
 	})
 }
 

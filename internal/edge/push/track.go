@@ -6,7 +6,9 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -93,13 +95,13 @@ func (t *track) visited(e *entry) (out []*edgev1.TransactionEvent) {
 	if len(v.GetTxn().GetSteps()) > len(t.steps) { // with what keeps values unique
 		t.learn(v)
 	}
-	if !txn.Undoing(v) {
+	if !protocol.Undoing(v) {
 		for ; t.told < min(int(v.GetVisit()), len(t.visits)); t.told++ {
 			out = append(out, t.done(e, t.told, v.GetResults())...)
 		}
 		return out
 	}
-	at := txn.PlanIndex(v)
+	at := protocol.PlanIndex(v)
 	if t.undone < 0 {
 		for ; t.told < len(t.visits) && t.ran(t.told, v.GetResults()); t.told++ {
 			out = append(out, t.done(e, t.told, v.GetResults())...)
@@ -173,14 +175,14 @@ func (t *track) answered(e *entry) (out []*edgev1.TransactionEvent) {
 		kind = edgev1.TransactionEvent_STUCK
 	default:
 		kind = edgev1.TransactionEvent_ABORTED
-		if r.GetError().GetDetails()[txn.DetailSaga] == txn.SagaCompensated {
+		if r.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaCompensated {
 			out = t.undo(e, 0)
 		}
 	}
 	t.ended = kind != edgev1.TransactionEvent_STUCK
 	last := t.event(e, kind, steps...)
 	last.Error = r.GetError()
-	if id, err := txn.IDFromBytes(r.GetOriginalTxnId()); err == nil {
+	if id, err := protocol.IDFromBytes(r.GetOriginalTxnId()); err == nil {
 		last.OriginalTxnId = id.String()
 	}
 	return append(out, last)

@@ -9,7 +9,9 @@ import (
 
 	"google.golang.org/grpc/codes"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
@@ -148,7 +150,7 @@ func (h *transactions) refresh() {
 func (h *transactions) record(r Record) {
 	e := &remembered{Record: r, response: h.responses[r.Partition]}
 	if e.response {
-		id, err := txn.IDFromBytes(r.Key)
+		id, err := protocol.IDFromBytes(r.Key)
 		if err != nil {
 			return
 		}
@@ -303,7 +305,7 @@ func (h *transactions) from(ctx context.Context, list []Partition, at time.Time,
 	return nil
 }
 
-func away(err error) error { return txn.Errorf(txn.CodeUnavailable, "the log cannot be read: %w", err) }
+func away(err error) error { return txn.Errorf(errcode.Unavailable, "the log cannot be read: %w", err) }
 
 func tooSlow() error {
 	return refusal(codes.ResourceExhausted, "SLOW_READER", "the client takes less than there is to tell; go on from the position of the last event")

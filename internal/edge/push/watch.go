@@ -10,8 +10,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -27,7 +28,7 @@ const (
 
 // refusal is an error with a reason of its own.
 func refusal(code codes.Code, reason, message string) error {
-	st, err := status.New(code, message).WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: edge.ErrorDomain})
+	st, err := status.New(code, message).WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: errreason.Domain})
 	if err != nil {
 		return status.Error(code, message)
 	}
@@ -42,7 +43,7 @@ func parseID(text string) (txn.ID, error) {
 	}
 	const version = 7
 	if id[6]>>4 != version || time.Until(id.Time()) > skew {
-		return id, txn.Errorf(txn.CodeInvalidArgument, "%s is not the id of a transaction", id)
+		return id, txn.Errorf(errcode.InvalidArgument, "%s is not the id of a transaction", id)
 	}
 	return id, nil
 }

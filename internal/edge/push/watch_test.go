@@ -16,6 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -241,7 +243,7 @@ func TestWatchAttempts(t *testing.T) {
 	log.visit(t, 1, x.visit(2, 1, 1))
 	w.want("STEP_DONE 2.1 x@1")
 	log.visit(t, 1, x.visit(1, 2, 2)) // late
-	log.answer(t, x.answer(2, &rkcyv1.Error{Code: txn.CodeFailedPrecondition, Message: "no"}))
+	log.answer(t, x.answer(2, &rkcyv1.Error{Code: errcode.FailedPrecondition, Message: "no"}))
 	w.want("ABORTED 2.65535")
 	w.ends(codes.OK, "")
 	w = watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String(), After: 2<<16 + 1})
@@ -257,16 +259,16 @@ func TestWatchSaga(t *testing.T) {
 	w := watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()})
 	w.want("ACCEPTED 1.1 x y z", "STEP_DONE 1.2 x@1")
 	undo := x.visit(1, 4, 2) // of y
-	undo.Undo = &rkcyv1.Error{Code: txn.CodeFailedPrecondition}
+	undo.Undo = &rkcyv1.Error{Code: errcode.FailedPrecondition}
 	log.visit(t, 0, undo)
 	w.want("STEP_DONE 1.3 y@2")
 	last := x.visit(1, 5, 2)
 	last.Undo = undo.GetUndo()
 	log.visit(t, 0, last)
 	w.want("STEP_UNDONE 1.4 y")
-	log.answer(t, x.answer(1, &rkcyv1.Error{Code: txn.CodeFailedPrecondition, Details: map[string]string{txn.DetailSaga: txn.SagaStuck}}))
+	log.answer(t, x.answer(1, &rkcyv1.Error{Code: errcode.FailedPrecondition, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}}))
 	w.want("STUCK 1.5")
-	log.answer(t, x.answer(1, &rkcyv1.Error{Code: txn.CodeFailedPrecondition, Details: map[string]string{txn.DetailSaga: txn.SagaCompensated}}))
+	log.answer(t, x.answer(1, &rkcyv1.Error{Code: errcode.FailedPrecondition, Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}}))
 	w.want("STEP_UNDONE 1.6 x", "ABORTED 1.65535")
 	w.ends(codes.OK, "")
 }
@@ -419,7 +421,7 @@ func TestWatchWithoutLog(t *testing.T) {
 	w.want("STEP_DONE 1.2 x@1", "STEP_DONE 1.3 y@2", "STEP_DONE 1.4 z@3", "COMMITTED 1.65535 x@1 y@2 z@3")
 	w.ends(codes.OK, "")
 	// Not started.
-	if err := push.New(push.Config{}).Watch(&edgev1.WatchRequest{TxnId: x.id.String()}, told[edgev1.TransactionEvent]{ctx: t.Context()}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := push.New(push.Config{}).Watch(&edgev1.WatchRequest{TxnId: x.id.String()}, told[edgev1.TransactionEvent]{ctx: t.Context()}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("not started: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures a Store.
@@ -60,7 +61,7 @@ func (c Config) Validate() error {
 		faults = append(faults, fmt.Errorf("an age of %v; at least %v is needed", c.MaxAge, MinAge))
 	}
 	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "store: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "store: %w", err)
 	}
 	return nil
 }

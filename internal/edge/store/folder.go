@@ -12,8 +12,10 @@ import (
 
 	"github.com/dgraph-io/badger/v4"
 	badgeroptions "github.com/dgraph-io/badger/v4/options"
+	"github.com/dgraph-io/badger/v4/table"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // folder is where a store is: lock is held by the process that uses it, data-1 has
@@ -41,15 +43,15 @@ func options(dir string, logger *slog.Logger) badger.Options {
 // lockFolder makes a folder if it is not there, and takes it.
 func lockFolder(path string) (*folder, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "store: %w", err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
 	}
 	lock, err := os.OpenFile(filepath.Join(path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "store: %w", err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
 		_ = lock.Close()
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "store: the folder %s is in use by another process; stop it, or name another folder", path)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "store: the folder %s is in use by another process; stop it, or name another folder", path)
 	}
 	return &folder{path: path, lock: lock}, nil
 }
@@ -129,3 +131,35 @@ func (l badgerLogger) Infof(format string, args ...any) { l.say(format, args...)
 
 // Debugf implements badger.Logger.
 func (l badgerLogger) Debugf(format string, args ...any) { l.say(format, args...) }
+
+// verify reads every table of a database that is not open. The database would do
+// so in a goroutine of its own, and end the process where one is damaged.
+func verify(data string) error {
+	tables, err := filepath.Glob(filepath.Join(data, "*.sst"))
+	if err != nil {
+		return err
+	}
+	for _, file := range tables {
+		if err := verifyTable(file); err != nil {
+			return fmt.Errorf("%s: %w", filepath.Base(file), err)
+		}
+	}
+	return nil
+}
+
+func verifyTable(file string) (err error) {
+	raw, err := os.ReadFile(file)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("it cannot be read: %.200v", p)
+		}
+	}()
+	t, err := table.OpenInMemoryTable(raw, 1, &table.Options{ReadOnly: true, ChkMode: badgeroptions.OnTableAndBlockRead, Compression: badgeroptions.None})
+	if err != nil {
+		return err
+	}
+	return t.VerifyChecksum()
+}

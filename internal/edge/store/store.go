@@ -12,6 +12,7 @@ import (
 	"github.com/dgraph-io/badger/v4"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Kind tells what a value is. Kinds are on disk: their numbers stay.
@@ -64,7 +65,7 @@ type put struct {
 const queued = 4096
 
 // Open opens the store of a folder, which is made if it is not there. What
-// another process uses is refused with CodeFailedPrecondition, and so is a folder
+// another process uses is refused with errcode.FailedPrecondition, and so is a folder
 // that cannot be used. A store that is damaged is put aside, and an empty one
 // opened.
 func Open(cfg Config) (*Store, error) {
@@ -92,16 +93,16 @@ func (s *Store) open() error {
 			return nil
 		}
 		if unusable(reason) {
-			return txn.Errorf(txn.CodeFailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, reason)
+			return txn.Errorf(errcode.FailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, reason)
 		}
 	}
 	aside, err := s.dir.putAside(s.cfg.now())
 	if err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "store: %s is damaged (%w) and cannot be put aside: %w", s.cfg.Dir, reason, err)
+		return txn.Errorf(errcode.FailedPrecondition, "store: %s is damaged (%w) and cannot be put aside: %w", s.cfg.Dir, reason, err)
 	}
 	s.cfg.Logger.Warn("the store of the edge was damaged and begins anew; nothing is lost that the log does not have", "reason", reason, "aside", aside)
 	if err := s.tryOpen(); err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, err)
+		return txn.Errorf(errcode.FailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, err)
 	}
 	return nil
 }
@@ -216,7 +217,7 @@ func (s *Store) Each(kind Kind, f func(key, value []byte) bool) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return txn.Errorf(txn.CodeUnavailable, "store: it is closed")
+		return txn.Errorf(errcode.Unavailable, "store: it is closed")
 	}
 	return s.db.View(func(t *badger.Txn) error {
 		it := t.NewIterator(badger.DefaultIteratorOptions)

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // envChild makes this program write into a store until it is killed.
@@ -106,7 +107,7 @@ func TestKeepsOverRestart(t *testing.T) {
 	if _, ok := s.Get(Result, []byte("k")); ok {
 		t.Error("a closed store answers")
 	}
-	if err := s.Each(Result, nil); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := s.Each(Result, nil); txn.CodeOf(err) != errcode.Unavailable {
 		t.Error(err)
 	}
 	if err := s.Close(); err != nil {
@@ -202,7 +203,7 @@ func TestBoundedByAge(t *testing.T) {
 func TestOneProcess(t *testing.T) {
 	dir := t.TempDir()
 	open(t, Config{Dir: dir})
-	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), "another process") {
+	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "another process") {
 		t.Error(err)
 	}
 }
@@ -215,11 +216,11 @@ func TestRefusals(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		"a folder is needed": {}, "at least 1048576": {Dir: "x", MaxBytes: 1}, "at least 1s": {Dir: "x", MaxAge: 1},
 	} {
-		if _, err := Open(cfg); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := Open(cfg); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
-	if _, err := Open(Config{Dir: file}); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := Open(Config{Dir: file}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Error(err)
 	}
 }
@@ -242,7 +243,7 @@ func TestKilled(t *testing.T) {
 	}
 	line := make([]byte, 8)
 	_, err = out.Read(line)
-	if _, busy := Open(Config{Dir: dir}); txn.CodeOf(busy) != txn.CodeFailedPrecondition {
+	if _, busy := Open(Config{Dir: dir}); txn.CodeOf(busy) != errcode.FailedPrecondition {
 		t.Errorf("what a process uses was opened: %v", busy)
 	}
 	_ = cmd.Process.Kill()

@@ -14,11 +14,14 @@ import (
 	grpccredentials "google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -100,7 +103,7 @@ func (c *Client) Forget(id string) {
 
 // errAway says that a node cannot be asked now; whoever asks goes to the log.
 func errAway(id string, why any) *txn.Error {
-	return txn.Errorf(txn.CodeUnavailable, "node %s cannot be asked: %v", id, why)
+	return txn.Errorf(errcode.Unavailable, "node %s cannot be asked: %v", id, why)
 }
 
 // peer returns the connection to a node.
@@ -192,24 +195,24 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 			return nil, c.outcome(id, err)
 		}
 		if size += proto.Size(out); size > c.cfg.MaxAnswerBytes {
-			return nil, txn.Errorf(txn.CodeResourceExhausted, "the instances have more than %d bytes together; read fewer at once", c.cfg.MaxAnswerBytes)
+			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances have more than %d bytes together; read fewer at once", c.cfg.MaxAnswerBytes)
 		}
 		for _, a := range out.GetAnswers() {
 			i := int(a.GetIndex())
 			if i >= len(answers) || given[i] || a.GetInstance() == nil && a.GetError() == nil {
-				return nil, txn.Errorf(txn.CodeInternal, "node %s answers what was not asked", id)
+				return nil, txn.Errorf(errcode.Internal, "node %s answers what was not asked", id)
 			}
 			given[i] = true
 			missing--
 			if a.GetError() != nil {
-				answers[i].Err = txn.FromProto(a.GetError())
+				answers[i].Err = protocol.ErrorFromProto(a.GetError())
 			} else {
 				answers[i].Instance = a.GetInstance()
 			}
 		}
 	}
 	if missing != 0 {
-		return nil, txn.Errorf(txn.CodeInternal, "node %s left %d of %d keys out", id, missing, len(r.Keys))
+		return nil, txn.Errorf(errcode.Internal, "node %s left %d of %d keys out", id, missing, len(r.Keys))
 	}
 	return answers, c.outcome(id, nil)
 }
@@ -271,3 +274,42 @@ func (c *Client) Submit(ctx context.Context, id string, in *edgev1.TunnelSubmitR
 		}
 	}
 }
+
+// scheme is that of targets that are nodes, by id.
+const scheme = "rkcy-node"
+
+// nodes resolves the ids of nodes by what the user of the client knows now.
+type nodes struct {
+	find func(id string) (addr string, ok bool)
+}
+
+// Scheme implements resolver.Builder.
+func (nodes) Scheme() string { return scheme }
+
+// Build implements resolver.Builder.
+func (n nodes) Build(target resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions) (resolver.Resolver, error) {
+	r := nodeResolver{nodes: n, id: target.Endpoint(), conn: conn}
+	r.ResolveNow(resolver.ResolveNowOptions{})
+	return r, nil
+}
+
+type nodeResolver struct {
+	nodes
+	id   string
+	conn resolver.ClientConn
+}
+
+// ResolveNow implements resolver.Resolver. It is asked again when a connection
+// has failed.
+func (r nodeResolver) ResolveNow(resolver.ResolveNowOptions) {
+	addr, ok := r.find(r.id)
+	if !ok {
+		r.conn.ReportError(errors.New("the node is not there any more"))
+		return
+	}
+	// What it says of an error shows in the state of the connection.
+	_ = r.conn.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: addr}}})
+}
+
+// Close implements resolver.Resolver.
+func (nodeResolver) Close() {}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures both ends of a tunnel.
@@ -85,7 +86,7 @@ func (c Config) Validate() error {
 		faults = append(faults, fmt.Errorf("listen: %s is reached from other machines, which needs a certificate, its key, and the authorities of the others'", host))
 	}
 	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "tunnel: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "tunnel: %w", err)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,7 +21,7 @@ func (o owner) Read(_ context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 	for i, key := range r.Keys {
 		answers[i] = tunnel.Answer{Instance: o[key]}
 		if o[key] == nil {
-			answers[i] = tunnel.Answer{Err: txn.Errorf(txn.CodeUnavailable, "this node does not own %s %q", r.Concern, key)}
+			answers[i] = tunnel.Answer{Err: txn.Errorf(errcode.Unavailable, "this node does not own %s %q", r.Concern, key)}
 		}
 	}
 	return answers, nil
@@ -53,7 +54,7 @@ func Example() {
 	fmt.Println("version", answers[0].Instance.GetVersion())
 	fmt.Println(answers[1].Err)
 	_, err = client.Read(ctx, "node-2", tunnel.Read{Concern: "character", Keys: []string{"brock"}})
-	fmt.Println(txn.CodeName(txn.CodeOf(err)))
+	fmt.Println(errcode.Name(txn.CodeOf(err)))
 
 	client.Close()
 	stop()

@@ -17,8 +17,11 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -30,7 +33,7 @@ const (
 	streamWorkers = 64
 )
 
-// Read asks for committed instances. Its fields are those of concern.Read.
+// Read asks for committed instances. Its fields are those of processor.Read.
 type Read struct {
 	Concern string
 	Keys    []string
@@ -92,7 +95,7 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 	}
 	l, err := net.Listen("tcp", cfg.Listen) //nolint:noctx // at once
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "tunnel: cannot listen at %s: %w", cfg.Listen, err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen at %s: %w", cfg.Listen, err)
 	}
 	s := &Server{cfg: cfg, handler: h, listener: l}
 	s.grpc = grpc.NewServer(grpc.Creds(creds),
@@ -153,7 +156,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 		if _, ok := errors.AsType[*txn.Error](err); ok { // another edge tells it to its client
 			told, id := txn.Withhold(err)
 			if id != "" {
-				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, txn.DetailErrorID, id, "error", err)
+				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, errdetail.ErrorID, id, "error", err)
 			}
 			err = told
 		}
@@ -166,9 +169,9 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingServer[edgev1.TunnelReadResponse]) error {
 	r := Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: in.GetSession()}
 	for _, raw := range in.GetAfter() {
-		id, err := txn.IDFromBytes(raw)
+		id, err := protocol.IDFromBytes(raw)
 		if err != nil {
-			return txn.Errorf(txn.CodeInvalidArgument, "after: %w", err)
+			return txn.Errorf(errcode.InvalidArgument, "after: %w", err)
 		}
 		r.After = append(r.After, id)
 	}
@@ -184,7 +187,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 		return err
 	}
 	if len(answers) != len(r.Keys) {
-		return txn.Errorf(txn.CodeInternal, "there are %d answers for %d keys", len(answers), len(r.Keys))
+		return txn.Errorf(errcode.Internal, "there are %d answers for %d keys", len(answers), len(r.Keys))
 	}
 	out, size := &edgev1.TunnelReadResponse{}, 0
 	for i, a := range answers {
@@ -209,9 +212,9 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 
 // Result implements edgev1.TunnelServiceServer.
 func (s *Server) Result(in *edgev1.TunnelResultRequest, stream grpc.ServerStreamingServer[edgev1.TunnelResultResponse]) error {
-	id, err := txn.IDFromBytes(in.GetTxnId())
+	id, err := protocol.IDFromBytes(in.GetTxnId())
 	if err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	known := func() error { return stream.Send(&edgev1.TunnelResultResponse{}) }
 	response, err := s.handler.Result(stream.Context(), id, in.GetWait(), known)

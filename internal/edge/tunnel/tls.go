@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // identity is the node's certificate, and whom it trusts; nil without TLS.
@@ -40,7 +41,7 @@ func (c Config) identity() (*identity, error) {
 		return &credentials{own: own, pool: pool}, nil
 	})
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "tunnel: TLS: %w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "tunnel: TLS: %w", err)
 	}
 	return &identity{name: c.Name, files: files}, nil
 }

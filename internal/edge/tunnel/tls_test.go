@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/devtls"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // authority signs certificates of nodes.
@@ -61,7 +62,7 @@ func TestOnlyNodesCall(t *testing.T) {
 		"signed by another one": mixed,
 		"another platform":      other,
 	} {
-		if err := ask(cfg, "a"); txn.CodeOf(err) != txn.CodeUnavailable {
+		if err := ask(cfg, "a"); txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -76,19 +77,19 @@ func TestOnlyNodesCall(t *testing.T) {
 	id.name = "rpg.test" // trusts the server, and shows one of rpg.prod
 	impostor := dial(t, ours.node("again", "rpg.test"), d)
 	impostor.creds = newTLS(id)
-	if _, err := impostor.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != txn.CodeUnavailable || asked != 1 {
+	if _, err := impostor.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {
 		t.Errorf("a node of another platform calls: %v", err)
 	}
 	for name, cfg := range map[string]Config{"plain": {}, "prod": ours.node("prod", "rpg.prod"), "theirs": theirs.node("server", "rpg.test")} {
 		addr, _ := serve(t, cfg, h)
 		d.Store(name, addr)
-		if err := ask(ours.node("client", "rpg.test"), name); txn.CodeOf(err) != txn.CodeUnavailable || asked != 1 {
+		if err := ask(ours.node("client", "rpg.test"), name); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {
 			t.Errorf("%s was called: %v", name, err)
 		}
 	}
 	wrong := ours.node("wrong", "rpg.test")
 	wrong.Name = "rpg.dev"
-	if _, err := Listen(wrong, h); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), "needs the DNS name rpg.dev") {
+	if _, err := Listen(wrong, h); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "needs the DNS name rpg.dev") {
 		t.Errorf("a certificate of another name: %v", err)
 	}
 }

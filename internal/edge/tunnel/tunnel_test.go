@@ -14,7 +14,9 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -110,10 +112,10 @@ func TestRead(t *testing.T) {
 	addr, _ := serve(t, Config{}, fake{read: func(_ context.Context, r Read) ([]Answer, error) {
 		asked = r
 		if r.Concern == "nothing" {
-			return nil, txn.Errorf(txn.CodeUnimplemented, "no such Concern")
+			return nil, txn.Errorf(errcode.Unimplemented, "no such Concern")
 		}
 		out := found(r.Keys)
-		out[1] = Answer{Err: txn.Errorf(txn.CodeUnavailable, "not mine").With("not_owner", "true")}
+		out[1] = Answer{Err: txn.Errorf(errcode.Unavailable, "not mine").With("not_owner", "true")}
 		out[2] = Answer{Instance: &rkcyv1.Instance{}}
 		for i := 3; i < len(out); i++ {
 			out[i].Instance.Value = large
@@ -134,7 +136,7 @@ func TestRead(t *testing.T) {
 	if string(got[0].Instance.GetValue()) != "k0" || got[0].Instance.GetVersion() != 1 || got[2].Instance.GetVersion() != 0 {
 		t.Errorf("%v", got[:3])
 	}
-	if e := txn.AsError(got[1].Err); e.Code != txn.CodeUnavailable || e.Details["not_owner"] != "true" {
+	if e := txn.AsError(got[1].Err); e.Code != errcode.Unavailable || e.Details["not_owner"] != "true" {
 		t.Errorf("%v", got[1].Err)
 	}
 	for _, a := range got[3:] {
@@ -142,17 +144,17 @@ func TestRead(t *testing.T) {
 			t.Error("a large instance did not arrive")
 		}
 	}
-	if _, err := c.Read(within(t), "a", Read{Concern: "nothing", Keys: keys}); txn.CodeOf(err) != txn.CodeUnimplemented {
+	if _, err := c.Read(within(t), "a", Read{Concern: "nothing", Keys: keys}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
-	if _, err := c.Read(within(t), "b", Read{Keys: keys}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := c.Read(within(t), "b", Read{Keys: keys}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("a node that there is not: %v", err)
 	}
 	small := dial(t, Config{MaxAnswerBytes: 2 << 20}, d)
-	if _, err := small.Read(within(t), "a", Read{Concern: "character", Keys: keys}); txn.CodeOf(err) != txn.CodeResourceExhausted {
+	if _, err := small.Read(within(t), "a", Read{Concern: "character", Keys: keys}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("more than is taken in: %v", err)
 	}
-	if _, err := c.Read(within(t), "a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != txn.CodeResourceExhausted {
+	if _, err := c.Read(within(t), "a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("a request that is too large: %v", err)
 	}
 }
@@ -209,7 +211,7 @@ func TestSubmit(t *testing.T) {
 		case "mine":
 			return [][]byte{large, {1}, large}, false, nil
 		case "slow":
-			return nil, false, txn.Errorf(txn.CodeUnavailable, "the owner does not answer")
+			return nil, false, txn.Errorf(errcode.Unavailable, "the owner does not answer")
 		}
 		return nil, true, nil
 	}})
@@ -253,11 +255,11 @@ func TestSilentNode(t *testing.T) {
 		_, err := c.Read(ctx, "a", Read{Keys: []string{"k"}})
 		return err
 	}
-	if err := ask(100 * time.Millisecond); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := ask(100 * time.Millisecond); txn.CodeOf(err) != errcode.Unavailable {
 		t.Fatal(err)
 	}
 	silent.Store(false)
-	if err := ask(time.Minute); txn.CodeOf(err) != txn.CodeUnavailable || !strings.Contains(err.Error(), "a moment ago") {
+	if err := ask(time.Minute); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "a moment ago") {
 		t.Errorf("it was asked again at once: %v", err)
 	}
 	for ctx := within(t); ask(time.Minute) != nil; {
@@ -292,11 +294,11 @@ func TestWaitEndsInTime(t *testing.T) {
 		if at, ok := ctx.Deadline(); !ok || !at.Before(last) {
 			t.Errorf("it may wait until %v, and the caller waits until %v", at, last)
 		}
-		return []Answer{{Err: txn.Errorf(txn.CodeDeadlineExceeded, "not applied in time")}}, nil
+		return []Answer{{Err: txn.Errorf(errcode.DeadlineExceeded, "not applied in time")}}, nil
 	}}}
 	stream := &heard{ctx: ctx}
 	err := s.Read(&edgev1.TunnelReadRequest{Keys: []string{"k"}}, stream)
-	if err != nil || len(stream.got) != 1 || txn.CodeOf(txn.FromProto(stream.got[0].GetError())) != txn.CodeDeadlineExceeded {
+	if err != nil || len(stream.got) != 1 || txn.CodeOf(protocol.ErrorFromProto(stream.got[0].GetError())) != errcode.DeadlineExceeded {
 		t.Errorf("%v, %v", stream.got, err)
 	}
 }
@@ -316,7 +318,7 @@ func TestReconnect(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop()
-	if err := ask(); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := ask(); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("a node that is down: %v", err)
 	}
 	addr, _ = serve(t, Config{}, h)
@@ -333,7 +335,7 @@ func TestReconnect(t *testing.T) {
 		t.Errorf("after it was forgotten: %v", err)
 	}
 	c.Close()
-	if err := ask(); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := ask(); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("after Close: %v", err)
 	}
 }
@@ -361,7 +363,7 @@ func TestServerIsBounded(t *testing.T) {
 		done <- err
 	}()
 	<-entered
-	if _, err := two.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != txn.CodeResourceExhausted {
+	if _, err := two.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("one more than may be: %v", err)
 	}
 	close(release)
@@ -369,7 +371,7 @@ func TestServerIsBounded(t *testing.T) {
 		t.Error(err)
 	}
 	for _, concern := range []string{"panic", "short"} {
-		if _, err := two.Read(within(t), "a", Read{Concern: concern, Keys: []string{"k"}}); txn.CodeOf(err) != txn.CodeInternal {
+		if _, err := two.Read(within(t), "a", Read{Concern: concern, Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Internal {
 			t.Errorf("%s: %v", concern, err)
 		}
 	}
@@ -407,7 +409,7 @@ func TestClientChecksAnswers(t *testing.T) {
 		"nothing":  {{Index: 0}, {Index: 1, Instance: one}},
 	} {
 		lies.answers = answers
-		if got, err := c.Read(within(t), "a", Read{Keys: []string{"k", "l"}}); txn.CodeOf(err) != txn.CodeInternal {
+		if got, err := c.Read(within(t), "a", Read{Keys: []string{"k", "l"}}); txn.CodeOf(err) != errcode.Internal {
 			t.Errorf("%s: %v, %v", name, got, err)
 		}
 	}
@@ -427,18 +429,18 @@ func TestConfig(t *testing.T) {
 			func() error { _, err := Listen(cfg, fake{}); return err },
 			func() error { _, err := NewClient(cfg, (&directory{}).find); return err },
 		} {
-			if err := open(); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), want) {
+			if err := open(); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v", want, err)
 			}
 		}
 	}
 	addr, _ := serve(t, Config{}, fake{})
-	if _, err := Listen(Config{Name: "n", Listen: addr}, fake{}); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := Listen(Config{Name: "n", Listen: addr}, fake{}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("an address that is taken: %v", err)
 	}
 	d := &directory{}
 	d.Store("far", "192.0.2.1:1")
-	if _, err := dial(t, Config{}, d).Read(within(t), "far", Read{}); txn.CodeOf(err) != txn.CodeUnavailable || !strings.Contains(err.Error(), "no certificate") {
+	if _, err := dial(t, Config{}, d).Read(within(t), "far", Read{}); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "no certificate") {
 		t.Errorf("another machine, in plain text: %v", err)
 	}
 	s, err := Listen(Config{Name: "n"}, fake{})

@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 )
 
 // Config configures a Journal.
 type Config struct {
 	Log    kafka.Config
-	Router *registry.Router
+	Router *topology.Router
 	// History is how far back a journal that begins to read looks. Default 1 h,
 	// which is how long answers are kept.
 	History time.Duration

@@ -6,6 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -53,7 +54,7 @@ type entry struct {
 // state puts together what is known. The order in which records of several
 // partitions were seen has no influence.
 func (e *entry) state() string {
-	stuck := e.err.GetDetails()[txn.DetailSaga] == txn.SagaStuck
+	stuck := e.err.GetDetails()[errdetail.Saga] == errdetail.SagaStuck
 	switch {
 	case e.answered && e.err == nil:
 		return admin.StateCommitted

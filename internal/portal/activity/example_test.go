@@ -7,20 +7,22 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
 // Serves what there was lately on a platform that runs on local brokers.
 func Example() {
-	_ = func(ctx context.Context, cfg registry.Config, types admin.Types, server grpc.ServiceRegistrar) error {
+	_ = func(ctx context.Context, cfg platformfile.Config, types admin.Types, server grpc.ServiceRegistrar) error {
 		log := kafka.Config{Bootstrap: "127.0.0.1:9092"}
 		version, err := registry.Current(ctx, log, cfg.Names())
 		if err != nil {
 			return err
 		}
-		journal, err := activity.NewJournal(activity.Config{Log: log, Router: registry.NewRouter(version.GetConfig())})
+		journal, err := activity.NewJournal(activity.Config{Log: log, Router: topology.NewRouter(version.GetConfig())})
 		if err != nil {
 			return err
 		}

@@ -10,8 +10,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,7 +34,7 @@ type Journal struct {
 func NewJournal(cfg Config) (*Journal, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "%w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return &Journal{cfg: cfg, wake: make(chan struct{}, 1), begun: make(chan struct{}), caught: make(chan struct{})}, nil
 }
@@ -195,13 +196,13 @@ func (j *Journal) span(ctx context.Context) (*span, error) {
 		return nil, err
 	}
 	for tp, at := range s.from {
-		_, _, _, kind, _, _ := registry.ParseTopic(tp.Topic)
+		_, _, _, kind, _, _ := topology.ParseTopic(tp.Topic)
 		switch least := s.until[tp] - j.cfg.MaxRecords; {
-		case kind == registry.KindState:
+		case kind == topology.KindState:
 			s.from[tp] = low[tp]
 		case least > at:
 			s.from[tp] = least
-			s.cut[tp] = kind == registry.KindResponse
+			s.cut[tp] = kind == topology.KindResponse
 		}
 	}
 	return s, nil
@@ -226,7 +227,7 @@ func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.Top
 		s.until, err = admin.EndOffsets(ctx, all)
 	}
 	if err != nil {
-		return nil, nil, txn.Errorf(txn.CodeUnavailable, "%w", err)
+		return nil, nil, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	for tp, offset := range s.from {
 		s.from[tp] = max(offset, low[tp])
@@ -283,7 +284,7 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, p
 		}
 	}
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeUnavailable, "%w", err)
+		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	return m.entries[id], nil
 }
@@ -314,7 +315,7 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 	defer admin.Close()
 	until, err := admin.OffsetsSince(ctx, slices.Collect(maps.Keys(touched)), past.Ended.Add(around))
 	if err != nil {
-		return txn.Errorf(txn.CodeUnavailable, "%w", err)
+		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	maps.DeleteFunc(s.from, func(tp kafka.TopicPartition, _ int64) bool { _, is := touched[tp]; return !is })
 	s.until = until
@@ -323,7 +324,7 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 
 // partitions returns those of the topics that tell of transactions.
 func partitions(p *rkcyv1.PlatformConfig) (all []kafka.TopicPartition) {
-	names := registry.NewNames(p)
+	names := topology.NewNames(p)
 	add := func(topic string, n int32) {
 		for i := range n {
 			all = append(all, kafka.TopicPartition{Topic: topic, Partition: i})

@@ -11,22 +11,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newJournal runs one on a platform of its own, until the test ends.
-func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *registry.Router) {
+func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *topology.Router) {
 	t.Helper()
 	log := kafkatest.Config(t)
-	file := registry.Config{File: &platformv1.File{
+	file := platformfile.Config{File: &platformv1.File{
 		Name: new(kafkatest.Name("activity")), Environment: new("test"), Kafka: &platformv1.Kafka{Bootstrap: new(log.Bootstrap)},
 		Concerns: []*platformv1.Concern{{Name: new("account"), Partitions: new(int32(2))}}, Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new("postgres://nobody@127.0.0.1/none")}}},
 	}}
-	update, err := registry.PrepareUpdate(t.Context(), log, file)
+	update, err := rollout.PrepareUpdate(t.Context(), log, file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +37,7 @@ func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *re
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Log, cfg.Router = log, registry.NewRouter(published.GetConfig())
+	cfg.Log, cfg.Router = log, topology.NewRouter(published.GetConfig())
 	j, err := NewJournal(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +52,7 @@ func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *re
 		}
 	})
 	s := &Service{}
-	if _, err := s.ListActivity(t.Context(), &adminv1.ListActivityRequest{}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := s.ListActivity(t.Context(), &adminv1.ListActivityRequest{}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before it was started: %v", err)
 	}
 	s.Start(ServiceConfig{Journal: j, Types: admin.Types{}, About: func(context.Context) *adminv1.Portal { return &adminv1.Portal{} }})
@@ -113,7 +116,7 @@ func TestIdle(t *testing.T) {
 // long; nothing is left running.
 func TestNoBroker(t *testing.T) {
 	ignore := goleak.IgnoreCurrent()
-	router := registry.NewRouter(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", EdgeSlots: 1, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 1, Generation: 1}}})
+	router := topology.NewRouter(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", EdgeSlots: 1, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 1, Generation: 1}}})
 	j, err := NewJournal(Config{Log: kafka.Config{Bootstrap: "127.0.0.1:1"}, Router: router})
 	if err != nil {
 		t.Fatal(err)
@@ -136,7 +139,7 @@ func TestNoBroker(t *testing.T) {
 
 func TestConfig(t *testing.T) {
 	_, err := NewJournal(Config{MaxTransactions: -1})
-	if txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Fatal(err)
 	}
 }

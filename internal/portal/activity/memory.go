@@ -10,7 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -76,32 +77,32 @@ func (m *memory) take(r kafka.Record) {
 		return
 	}
 	m.taken[tp] = r.Next()
-	_, _, concern, kind, _, ok := registry.ParseTopic(r.Topic)
-	if !ok || kind != registry.KindState && !m.once.Take(&r) {
+	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
+	if !ok || kind != topology.KindState && !m.once.Take(&r) {
 		return
 	}
 	switch kind { //nolint:exhaustive // others are not followed
-	case registry.KindProcess:
+	case topology.KindProcess:
 		m.process(r, concern)
-	case registry.KindState:
+	case topology.KindState:
 		m.state(r, tp)
-	case registry.KindStorage:
+	case topology.KindStorage:
 		change := &rkcyv1.Change{}
 		if proto.Unmarshal(r.Value, change) == nil {
 			m.rates.change(concern, r.Partition, r.Time)
 			m.note(change.GetTxnId(), r)
 		}
-	case registry.KindResponse:
+	case topology.KindResponse:
 		response := &rkcyv1.Response{}
 		if proto.Unmarshal(r.Value, response) == nil && response.GetPartition() == nil { // else it is of no transaction
 			m.response(r, response, tp)
 		}
-	case registry.KindError:
+	case topology.KindError:
 		q := &rkcyv1.Quarantined{}
 		if proto.Unmarshal(r.Value, q) == nil {
 			m.note(q.GetTxnId(), r)
 		}
-	case registry.KindPlatform, registry.KindConfig:
+	case topology.KindPlatform, topology.KindConfig:
 	}
 }
 
@@ -229,7 +230,7 @@ func (m *memory) response(r kafka.Record, response *rkcyv1.Response, tp kafka.To
 // note returns the entry of a transaction that a record is about, made where there
 // was none.
 func (m *memory) note(raw []byte, r kafka.Record) *entry {
-	id, err := txn.IDFromBytes(raw)
+	id, err := protocol.IDFromBytes(raw)
 	if err != nil {
 		return nil
 	}
@@ -249,7 +250,7 @@ func (m *memory) note(raw []byte, r kafka.Record) *entry {
 
 // noteKnown is for records that go to every partition.
 func (m *memory) noteKnown(raw []byte, r kafka.Record) {
-	if id, err := txn.IDFromBytes(raw); err == nil && m.entries[id] != nil {
+	if id, err := protocol.IDFromBytes(raw); err == nil && m.entries[id] != nil {
 		m.entries[id].at(r)
 	}
 }

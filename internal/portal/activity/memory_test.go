@@ -13,8 +13,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -23,14 +26,14 @@ var start = time.UnixMilli(1_700_000_000_000)
 
 // logbook writes records, each partition with offsets of its own.
 type logbook struct {
-	names   registry.Names
+	names   topology.Names
 	next    map[kafka.TopicPartition]int64
 	records []kafka.Record
 	now     time.Time
 }
 
 func newLogbook() *logbook {
-	return &logbook{names: registry.NewNames(&rkcyv1.PlatformConfig{
+	return &logbook{names: topology.NewNames(&rkcyv1.PlatformConfig{
 		Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 2, Generation: 1}},
 	}), next: map[kafka.TopicPartition]int64{}, now: start}
 }
@@ -125,7 +128,7 @@ func states(l *adminv1.ListActivityResponse) map[string]string {
 func TestStatesInAnyOrder(t *testing.T) {
 	l := newLogbook()
 	refused := &rkcyv1.Error{Code: rkcyv1.Code_CODE_FAILED_PRECONDITION, Message: "too poor"}
-	stuck := &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Message: "undo failed", Details: map[string]string{txn.DetailSaga: txn.SagaStuck}}
+	stuck := &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Message: "undo failed", Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}}
 	made := map[string]*rkcyv1.Transaction{}
 	want := map[string]string{
 		"committed": admin.StateCommitted, "refused": admin.StateRefused, "running": admin.StateRunning, "parked": admin.StateParked, "timed": admin.StateTimed, "calling": admin.StateCalling,
@@ -370,7 +373,7 @@ func TestFilter(t *testing.T) {
 	for _, r := range l.records {
 		m.take(r)
 	}
-	idOf := func(n int) string { id, _ := txn.IDFromBytes(all[n].GetId()); return id.String() }
+	idOf := func(n int) string { id, _ := protocol.IDFromBytes(all[n].GetId()); return id.String() }
 	// Now is an hour after the first.
 	for name, c := range map[string]struct {
 		in    *adminv1.ListActivityRequest
@@ -409,7 +412,7 @@ func TestFilter(t *testing.T) {
 	for name, in := range map[string]*adminv1.ListActivityRequest{
 		"state": {States: []string{"gone"}}, "size": {PageSize: 1001}, "negative": {Skip: -1}, "id": {NotAfter: "x"},
 	} {
-		if _, err := newFilter(in, start); txn.CodeOf(err) != txn.CodeInvalidArgument {
+		if _, err := newFilter(in, start); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

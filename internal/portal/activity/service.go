@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -23,7 +24,7 @@ type ServiceConfig struct {
 }
 
 // Service implements adminv1.ActivityServiceServer. Until Start it refuses every
-// request with CodeUnavailable. Safe for concurrent use.
+// request with errcode.Unavailable. Safe for concurrent use.
 type Service struct {
 	adminv1.UnimplementedActivityServiceServer
 	started atomic.Pointer[ServiceConfig]
@@ -36,7 +37,7 @@ func (s *Service) config() (*ServiceConfig, error) {
 	if cfg := s.started.Load(); cfg != nil {
 		return cfg, nil
 	}
-	return nil, txn.Errorf(txn.CodeUnavailable, "it is starting; try again")
+	return nil, txn.Errorf(errcode.Unavailable, "it is starting; try again")
 }
 
 // GetPortal implements adminv1.ActivityServiceServer.

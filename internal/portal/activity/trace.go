@@ -12,8 +12,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -59,7 +63,7 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		found.recall(past)
 	}
 	if loading && (found == nil || found.frozen == admin.StateUnknown) {
-		return nil, txn.Errorf(txn.CodeUnavailable, "the log is being read, and what was read so far does not tell what became of it; try again")
+		return nil, txn.Errorf(errcode.Unavailable, "the log is being read, and what was read so far does not tell what became of it; try again")
 	}
 	if found == nil {
 		return &adminv1.TransactionTrace{TxnId: id.String(), State: admin.StateUnknown, SubmittedMs: id.Time().UnixMilli()}, nil
@@ -95,7 +99,7 @@ func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.
 // recall takes what the history has.
 func (e *entry) recall(past *history.Ended) {
 	e.answered, e.err, e.ended, e.frozen = true, past.Answer.GetError(), past.Ended, past.State
-	e.submitted, e.attempt, e.saga = e.id.Time(), past.Answer.GetAttempts(), txn.IsSaga(past.Txn)
+	e.submitted, e.attempt, e.saga = e.id.Time(), past.Answer.GetAttempts(), txnplan.IsSaga(past.Txn)
 }
 
 type instance struct{ concern, key string }
@@ -146,7 +150,7 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 				}
 				return nil
 			}); err != nil {
-				return txn.Errorf(txn.CodeUnavailable, "%w", err)
+				return txn.Errorf(errcode.Unavailable, "%w", err)
 			}
 		}
 	}
@@ -164,14 +168,14 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 
 // take notes what a record tells of the transaction as a whole.
 func (t *tracer) take(r kafka.Record) {
-	_, _, concern, kind, _, _ := registry.ParseTopic(r.Topic)
+	_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
 	switch kind { //nolint:exhaustive // others tell nothing of it
-	case registry.KindProcess:
+	case topology.KindProcess:
 		m := &rkcyv1.ProcessRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.visit(m.GetVisit())
 		}
-	case registry.KindState:
+	case topology.KindState:
 		m := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.visit(m.GetParked().GetVisit())
@@ -179,7 +183,7 @@ func (t *tracer) take(r kafka.Record) {
 				t.calls = calls
 			}
 		}
-	case registry.KindStorage:
+	case topology.KindStorage:
 		m := &rkcyv1.Change{}
 		if proto.Unmarshal(r.Value, m) != nil {
 			return
@@ -190,12 +194,12 @@ func (t *tracer) take(r kafka.Record) {
 			own.at, own.number = first.at, first.number
 		}
 		t.changes[key] = own
-	case registry.KindResponse:
+	case topology.KindResponse:
 		m := &rkcyv1.Response{}
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.response = m
 		}
-	case registry.KindError, registry.KindPlatform, registry.KindConfig:
+	case topology.KindError, topology.KindPlatform, topology.KindConfig:
 	}
 }
 
@@ -206,8 +210,8 @@ func (t *tracer) visit(v *rkcyv1.Visit) {
 }
 
 func rank(topic string) int {
-	_, _, _, kind, _, _ := registry.ParseTopic(topic)
-	return slices.Index([]registry.Kind{registry.KindProcess, registry.KindState, registry.KindStorage, registry.KindError, registry.KindResponse}, kind)
+	_, _, _, kind, _, _ := topology.ParseTopic(topic)
+	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindError, topology.KindResponse}, kind)
 }
 
 // lookBack is how many records of the change feed are read to find what an
@@ -232,7 +236,7 @@ func (t *tracer) findBefore(ctx context.Context) error {
 				}
 				return nil
 			}); err != nil {
-				return txn.Errorf(txn.CodeUnavailable, "%w", err)
+				return txn.Errorf(errcode.Unavailable, "%w", err)
 			}
 			if c.before != nil || from == 0 {
 				break
@@ -250,7 +254,7 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 	out := &adminv1.TransactionTrace{
 		TxnId: a.GetTxnId(), State: a.GetState(), SubmittedMs: a.GetSubmittedMs(), EndedMs: a.GetEndedMs(), DeadlineMs: t.txn.GetDeadlineMs(),
 		NotBeforeMs: t.txn.GetNotBeforeMs(), Attempts: a.GetAttempts(), Saga: a.GetSaga(), Error: a.GetError(),
-		IdempotencyKey: t.txn.GetIdempotency().GetKey(), TraceId: traceID(t.txn.GetHeaders()[txn.HeaderTraceparent]), Truncated: e.lost,
+		IdempotencyKey: t.txn.GetIdempotency().GetKey(), TraceId: traceID(t.txn.GetHeaders()[txnctx.HeaderTraceparent]), Truncated: e.lost,
 		Steps: t.steps(),
 	}
 	out.Request, out.Caller = t.txn.GetRequest(), t.txn.GetCaller()
@@ -260,7 +264,7 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 	if out.Summary = admin.Summary(out); out.GetState() == admin.StateCalling {
 		out.Summary += " It calls another service: " + t.calls + "."
 	}
-	if original, err := txn.IDFromBytes(t.response.GetOriginalTxnId()); err == nil {
+	if original, err := protocol.IDFromBytes(t.response.GetOriginalTxnId()); err == nil {
 		out.OriginalTxnId = original.String()
 	}
 	decoder := admin.NewDecoder(t.cfg.Types)

@@ -8,7 +8,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -79,11 +81,11 @@ func TestTraceWithoutAnswer(t *testing.T) {
 		own := id(time.Now(), n)
 		send(router.Names().ResponseTopic(), own[:], marshal(&rkcyv1.Response{TxnId: own[:]}))
 	}
-	own, _ := txn.IDFromBytes(lost.GetId())
+	own, _ := protocol.IDFromBytes(lost.GetId())
 	in := &adminv1.TraceTransactionRequest{Id: own.String()}
 	var got *adminv1.TransactionTrace
 	for got == nil {
-		if got, err = s.TraceTransaction(t.Context(), in); err != nil && txn.CodeOf(err) != txn.CodeUnavailable {
+		if got, err = s.TraceTransaction(t.Context(), in); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			t.Fatal(err)
 		}
 	}
@@ -94,9 +96,9 @@ func TestTraceWithoutAnswer(t *testing.T) {
 	calls := transaction(time.Now(), 20, "calls")
 	waits := parked(calls, func(p *rkcyv1.Parked) { p.DueMs, p.Calling = 1, &rkcyv1.Calling{SinceMs: 1, Failed: 2, Error: "busy"} })
 	send(router.Names().StateTopic("account"), []byte("t-calls"), marshal(waits))
-	own, _ = txn.IDFromBytes(calls.GetId())
+	own, _ = protocol.IDFromBytes(calls.GetId())
 	for in.Id, got = own.String(), nil; got.GetState() != admin.StateCalling; {
-		if got, err = s.TraceTransaction(t.Context(), in); err != nil && txn.CodeOf(err) != txn.CodeUnavailable {
+		if got, err = s.TraceTransaction(t.Context(), in); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			t.Fatal(err)
 		}
 	}
@@ -109,7 +111,7 @@ func TestTraceWithoutAnswer(t *testing.T) {
 	}
 	loading := &Service{}
 	loading.Start(ServiceConfig{Journal: idle})
-	if got, err := loading.TraceTransaction(t.Context(), in); txn.CodeOf(err) != txn.CodeUnavailable {
+	if got, err := loading.TraceTransaction(t.Context(), in); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("while it loads: %v, %v", got, err)
 	}
 }

@@ -33,6 +33,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/weborigin"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config says where telemetry goes. What is empty is off.
@@ -98,7 +99,7 @@ type Provider struct {
 // Start listens, and begins to send. Close must be called.
 func Start(ctx context.Context, cfg Config) (*Provider, error) {
 	if err := cfg.Validate(); err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "telemetry: %w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "telemetry: %w", err)
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -132,7 +133,7 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 	var listen net.ListenConfig
 	listener, err := listen.Listen(ctx, "tcp", cfg.MetricsListen)
 	if err != nil {
-		return txn.Errorf(txn.CodeFailedPrecondition, "metrics address: %w; choose another one, or port 0 for a free one", err)
+		return txn.Errorf(errcode.FailedPrecondition, "metrics address: %w; choose another one, or port 0 for a free one", err)
 	}
 	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter), sdkmetric.WithResource(about), sdkmetric.WithView(requestDuration()))
 	mux := http.NewServeMux()

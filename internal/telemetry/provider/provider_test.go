@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestRefusals(t *testing.T) {
@@ -22,7 +23,7 @@ func TestRefusals(t *testing.T) {
 		"ratio -1":            {TraceRatio: -1},
 		"OTLP endpoint \"a b": {OTLPEndpoint: "a b:1"},
 	} {
-		if _, err := Start(t.Context(), cfg); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := Start(t.Context(), cfg); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", cfg, err, want)
 		}
 	}
@@ -31,7 +32,7 @@ func TestRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = p.Close(t.Context()) }()
-	if _, err := Start(t.Context(), Config{MetricsListen: p.Addr()}); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if _, err := Start(t.Context(), Config{MetricsListen: p.Addr()}); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("an address in use: %v", err)
 	}
 }

@@ -21,6 +21,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 var update = flag.Bool("update", false, "write testdata/failures")
@@ -42,7 +44,7 @@ func (r rules) Credit(_ concern.Context, a *account.Account, in *account.Amount)
 func (rules) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
 	a.Balance -= in.GetValue()
 	if a.Balance < 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s has too little", a.GetId()).With(txn.DetailField, "balance")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has too little", a.GetId()).With(errdetail.Field, "balance")
 	}
 	return a, nil
 }
@@ -59,12 +61,12 @@ func alice(balance int64) *account.Account { return &account.Account{Id: "alice"
 func TestRun(t *testing.T) {
 	given := accounts.Given(alice(10))
 	concerntest.Run(t, given, account.AccountDebit("alice", amount(3))).Becomes(alice(7)).Returns(alice(7)).Ok()
-	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Refused(txn.CodeFailedPrecondition, "alice", "too little").About("balance")
+	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Refused(errcode.FailedPrecondition, "alice", "too little").About("balance")
 	concerntest.Run(t, given, account.AccountRead("alice")).Returns(alice(10)).Unchanged()
 	concerntest.Run(t, given, account.AccountDelete("alice")).Gone()
-	concerntest.Run(t, given, account.AccountCreate(alice(1))).Refused(txn.CodeAlreadyExists)
-	concerntest.Run(t, given, account.AccountCredit("alice", amount(13))).Refused(txn.CodeInternal, "panicked")
-	concerntest.Run(t, accounts, account.AccountDebit("alice", amount(0))).Refused(txn.CodeNotFound)
+	concerntest.Run(t, given, account.AccountCreate(alice(1))).Refused(errcode.AlreadyExists)
+	concerntest.Run(t, given, account.AccountCredit("alice", amount(13))).Refused(errcode.Internal, "panicked")
+	concerntest.Run(t, accounts, account.AccountDebit("alice", amount(0))).Refused(errcode.NotFound)
 	concerntest.Run(t, accounts, account.AccountCreate(alice(1))).Becomes(alice(1))
 }
 
@@ -148,8 +150,8 @@ func TestFailures(t *testing.T) {
 		"gone":            func(t testing.TB) { concerntest.Run(t, given, debit).Gone() },
 		"unchanged":       func(t testing.TB) { concerntest.Run(t, given, debit).Unchanged() },
 		"refused":         func(t testing.TB) { concerntest.Run(t, given, tooMuch).Becomes(alice(0)) },
-		"not refused":     func(t testing.TB) { concerntest.Run(t, given, debit).Refused(txn.CodeFailedPrecondition) },
-		"other code":      func(t testing.TB) { concerntest.Run(t, given, tooMuch).Refused(txn.CodeNotFound, "no word") },
+		"not refused":     func(t testing.TB) { concerntest.Run(t, given, debit).Refused(errcode.FailedPrecondition) },
+		"other code":      func(t testing.TB) { concerntest.Run(t, given, tooMuch).Refused(errcode.NotFound, "no word") },
 		"other field":     func(t testing.TB) { concerntest.Run(t, given, tooMuch).About("value") },
 		"not taken": func(t testing.TB) {
 			concerntest.Run(t, companies, relation.CompanyCreate(&relation.Company{Id: "c"})).Takes("firm_name", "x")
@@ -216,7 +218,7 @@ func TestRunner(t *testing.T) {
 		t.Errorf("changes %v", got)
 	}
 	// All or nothing.
-	if err := transfer(t.Context(), r, txn.New(), 40); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if err := transfer(t.Context(), r, txn.New(), 40); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Error(err)
 	}
 	wantBalances(t, r, 6, 4)
@@ -233,7 +235,7 @@ func TestRunner(t *testing.T) {
 		}
 	}
 	wantBalances(t, r, 5, 5)
-	if _, err := txn.Do(t.Context(), r, relation.CompanyRead("c")); txn.CodeOf(err) != txn.CodeUnimplemented {
+	if _, err := txn.Do(t.Context(), r, relation.CompanyRead("c")); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
 }
@@ -243,7 +245,7 @@ type stocks struct{ refuse *int }
 
 func (s stocks) Take(_ concern.Context, k *saga.Stock, in *saga.Order) (*saga.Stock, error) {
 	if k.Pieces -= in.GetPieces(); k.Pieces < 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "too few")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "too few")
 	}
 	return k, nil
 }
@@ -251,7 +253,7 @@ func (s stocks) Take(_ concern.Context, k *saga.Stock, in *saga.Order) (*saga.St
 func (s stocks) Return(_ concern.Context, k *saga.Stock, in *saga.Order) (*saga.Stock, error) {
 	if *s.refuse > 0 {
 		*s.refuse--
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "not now")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "not now")
 	}
 	k.Pieces += in.GetPieces()
 	return k, nil
@@ -272,7 +274,7 @@ func (s stocks) Count(_ concern.Context, k *saga.Stock, _ *saga.Order) (*saga.St
 func (s stocks) Buy(ctx concern.Call, _ *saga.Stock, in *saga.Order) (*saga.Reservation, error) {
 	switch {
 	case in.GetPieces() > 100:
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "too many")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "too many")
 	case *s.refuse > 0:
 		*s.refuse--
 		return nil, errors.New("the line is busy")
@@ -290,12 +292,12 @@ func TestOutside(t *testing.T) {
 	refuse := 5
 	supplier := concerntest.Of(saga.NewStock(stocks{&refuse})).Given(&saga.Stock{Id: "a", Pieces: 5})
 	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Returns(&saga.Reservation{Code: "7 in call 6"}).Unchanged()
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 101})).Refused(txn.CodeFailedPrecondition, "too many")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 101})).Refused(errcode.FailedPrecondition, "too many")
 	if refuse != 0 {
 		t.Error("what was refused was undone")
 	}
 	refuse = 1000
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Refused(txn.CodeUnavailable, "given up after 1m30s", "the line is busy")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Refused(errcode.Unavailable, "given up after 1m30s", "the line is busy")
 	if refuse >= 0 {
 		t.Error("what may have been bought was not sent back")
 	}
@@ -313,7 +315,7 @@ func TestRunnerClock(t *testing.T) {
 	txn.Add(b, saga.StockTake("a", &saga.Order{Pieces: 1}))
 	txn.Add(b, saga.StockTake("b", &saga.Order{Pieces: 1}))
 	_, err := r.Run(t.Context(), b)
-	if e := txn.AsError(err); e == nil || e.Details[txn.DetailSaga] != txn.SagaCompensated || refuse != 0 {
+	if e := txn.AsError(err); e == nil || e.Details[errdetail.Saga] != errdetail.SagaCompensated || refuse != 0 {
 		t.Errorf("%v, refused %d times too few", err, refuse)
 	}
 	if got := r.Instance(saga.StockConcern, "a").(*saga.Stock).GetPieces(); got != 5 {
@@ -349,14 +351,14 @@ func TestRunnerStuck(t *testing.T) {
 	txn.Add(b, saga.StockTake("b", &saga.Order{Pieces: 2}))
 	_, err := r.Run(t.Context(), b)
 	e := txn.AsError(err)
-	if e == nil || e.Details[txn.DetailSaga] != txn.SagaStuck {
+	if e == nil || e.Details[errdetail.Saga] != errdetail.SagaStuck {
 		t.Fatal(err)
 	}
 	pieces := func() int64 { return r.Instance(saga.StockConcern, "a").(*saga.Stock).GetPieces() }
 	if pieces() != 3 {
 		t.Errorf("%d pieces", pieces())
 	}
-	id, err := txn.ParseID(e.Details[txn.DetailTxnID])
+	id, err := txn.ParseID(e.Details[errdetail.TxnID])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -391,7 +393,7 @@ func TestRunnerPayout(t *testing.T) {
 	if err := payout(); err != nil {
 		t.Fatal(err)
 	}
-	if err := payout(); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if err := payout(); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("a payout of what is not there: %v", err)
 	}
 	for id, a := range r.Instances(account.AccountConcern) {
@@ -431,7 +433,7 @@ func TestRunnerRelations(t *testing.T) {
 		t.Error(got)
 	}
 	_, err = txn.Do(t.Context(), r, relation.CompanyCreate(&relation.Company{Id: "x", Name: "one"}))
-	if e := txn.AsError(err); e == nil || e.Code != txn.CodeAlreadyExists || e.Details[txn.DetailConstraint] != "firm_name" {
+	if e := txn.AsError(err); e == nil || e.Code != errcode.AlreadyExists || e.Details[errdetail.Constraint] != "firm_name" {
 		t.Error(err)
 	}
 	if said := failure(t, func(t testing.TB) {
@@ -469,11 +471,11 @@ func TestPublishes(t *testing.T) {
 	given := concerntest.Of(event.NewBill(bills{show: true})).Given(bill)
 	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 7})).Publishes(&event.BillPaid{BillId: "b", Cents: 7})
 	concerntest.Run(t, given, event.BillDelete("b")).Publishes()
-	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Refused(txn.CodeInternal, "golden.event.Payment", "(rkcy.v1.event)")
-	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Refused(txn.CodeInternal, "Show is read-only and cannot publish golden.event.BillPaid")
+	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Refused(errcode.Internal, "golden.event.Payment", "(rkcy.v1.event)")
+	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Refused(errcode.Internal, "Show is read-only and cannot publish golden.event.BillPaid")
 	d := event.NewBill(bills{})
 	d.Topics = []string{"others"}
-	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Refused(txn.CodeInternal, "shop.bills")
+	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Refused(errcode.Internal, "shop.bills")
 	// A transaction publishes what each visit to an instance has.
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{event.NewBill(bills{})}})
 	r.Put(bill, &event.Bill{Id: "c"})

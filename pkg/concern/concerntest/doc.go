@@ -10,7 +10,7 @@
 //		concerntest.Run(t, alice, accountv1.AccountDebit("alice", &accountv1.Amount{Value: 3})).
 //			Becomes(&accountv1.Account{Id: "alice", Balance: 7})
 //		concerntest.Run(t, alice, accountv1.AccountDebit("alice", &accountv1.Amount{Value: 11})).
-//			Refused(txn.CodeFailedPrecondition, "alice has 10, not 11")
+//			Refused(errcode.FailedPrecondition, "alice has 10, not 11")
 //	}
 //
 // Transactions over several instances and Concerns, and the services of an edge

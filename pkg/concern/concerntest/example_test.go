@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // printer is a test that prints its faults; yours has a *testing.T.
@@ -25,7 +26,7 @@ func ExampleRun() {
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 3})).
 		Becomes(&account.Account{Id: "alice", Balance: 7})
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 11})).
-		Refused(txn.CodeFailedPrecondition, "too little")
+		Refused(errcode.FailedPrecondition, "too little")
 
 	// This one fails:
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 3})).

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,10 +47,10 @@ type Change struct {
 type Runner struct {
 	t        testing.TB
 	concerns []concern.Definition // with those of unique fields
-	client   *txn.Client
+	client   *txnclient.Client
 
 	mu        sync.Mutex
-	rehearsal *concern.Rehearsal
+	rehearsal *processor.Rehearsal
 	config    *concern.ConfigSet
 	now       time.Time
 	changes   []Change
@@ -75,9 +77,9 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		checked = append(checked, d)
 	}
 	var err error
-	r.rehearsal, err = concern.NewRehearsal(concern.RehearsalConfig{Concerns: checked, Logger: slog.New(slog.NewTextHandler(output{t}, nil))})
+	r.rehearsal, err = processor.NewRehearsal(processor.RehearsalConfig{Concerns: checked, Logger: slog.New(slog.NewTextHandler(output{t}, nil))})
 	if err == nil {
-		r.client, err = txn.NewClient(txn.ClientConfig{Router: r.rehearsal, Sender: sender{r}, Now: r.Now})
+		r.client, err = txnclient.New(txnclient.Config{Router: r.rehearsal, Sender: sender{r}, Now: r.Now})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +92,7 @@ func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return r.client.Run(ctx, b)
 }
 
-// RunFor is for edges whose clients do not wait for the end, see txn.Client. What they
+// RunFor is for edges whose clients do not wait for the end, see txnclient.Client. What they
 // leave has ended all the same.
 func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, b, wait)

@@ -12,6 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -218,7 +220,7 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 
 // Refused says that the command was refused, with what code, and what words the
 // message has. What it changed before is not there.
-func (o *Outcome[R]) Refused(code txn.Code, words ...string) *Outcome[R] {
+func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
 		o.t.Errorf("%s was not refused, want %v\n  given\n%s  afterwards\n%s", o.what, code, indent(Text(o.given)), indent(Text(o.Instance)))
@@ -243,7 +245,7 @@ func (o *Outcome[R]) About(field string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
 		o.t.Errorf("%s was not refused, want something about %s", o.what, field)
-	} else if got := o.Err.Details[txn.DetailField]; got != field {
+	} else if got := o.Err.Details[errdetail.Field]; got != field {
 		o.t.Errorf("%s was refused about field %q, want %q\n    %v: %s", o.what, got, field, o.Err.Code, o.Err.Message)
 	}
 	return o

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures an Authenticator. At least one of KeyFile and JWT is set.
@@ -77,7 +78,7 @@ func New(cfg Config) (*Authenticator, error) {
 }
 
 func invalid(err error) error {
-	return txn.Errorf(txn.CodeInvalidArgument, "authentication: %w", err)
+	return txn.Errorf(errcode.InvalidArgument, "authentication: %w", err)
 }
 
 // Close ends what fetches keys.
@@ -166,5 +167,5 @@ func (a *Authenticator) ofCertificate(c *x509.Certificate) (Principal, error) {
 }
 
 func unauthenticated(format string, args ...any) error {
-	return txn.Errorf(txn.CodeUnauthenticated, format, args...)
+	return txn.Errorf(errcode.Unauthenticated, format, args...)
 }

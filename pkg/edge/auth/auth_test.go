@@ -16,6 +16,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -56,7 +57,7 @@ func bearer(token string) auth.Credentials {
 
 func refused(t *testing.T, err error, code string, text string) {
 	t.Helper()
-	if err == nil || txn.CodeName(txn.CodeOf(err)) != code || !strings.Contains(err.Error(), text) {
+	if err == nil || errcode.Name(txn.CodeOf(err)) != code || !strings.Contains(err.Error(), text) {
 		t.Errorf("got %v, want %s %q", err, code, text)
 	}
 }

@@ -18,8 +18,8 @@
 //	defer a.Close()
 //	server, err := edge.New(edge.Config{Authenticator: a}, services...)
 //
-// Files are read again when they change. Errors are of CodeUnauthenticated, or
-// CodeUnavailable where nobody can be recognized at the moment; they never have
+// Files are read again when they change. Errors are of errcode.Unauthenticated, or
+// errcode.Unavailable where nobody can be recognized at the moment; they never have
 // what was shown.
 //
 // It imports package txn, and knows neither Kafka nor gRPC.

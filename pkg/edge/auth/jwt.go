@@ -19,6 +19,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // JWT configures tokens.
@@ -229,7 +230,7 @@ func (t *tokens) refusal(ctx context.Context, keys keyfunc.Keyfunc, err error) e
 		return unauthenticated("the token lacks one of exp, aud, iss")
 	case errors.Is(err, jwt.ErrTokenUnverifiable):
 		if all, err := keys.Storage().KeyReadAll(ctx); err == nil && len(all) == 0 {
-			return txn.Errorf(txn.CodeUnavailable, "the keys of the issuer of tokens are not known at the moment; try again later")
+			return txn.Errorf(errcode.Unavailable, "the keys of the issuer of tokens are not known at the moment; try again later")
 		}
 		return unauthenticated("the token is not signed with a key that is known here")
 	case errors.Is(err, jwt.ErrTokenSignatureInvalid):

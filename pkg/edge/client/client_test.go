@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -418,7 +419,7 @@ func TestBatch(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{before: func(n int) error {
 			if n == 2 {
-				return txn.Errorf(txn.CodeNotFound, "no")
+				return txn.Errorf(errcode.NotFound, "no")
 			}
 			return nil
 		}}

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
 // Config configures a Client. The zero value of a field means its default.
@@ -51,7 +51,7 @@ type Config struct {
 // WithDefaults returns the configuration with zero values replaced.
 func (c Config) WithDefaults() Config {
 	if c.Timeout == 0 {
-		c.Timeout = txn.DefaultTimeout
+		c.Timeout = protocol.DefaultTimeout
 	}
 	if c.Attempts == 0 {
 		c.Attempts = 8

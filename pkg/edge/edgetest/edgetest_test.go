@@ -27,7 +27,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -96,7 +98,7 @@ func TestEveryWay(t *testing.T) {
 		_, err = game.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: id})
 		wantCode(t, err, codes.NotFound)
 		for _, d := range status.Convert(err).Details() {
-			if info, ok := d.(*errdetails.ErrorInfo); ok && info.GetDomain() == edge.ErrorDomain && info.GetReason() == "NOT_FOUND" {
+			if info, ok := d.(*errdetails.ErrorInfo); ok && info.GetDomain() == errreason.Domain && info.GetReason() == "NOT_FOUND" {
 				return
 			}
 		}
@@ -192,7 +194,7 @@ func TestFaultsInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	remove()
-	e.Inject(edgetest.Refuse(txn.Errorf(txn.CodeResourceExhausted, "no more")))
+	e.Inject(edgetest.Refuse(txn.Errorf(errcode.ResourceExhausted, "no more")))
 	_, err := fund(within(t), e.GRPC(), 1)
 	wantCode(t, err, codes.ResourceExhausted)
 	if got := strings.Join(order, " "); got != "first second third first third" || goldIn(r) != 11 {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Fault stands before the transactions that handlers run. It may refuse one, wait, or
@@ -27,7 +29,7 @@ func Refuse(err error) Fault {
 // Away is what a platform is like whose brokers are not there: nothing is submitted,
 // and the caller may try again.
 func Away() Fault {
-	return Refuse(txn.Errorf(txn.CodeUnavailable, "the test has taken the platform away; nothing was submitted"))
+	return Refuse(txn.Errorf(errcode.Unavailable, "the test has taken the platform away; nothing was submitted"))
 }
 
 // LoseAnswer lets the transaction run, and loses what became of it, as an edge does
@@ -38,8 +40,8 @@ func LoseAnswer() Fault {
 		if err != nil {
 			return nil, err
 		}
-		return nil, txn.Errorf(txn.CodeUnavailable, "the test has lost the answer; transaction %v may have taken effect", result.ID).
-			With(txn.DetailTxnID, result.ID.String()).With(txn.DetailOutcome, txn.OutcomeUnknown)
+		return nil, txn.Errorf(errcode.Unavailable, "the test has lost the answer; transaction %v may have taken effect", result.ID).
+			With(errdetail.TxnID, result.ID.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
 }
 
@@ -109,7 +111,7 @@ func (f *faults) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return f.before(ctx, b, func(ctx context.Context) (*txn.Result, error) { return f.runner.Run(ctx, b) })
 }
 
-// RunFor is for clients that do not wait for the end, see txn.Client. A runner that has
+// RunFor is for clients that do not wait for the end, see txnclient.Client. A runner that has
 // no such method runs to the end.
 func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (result *txn.Result, id txn.ID, err error) {
 	runner, ok := f.runner.(interface {

@@ -19,7 +19,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
@@ -41,9 +43,9 @@ type Platform struct {
 	t           testing.TB
 	cfg         Config
 	application node.Application // with faults
-	platform    registry.Config
+	platform    platformfile.Config
 	stream      kafka.Config
-	router      *registry.Router
+	router      *topology.Router
 	admin       *admin.Service
 	links       *devbroker.Links
 	faults      faults
@@ -108,7 +110,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	if dsn == "" {
 		dsn = "postgres://in.memory/nothing" // nobody goes there
 	}
-	cfg := registry.Config{File: &platformv1.File{
+	cfg := platformfile.Config{File: &platformv1.File{
 		Name: new("test"), Environment: new("test"),
 		Kafka:   &platformv1.Kafka{Bootstrap: new(bootstrap)},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new(target), Dsn: &dsn}}},
@@ -118,7 +120,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: &c.Definition.Name, Partitions: new(int32(p.cfg.Partitions))})
 	}
 	if file := p.cfg.Application.PlatformFile; file != nil {
-		own, err := registry.Parse(file, "platform file")
+		own, err := platformfile.Parse(file, "platform file")
 		if err != nil {
 			return err
 		}
@@ -133,7 +135,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 			return fmt.Errorf("tables: %w", err)
 		}
 	}
-	update, err := registry.PrepareUpdate(ctx, p.stream, p.platform)
+	update, err := rollout.PrepareUpdate(ctx, p.stream, p.platform)
 	if err != nil {
 		return fmt.Errorf("platform file: %w", err)
 	}
@@ -144,7 +146,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	if err != nil {
 		return fmt.Errorf("topics: %w", err)
 	}
-	p.router = registry.NewRouter(version.GetConfig())
+	p.router = topology.NewRouter(version.GetConfig())
 	p.admin = admin.New(admin.Config{Log: p.stream, Router: p.router, Types: p.cfg.Application.Types()})
 	for _, d := range p.cfg.Application.ConfigConcerns {
 		if set := p.cfg.Configs[d.Name]; set != nil {

@@ -20,6 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
@@ -34,7 +36,7 @@ func (rules) Credit(_ concern.Context, a *account.Account, in *account.Amount) (
 
 func (rules) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
 	if a.Balance -= in.GetValue(); a.Balance < 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s has too little", a.GetId())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has too little", a.GetId())
 	}
 	return a, nil
 }
@@ -44,7 +46,7 @@ type stocks struct{}
 
 func (stocks) Take(_ concern.Context, s *saga.Stock, in *saga.Order) (*saga.Stock, error) {
 	if s.Pieces -= in.GetPieces(); s.Pieces < 0 {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "too few")
+		return nil, txn.Errorf(errcode.FailedPrecondition, "too few")
 	}
 	return s, nil
 }
@@ -137,7 +139,7 @@ func TestPlatform(t *testing.T) {
 	t.Logf("started in %v", time.Since(began))
 	open(t, p, 2)
 	must(t, transfer(within(t), p, "0", "1", 30))
-	if err := transfer(within(t), p, "0", "1", 300); txn.CodeOf(err) != txn.CodeFailedPrecondition {
+	if err := transfer(within(t), p, "0", "1", 300); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Error(err)
 	}
 	p.Verify()
@@ -177,9 +179,9 @@ func TestInject(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application()})
 	open(t, p, 2)
 	closed := p.Inject(account.AccountConcern, "Credit", func(concern.Context) error {
-		return txn.Errorf(txn.CodeUnavailable, "closed today")
+		return txn.Errorf(errcode.Unavailable, "closed today")
 	})
-	if err := transfer(within(t), p, "0", "1", 1); txn.CodeOf(err) != txn.CodeUnavailable {
+	if err := transfer(within(t), p, "0", "1", 1); txn.CodeOf(err) != errcode.Unavailable {
 		t.Error(err)
 	}
 	closed()
@@ -190,13 +192,13 @@ func TestInject(t *testing.T) {
 		}
 		return nil
 	})
-	if err := transfer(within(t), p, "1", "0", 1); txn.CodeOf(err) != txn.CodeInternal {
+	if err := transfer(within(t), p, "1", "0", 1); txn.CodeOf(err) != errcode.Internal {
 		t.Error(err)
 	}
 	must(t, transfer(within(t), p, "0", "1", 1))
 	broken()
-	p.Inject(account.AccountConcern, txn.CommandCreate, func(concern.Context) error { return txn.Errorf(txn.CodeAborted, "no more") })
-	if _, err := txn.Do(within(t), p, account.AccountCreate(&account.Account{Id: "x"})); txn.CodeOf(err) != txn.CodeAborted {
+	p.Inject(account.AccountConcern, txn.CommandCreate, func(concern.Context) error { return txn.Errorf(errcode.Aborted, "no more") })
+	if _, err := txn.Do(within(t), p, account.AccountCreate(&account.Account{Id: "x"})); txn.CodeOf(err) != errcode.Aborted {
 		t.Error(err)
 	}
 	p.Verify()
@@ -223,15 +225,15 @@ func TestOutside(t *testing.T) {
 	away := 2
 	p.Inject(saga.StockConcern, "Buy", func(concern.Context) error {
 		if away--; away >= 0 {
-			return txn.Errorf(txn.CodeUnavailable, "the supplier is away")
+			return txn.Errorf(errcode.Unavailable, "the supplier is away")
 		}
 		return nil
 	})
 	if r, err := buy(); err != nil || r.GetCode() != "call 3" {
 		t.Errorf("%v %v", r, err)
 	}
-	p.Inject(saga.StockConcern, "Buy", func(concern.Context) error { return txn.Errorf(txn.CodeFailedPrecondition, "sold out") })
-	if _, err := buy(); txn.AsError(err).Details[txn.DetailSaga] != txn.SagaCompensated {
+	p.Inject(saga.StockConcern, "Buy", func(concern.Context) error { return txn.Errorf(errcode.FailedPrecondition, "sold out") })
+	if _, err := buy(); txn.AsError(err).Details[errdetail.Saga] != errdetail.SagaCompensated {
 		t.Error(err)
 	}
 	p.Verify()
@@ -316,7 +318,7 @@ func TestFaults(t *testing.T) {
 		p.StopStorage()
 		must(t, transfer(within(t), p, "3", "4", 1))
 		_, err := txn.Do(within(t), p, account.AccountRead("not in memory"))
-		if txn.CodeOf(err) != txn.CodeUnavailable {
+		if txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("%v", err)
 		}
 		p.StartStorage()
@@ -376,7 +378,7 @@ func TestClock(t *testing.T) {
 			return nil
 		}
 		tries.Done()
-		return txn.Errorf(txn.CodeFailedPrecondition, "not yet")
+		return txn.Errorf(errcode.FailedPrecondition, "not yet")
 	})
 	b = txn.Saga()
 	txn.Add(b, saga.StockTake("a", &saga.Order{Pieces: 1}))
@@ -390,7 +392,7 @@ func TestClock(t *testing.T) {
 		select {
 		case err := <-done:
 			ended = true
-			if e := txn.AsError(err); e == nil || e.Details[txn.DetailSaga] != txn.SagaCompensated {
+			if e := txn.AsError(err); e == nil || e.Details[errdetail.Saga] != errdetail.SagaCompensated {
 				t.Error(err)
 			}
 		default:
@@ -430,7 +432,7 @@ type bills struct{}
 func (bills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
 	ctx.Publish(&event.BillPaid{BillId: b.GetId(), Cents: in.GetCents()})
 	if b.Paid += in.GetCents(); b.Paid > b.GetCents() {
-		return nil, txn.Errorf(txn.CodeFailedPrecondition, "%s is paid", b.GetId())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%s is paid", b.GetId())
 	}
 	return b, nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/order"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -75,7 +76,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 			process := kafka.TopicPartition{Topic: names.ProcessTopic(c.GetName()), Partition: n}
 			feed := kafka.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
 			groups[names.ProcessGroup()] = append(groups[names.ProcessGroup()], process)
-			for _, reader := range registry.Readers(p.router.Config(), c) {
+			for _, reader := range topology.Readers(p.router.Config(), c) {
 				group := names.StorageGroup(c.GetName(), reader)
 				groups[group] = append(groups[group], feed)
 			}

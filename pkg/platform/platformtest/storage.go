@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -24,17 +25,17 @@ func (memory) CompleteValues(context.Context) error { return nil }
 
 // List implements node.Target.
 func (memory) List(context.Context, storage.List) (*storage.Page, error) {
-	return nil, txn.Errorf(txn.CodeUnimplemented, "lists need PostgreSQL: set DSN: platformtest.Database(t)")
+	return nil, txn.Errorf(errcode.Unimplemented, "lists need PostgreSQL: set DSN: platformtest.Database(t)")
 }
 
-// Changed implements concern.Follower.
+// Changed implements processor.Follower.
 func (memory) Changed(context.Context, string) (map[string][]string, string, error) {
 	return map[string][]string{}, "", nil
 }
 
 // Read implements node.Target.
 func (memory) Read(context.Context, []storage.Partition, storage.Tail, func(postgres.Tx) error) error {
-	return txn.Errorf(txn.CodeUnimplemented, "queries need PostgreSQL: set DSN: platformtest.Database(t)")
+	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL: set DSN: platformtest.Database(t)")
 }
 
 // Serve implements storage.Inbox. Nobody can ask.
@@ -53,7 +54,7 @@ type outage struct {
 
 func (o outage) check() error {
 	if o.away.Load() {
-		return txn.Errorf(txn.CodeUnavailable, "the test has stopped the database")
+		return txn.Errorf(errcode.Unavailable, "the test has stopped the database")
 	}
 	return nil
 }
@@ -90,7 +91,7 @@ func (o outage) Read(ctx context.Context, partitions []storage.Partition, tail s
 	return o.Target.Read(ctx, partitions, tail, fn)
 }
 
-// Load implements concern.Loader.
+// Load implements processor.Loader.
 func (o outage) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -98,7 +99,7 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 	return o.Target.Load(ctx, concern, keys)
 }
 
-// Changed implements concern.Follower.
+// Changed implements processor.Follower.
 func (o outage) Changed(ctx context.Context, since string) (map[string][]string, string, error) {
 	if err := o.check(); err != nil {
 		return nil, "", err

@@ -10,6 +10,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -112,9 +114,9 @@ func (c constraint) holds(r protoreflect.Message) error {
 	result, err := c.result(r)
 	switch {
 	case err != nil:
-		return txn.Errorf(txn.CodeInvalidArgument, "constraint %s: %w", c.name, err).With(txn.DetailConstraint, c.name)
+		return txn.Errorf(errcode.InvalidArgument, "constraint %s: %w", c.name, err).With(errdetail.Constraint, c.name)
 	case result == false:
-		return txn.Errorf(txn.CodeInvalidArgument, "constraint %s: CHECK %s does not hold", c.name, c.expression).With(txn.DetailConstraint, c.name)
+		return txn.Errorf(errcode.InvalidArgument, "constraint %s: CHECK %s does not hold", c.name, c.expression).With(errdetail.Constraint, c.name)
 	}
 	return nil
 }

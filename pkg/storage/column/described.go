@@ -11,6 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -164,7 +166,7 @@ func (d *described) setTime(r protoreflect.Message, t time.Time) {
 
 // Fit returns what brings an instance into the form in which its row gives it back, or says
 // which column cannot hold it. The time is that of the transaction. Errors are *txn.Error with
-// CodeInvalidArgument and the field or constraint. It panics where CheckDescribed or
+// errcode.InvalidArgument and the field or constraint. It panics where CheckDescribed or
 // CheckConstraints has an error.
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 	var all []*described
@@ -186,8 +188,8 @@ func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 		r := m.ProtoReflect()
 		for _, d := range all {
 			if column, err := d.fit(r, effective); err != nil {
-				return txn.Errorf(txn.CodeInvalidArgument, "column %s of type %s: %w", column.GetName(), column.GetType(), err).
-					With(txn.DetailField, string(d.fd.Name()))
+				return txn.Errorf(errcode.InvalidArgument, "column %s of type %s: %w", column.GetName(), column.GetType(), err).
+					With(errdetail.Field, string(d.fd.Name()))
 			}
 		}
 		for _, c := range checks {
@@ -280,7 +282,7 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 
 // Keep returns what gives an instance the read-only columns that it had before, and says which was
 // different. Either state is nil where the instance does not exist: where all columns are
-// read-only, that must not change. Errors are *txn.Error with CodeFailedPrecondition and the field.
+// read-only, that must not change. Errors are *txn.Error with errcode.FailedPrecondition and the field.
 func Keep(of proto.Message) func(after, before proto.Message) error {
 	var others []protoreflect.FieldDescriptor
 	desc := of.ProtoReflect().Descriptor()
@@ -299,7 +301,7 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 	return func(after, before proto.Message) (err error) {
 		if after == nil || before == nil {
 			if whole {
-				return txn.Errorf(txn.CodeFailedPrecondition, "only other programs insert and delete rows of %s", desc.Name())
+				return txn.Errorf(errcode.FailedPrecondition, "only other programs insert and delete rows of %s", desc.Name())
 			}
 			return nil
 		}
@@ -309,8 +311,8 @@ func Keep(of proto.Message) func(after, before proto.Message) error {
 				continue
 			}
 			if err == nil {
-				err = txn.Errorf(txn.CodeFailedPrecondition, "only other programs change column %s of %s", Described(fd)[0].GetName(), desc.Name()).
-					With(txn.DetailField, string(fd.Name()))
+				err = txn.Errorf(errcode.FailedPrecondition, "only other programs change column %s of %s", Described(fd)[0].GetName(), desc.Name()).
+					With(errdetail.Field, string(fd.Name()))
 			}
 			if from.Has(fd) {
 				to.Set(fd, from.Get(fd))

@@ -16,8 +16,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -294,7 +296,7 @@ func (t *table) encode(l located) (row, error) {
 	if err := proto.Unmarshal(l.change.GetAfter().GetValue(), m); err != nil {
 		return row{}, l.refuse(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
-	if in, number := txn.UnknownField(m); in != nil { // the row would lose it without a word
+	if in, number := txnplan.UnknownField(m); in != nil { // the row would lose it without a word
 		// Not refused: all others that it wrote wait for such a worker, too.
 		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this one does not know: run storage workers of that program; or reserve the number, if the field was removed",
 			number, in.FullName()))
@@ -359,7 +361,7 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 // Watermarks implements storage.Target.
 func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
 	for _, p := range partitions { // a writer asks before it writes
-		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != txn.CodeUnavailable {
+		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			return nil, fmt.Errorf("postgres: watermarks: %w", describe(err))
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -138,7 +139,7 @@ func TestDraftOfRenamed(t *testing.T) {
 			t.Fatal(err)
 		}
 		migrations[file] = &fstest.MapFile{Data: []byte(text)}
-		if err := migrate(); txn.CodeOf(err) != txn.CodeFailedPrecondition || !strings.Contains(err.Error(), file+" is a draft that is not finished") {
+		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is a draft that is not finished") {
 			t.Fatalf("a draft that nobody has finished gave %v:\n%s", err, text)
 		}
 		for i := 0; i < len(replace); i += 2 {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
@@ -63,7 +64,7 @@ END $$`}
 func Eject(ctx context.Context, dsn string, others []string) error {
 	cfg, err := parse(dsn)
 	if err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "postgres: eject: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "postgres: eject: %w", err)
 	}
 	conn, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
@@ -77,16 +78,16 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		var left int
 		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+parkedTable).Scan(&left); err != nil {
-			return txn.Errorf(txn.CodeFailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
 		}
 		if left > 0 {
-			return txn.Errorf(txn.CodeFailedPrecondition, "postgres: eject: %d rows are parked, so the tables do not have their changes; see rpg status", left)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows are parked, so the tables do not have their changes; see rpg status", left)
 		}
 		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+inboxTable+" WHERE answered IS NULL").Scan(&left); err != nil {
 			return err
 		}
 		if left > 0 {
-			return txn.Errorf(txn.CodeFailedPrecondition, "postgres: eject: %d commands in %s have no answer yet", left, inboxTable)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d commands in %s have no answer yet", left, inboxTable)
 		}
 		_, err := tx.Exec(ctx, "DROP TABLE IF EXISTS "+strings.Join(names, ", ")+"; DROP FUNCTION IF EXISTS "+guardFunction+", "+changedTable+" CASCADE")
 		return err

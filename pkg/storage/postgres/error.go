@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // class is what an error of the database asks for.
@@ -106,11 +107,11 @@ func schemaError(err error) error {
 func loadError(concern string, err error) *txn.Error {
 	switch classify(err) {
 	case classSchema, classRefused, classRow:
-		return txn.Errorf(txn.CodeInternal, "instances of %s cannot be read: %w", concern, describe(err))
+		return txn.Errorf(errcode.Internal, "instances of %s cannot be read: %w", concern, describe(err))
 	case classAway, classRetry:
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return txn.Errorf(txn.CodeUnavailable, "the database did not answer in time; try again later: %w", err)
+		return txn.Errorf(errcode.Unavailable, "the database did not answer in time; try again later: %w", err)
 	}
-	return txn.Errorf(txn.CodeUnavailable, "the database is away; try again later: %w", err)
+	return txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", err)
 }

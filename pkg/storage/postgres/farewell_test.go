@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/devtls"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // A server that refuses a certificate, and has reset the connection before anything is
@@ -59,7 +60,7 @@ func TestRefusalBeforeFirstMessage(t *testing.T) {
 	}
 	_, err = pgx.ConnectConfig(t.Context(), cfg.ConnConfig)
 	tells(t, describe(err), "does not take the certificate")
-	if err := unasked(err); txn.CodeOf(err) != txn.CodeUnauthenticated {
+	if err := unasked(err); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("%v", err)
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // field is what a filter names.
@@ -127,7 +129,7 @@ const (
 )
 
 func errFilter(format string, args ...any) *txn.Error {
-	return txn.Errorf(txn.CodeInvalidArgument, "filter: "+format, args...).With(txn.DetailField, "filter")
+	return txn.Errorf(errcode.InvalidArgument, "filter: "+format, args...).With(errdetail.Field, "filter")
 }
 
 // parse returns the condition, "" without a filter.

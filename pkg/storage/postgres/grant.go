@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Roles are the names of database roles. Migration owns the tables, Storage
@@ -60,7 +61,7 @@ const notGranted = "01007"
 func Grant(ctx context.Context, dsn string, statements []string) error {
 	pool, err := parse(dsn)
 	if err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "postgres: grant: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "postgres: grant: %w", err)
 	}
 	cfg := pool.ConnConfig
 	var without string // one that had no effect
@@ -80,7 +81,7 @@ func Grant(ctx context.Context, dsn string, statements []string) error {
 				return fmt.Errorf("%s: %w", s, err)
 			}
 			if without != "" {
-				return txn.Errorf(txn.CodeFailedPrecondition, "%s: permission denied: %s", s, without)
+				return txn.Errorf(errcode.FailedPrecondition, "%s: permission denied: %s", s, without)
 			}
 		}
 		return nil
@@ -95,12 +96,12 @@ func Grant(ctx context.Context, dsn string, statements []string) error {
 func role(name string) string { return pgx.Identifier{name}.Sanitize() }
 
 func grantError(err error) error {
-	if txn.CodeOf(err) == txn.CodeFailedPrecondition {
+	if txn.CodeOf(err) == errcode.FailedPrecondition {
 		return err // no error of the database
 	}
 	err = fmt.Errorf("postgres: grant: %w", describe(err))
 	if c := classify(err); c == classAway || c == classRetry {
 		return unasked(err)
 	}
-	return txn.Errorf(txn.CodeFailedPrecondition, "%w", err)
+	return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 }

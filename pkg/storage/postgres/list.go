@@ -16,6 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -23,11 +25,11 @@ import (
 const pageBytes = 2 << 20
 
 // List returns a page of instances as the tables have them. Errors are like those of Load;
-// CodeInvalidArgument says what is wrong with the request.
+// errcode.InvalidArgument says what is wrong with the request.
 func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, error) {
 	tbl := t.tables[in.Concern]
 	if tbl == nil {
-		return nil, txn.Errorf(txn.CodeUnimplemented, "no mapping for the Concern %q", in.Concern)
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
 	}
 	q, err := tbl.query(in)
 	if err != nil {
@@ -68,7 +70,7 @@ func listError(concern string, err error) error {
 		return err
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && strings.HasPrefix(e.Code, "22") {
-		return txn.Errorf(txn.CodeInvalidArgument, "filter: %s", e.Message).With(txn.DetailField, "filter")
+		return txn.Errorf(errcode.InvalidArgument, "filter: %s", e.Message).With(errdetail.Field, "filter")
 	}
 	return loadError(concern, err)
 }
@@ -89,7 +91,7 @@ func (t *table) query(in storage.List) (*listQuery, error) {
 	q := &listQuery{table: t, filter: filter{table: t}, size: in.PageSize}
 	switch {
 	case q.size < 0:
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "page_size: %d is negative", q.size).With(txn.DetailField, "page_size")
+		return nil, txn.Errorf(errcode.InvalidArgument, "page_size: %d is negative", q.size).With(errdetail.Field, "page_size")
 	case q.size == 0:
 		q.size = storage.DefaultPageSize
 	}
@@ -136,7 +138,7 @@ func (q *listQuery) parseOrder(text string) (err error) {
 		_, err = q.kept(q.orders[i].Path)
 	}
 	if err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "order_by: %w", err).With(txn.DetailField, "order_by")
+		return txn.Errorf(errcode.InvalidArgument, "order_by: %w", err).With(errdetail.Field, "order_by")
 	}
 	return nil
 }
@@ -155,8 +157,8 @@ func (q *listQuery) after(text string) (string, error) {
 		err = json.Unmarshal(raw, &at)
 	}
 	if err != nil || at.State != q.state || len(at.Values) != len(q.orders) {
-		return "", txn.Errorf(txn.CodeInvalidArgument, "page_token: it is not of a list with this Concern, filter and order_by; begin without one").
-			With(txn.DetailField, "page_token")
+		return "", txn.Errorf(errcode.InvalidArgument, "page_token: it is not of a list with this Concern, filter and order_by; begin without one").
+			With(errdetail.Field, "page_token")
 	}
 	var names, values []string
 	for i, o := range q.orders {

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -152,11 +153,11 @@ func TestListRefuses(t *testing.T) {
 		"it is not of a list with this Concern, f": {PageToken: first.Next, Filter: "user = x"},
 	} {
 		in.Concern = "thing"
-		if _, err := target.List(t.Context(), in); txn.CodeOf(err) != txn.CodeInvalidArgument || !strings.Contains(err.Error(), want) {
+		if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", in, err, want)
 		}
 	}
-	if _, err := target.List(t.Context(), storage.List{Concern: "thin"}); txn.CodeOf(err) != txn.CodeUnimplemented {
+	if _, err := target.List(t.Context(), storage.List{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
 }
@@ -251,7 +252,7 @@ func TestListNeedsIndex(t *testing.T) {
 			continue
 		}
 		index := txn.AsError(err).Details["missing_index"]
-		if txn.CodeOf(err) != txn.CodeFailedPrecondition || index == "" {
+		if txn.CodeOf(err) != errcode.FailedPrecondition || index == "" {
 			t.Errorf("%+v: %v", in, err)
 			continue
 		}

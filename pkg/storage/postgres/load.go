@@ -15,17 +15,19 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Load returns the instances that exist, of one Concern, with one read. It ends
-// within LoadTimeout. Errors are *txn.Error: CodeUnavailable while the database
-// is away, CodeUnimplemented for a Concern without a mapping, CodeInternal if
+// within LoadTimeout. Errors are *txn.Error: errcode.Unavailable while the database
+// is away, errcode.Unimplemented for a Concern without a mapping, errcode.Internal if
 // tables or rows are not what the mapping needs.
 func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	tbl := t.tables[concern]
 	if tbl == nil {
-		return nil, txn.Errorf(txn.CodeUnimplemented, "no mapping for the Concern %q", concern)
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
 	ask := slices.DeleteFunc(slices.Clone(keys), func(k string) bool {
 		_, ok := tbl.split(k)
@@ -35,7 +37,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 		return map[string]*rkcyv1.Instance{}, nil
 	}
 	if !t.breaker.enter() {
-		return nil, txn.Errorf(txn.CodeUnavailable, "the database does not answer; try again later")
+		return nil, txn.Errorf(errcode.Unavailable, "the database does not answer; try again later")
 	}
 	caller := ctx
 	until, ok := caller.Deadline()
@@ -253,8 +255,8 @@ func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int
 
 func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	fail := func(err error) error {
-		return txn.Errorf(txn.CodeInternal, "row of %s in table %s cannot be read: %w", t.mapping.Concern, t.mapping.Table, err).
-			With(txn.DetailConcern, t.mapping.Concern).With(txn.DetailKey, key)
+		return txn.Errorf(errcode.Internal, "row of %s in table %s cannot be read: %w", t.mapping.Concern, t.mapping.Table, err).
+			With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
 	}
 	version, ok := l.platform[0].(int64)
 	if !ok || version < 1 {

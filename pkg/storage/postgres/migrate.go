@@ -16,6 +16,7 @@ import (
 	"github.com/pressly/goose/v3"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 //go:embed migrations/*.sql
@@ -82,7 +83,7 @@ func refuseUnfinished(ctx context.Context, providers []*goose.Provider, migratio
 			}
 			for i, line := range strings.Split(string(text), "\n") {
 				if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(byHand)); ok {
-					return txn.Errorf(txn.CodeFailedPrecondition, "%s is a draft that is not finished, so nothing was done. Line %d is to be done by hand, and deleted then:%s", s.Source.Path, i+1, left)
+					return txn.Errorf(errcode.FailedPrecondition, "%s is a draft that is not finished, so nothing was done. Line %d is to be done by hand, and deleted then:%s", s.Source.Path, i+1, left)
 				}
 			}
 		}
@@ -129,7 +130,7 @@ func withProviders(
 	}
 	cfg, err := parse(dsn)
 	if err != nil {
-		return txn.Errorf(txn.CodeInvalidArgument, "postgres: migrations: %w", err)
+		return txn.Errorf(errcode.InvalidArgument, "postgres: migrations: %w", err)
 	}
 	pool, err := pgxpool.NewWithConfig(ctx, cfg)
 	if err != nil {

@@ -18,6 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -184,7 +186,7 @@ func TestLoad(t *testing.T) {
 			t.Errorf("%d keys: got %v, %v", len(keys), got, err)
 		}
 	}
-	if _, err := target.Load(t.Context(), "unknown", []string{"a"}); txn.CodeOf(err) != txn.CodeUnimplemented {
+	if _, err := target.Load(t.Context(), "unknown", []string{"a"}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Errorf("an unknown Concern gave %v", err)
 	}
 	// What is not fit to be read.
@@ -195,7 +197,7 @@ func TestLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := target.Load(t.Context(), storagetest.First, []string{"a"})
-	if e := txn.AsError(err); e == nil || e.Code != txn.CodeInternal || e.Details[txn.DetailKey] != "a" || !strings.Contains(e.Message, "words") {
+	if e := txn.AsError(err); e == nil || e.Code != errcode.Internal || e.Details[errdetail.Key] != "a" || !strings.Contains(e.Message, "words") {
 		t.Errorf("got %v", err)
 	}
 	// A migration under way: the plan of the prepared statement no longer fits.
@@ -208,7 +210,7 @@ func TestLoad(t *testing.T) {
 	if _, err := target.pool.Exec(t.Context(), `DROP TABLE first`); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != txn.CodeInternal || !strings.Contains(err.Error(), migrateHint) {
+	if _, err := target.Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Internal || !strings.Contains(err.Error(), migrateHint) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -233,7 +235,7 @@ func TestDatabaseAway(t *testing.T) {
 		if err := put(round); err == nil || errors.Is(err, storage.ErrPermanent) || errors.Is(err, storage.ErrStale) {
 			t.Errorf("got %v", err)
 		}
-		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != txn.CodeUnavailable {
+		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("got %v", err)
 		}
 		if _, err := target.Watermarks(ctx, []storage.Partition{{Concern: storagetest.First, Generation: 1}}); err == nil {
@@ -255,7 +257,7 @@ func TestDatabaseAway(t *testing.T) {
 		var got map[string]*rkcyv1.Instance
 		var err error
 		for ok := false; !ok; ok = err == nil {
-			if got, err = target.Load(ctx, storagetest.First, []string{"0", fmt.Sprint(round)}); err != nil && txn.CodeOf(err) != txn.CodeUnavailable {
+			if got, err = target.Load(ctx, storagetest.First, []string{"0", fmt.Sprint(round)}); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 				t.Fatal(err)
 			}
 		}
@@ -307,7 +309,7 @@ func TestBlackHole(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"in time", "does not answer", "does not answer"} {
-		if err := load(); txn.CodeOf(err) != txn.CodeUnavailable || !strings.Contains(err.Error(), want) {
+		if err := load(); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -340,7 +342,7 @@ func TestHurriedReader(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if _, err := target.Load(ctx, storagetest.First, []string{"a"}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := target.Load(ctx, storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("got %v", err)
 	}
 	if err := server.Resume(); err != nil {
@@ -363,7 +365,7 @@ func TestStandbyIsPassedOver(t *testing.T) {
 	dsn := primary.NewDatabase(t)
 	readyAt(t, Config{DSN: dsn, Mappings: storagetest.Mappings(k)})
 	alone := strings.Replace(dsn, primary.Addr(), standby.Addr(), 1)
-	if _, err := open(t, Config{DSN: alone, Mappings: storagetest.Mappings(k)}).Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := open(t, Config{DSN: alone, Mappings: storagetest.Mappings(k)}).Load(t.Context(), storagetest.First, []string{"a"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("a read from a standby gave %v", err)
 	}
 	both := open(t, Config{DSN: strings.Replace(dsn, primary.Addr(), standby.Addr()+","+primary.Addr(), 1), Mappings: storagetest.Mappings(k)})

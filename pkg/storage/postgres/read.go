@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +27,7 @@ type Tx = pgx.Tx
 type Reader interface {
 	// Read calls fn with a transaction that can only read, and all of whose queries see one state,
 	// which has what seen says. Errors of fn are returned as they are; others are *txn.Error:
-	// CodeUnavailable if the database is away, or too far behind.
+	// errcode.Unavailable if the database is away, or too far behind.
 	Read(ctx context.Context, seen storage.Seen, fn func(Tx) error) error
 }
 
@@ -48,7 +50,7 @@ func ReaderOf(runner txn.Runner) Reader {
 type noReader struct{}
 
 func (noReader) Read(context.Context, storage.Seen, func(Tx) error) error {
-	return txn.Errorf(txn.CodeUnimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
+	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
 }
 
 // Read calls fn with a transaction that can only read. With a tail it sees a snapshot: what the
@@ -234,7 +236,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 			return nil, err
 		}
 		result, err := runner.Run(ctx, b)
-		if err == nil || txn.AsError(err).Details[txn.DetailPrecondition] == "" {
+		if err == nil || txn.AsError(err).Details[errdetail.Precondition] == "" {
 			return result, err
 		}
 		seen = storage.Answered

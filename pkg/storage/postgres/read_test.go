@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -70,7 +71,7 @@ func TestReadSnapshot(t *testing.T) {
 	if got := read(nil); got != plain {
 		t.Errorf("after the snapshots the rows are %s", got)
 	}
-	if err := ReaderOf(nil).Read(t.Context(), storage.Eventual, nil); txn.CodeOf(err) != txn.CodeUnimplemented {
+	if err := ReaderOf(nil).Read(t.Context(), storage.Eventual, nil); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
 }

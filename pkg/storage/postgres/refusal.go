@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // alertOp is the operation of an error that the other side has sent (crypto/tls), which
@@ -64,18 +65,18 @@ func barred(err error) string {
 }
 
 // Unasked reports whether an error says that the database could not be asked: it is
-// away (txn.CodeUnavailable), or does not let this program in
-// (txn.CodeUnauthenticated).
+// away (errcode.Unavailable), or does not let this program in
+// (errcode.Unauthenticated).
 func Unasked(err error) bool {
 	code := txn.CodeOf(err)
-	return code == txn.CodeUnavailable || code == txn.CodeUnauthenticated
+	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
 // unasked returns an error for which Unasked holds.
 func unasked(err error) error {
-	code := txn.CodeUnavailable
+	code := errcode.Unavailable
 	if refusal(err) != "" {
-		code = txn.CodeUnauthenticated
+		code = errcode.Unauthenticated
 	}
 	return txn.Errorf(code, "%w", err)
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 const (
@@ -165,6 +167,6 @@ func (q *listQuery) index() string {
 
 // errScan refuses a list that reads most of a large table.
 func errScan(concern, index string) error {
-	return txn.Errorf(txn.CodeFailedPrecondition, "this list would read most of a large table; it needs an index: %s", index).
-		With(txn.DetailConcern, concern).With("missing_index", index)
+	return txn.Errorf(errcode.FailedPrecondition, "this list would read most of a large table; it needs an index: %s", index).
+		With(errdetail.Concern, concern).With("missing_index", index)
 }

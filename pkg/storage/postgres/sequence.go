@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // sequenceBlock is how many numbers are reserved at once.
@@ -37,7 +38,7 @@ type Sequence struct {
 func OpenSequence(dsn, name string) (*Sequence, error) {
 	cfg, err := parse(dsn)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "postgres: sequence %s: %w", name, err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: sequence %s: %w", name, err)
 	}
 	cfg.MaxConns, cfg.MinConns, cfg.MinIdleConns, cfg.ConnConfig.ConnectTimeout = 1, 0, 0, 5*time.Second
 	pool, err := pgxpool.NewWithConfig(context.Background(), cfg)
@@ -52,7 +53,7 @@ func OpenSequence(dsn, name string) (*Sequence, error) {
 }
 
 // Next implements txn.Keys. It waits only if all reserved numbers are gone, and fails with
-// CodeUnavailable while the database is away then.
+// errcode.Unavailable while the database is away then.
 func (s *Sequence) Next(ctx context.Context) (string, error) {
 	for {
 		s.mu.Lock()
@@ -70,13 +71,13 @@ func (s *Sequence) Next(ctx context.Context) (string, error) {
 		select {
 		case <-filling:
 		case <-ctx.Done():
-			return "", txn.Errorf(txn.CodeDeadlineExceeded, "the next numbers of the sequence did not come in time: %w", ctx.Err())
+			return "", txn.Errorf(errcode.DeadlineExceeded, "the next numbers of the sequence did not come in time: %w", ctx.Err())
 		}
 		s.mu.Lock()
 		failure := s.failure
 		s.mu.Unlock()
 		if failure != nil {
-			return "", txn.Errorf(txn.CodeUnavailable, "there are no more numbers of the sequence: %w", failure)
+			return "", txn.Errorf(errcode.Unavailable, "there are no more numbers of the sequence: %w", failure)
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Nobody gets a number twice, and there are numbers while the database is away.
@@ -22,7 +23,7 @@ func TestSequence(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), `CREATE SEQUENCE "Numbers"`); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := postgres.OpenSequence("postgres://%", "x"); txn.CodeOf(err) != txn.CodeInvalidArgument {
+	if _, err := postgres.OpenSequence("postgres://%", "x"); txn.CodeOf(err) != errcode.InvalidArgument {
 		t.Errorf("an address that is none: %v", err)
 	}
 	one, err := postgres.OpenSequence(server.DSN(), `"Numbers"`)
@@ -66,7 +67,7 @@ func TestSequence(t *testing.T) {
 	for ; err == nil; left++ {
 		_, err = one.Next(t.Context())
 	}
-	if txn.CodeOf(err) != txn.CodeUnavailable || left < 400 {
+	if txn.CodeOf(err) != errcode.Unavailable || left < 400 {
 		t.Errorf("%d numbers while the database was away, then %v", left, err)
 	}
 	if err := server.Restart(t.Context()); err != nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Session is a connection on which a person types statements.
@@ -27,7 +28,7 @@ type Answer struct {
 func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) {
 	cfg, err := parse(dsn)
 	if err != nil {
-		return nil, txn.Errorf(txn.CodeInvalidArgument, "postgres: %w", err)
+		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: %w", err)
 	}
 	if !write {
 		cfg.ConnConfig.RuntimeParams["default_transaction_read_only"] = "on"
@@ -67,7 +68,7 @@ func (s *Session) Ask(ctx context.Context, sql string, most int) (answers []Answ
 		answers = append(answers, a)
 	}
 	if err := results.Close(); err != nil {
-		return answers, txn.Errorf(txn.CodeFailedPrecondition, "%w", describe(err))
+		return answers, txn.Errorf(errcode.FailedPrecondition, "%w", describe(err))
 	}
 	return answers, nil
 }

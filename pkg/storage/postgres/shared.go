@@ -29,7 +29,7 @@ const (
 WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass(t.name) AND tgname = '` + changedTable + `' AND tgenabled <> 'D')`
 )
 
-// Changed implements concern.Follower.
+// Changed implements processor.Follower.
 func (t *Target) Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error) {
 	// The mark first: what is committed between the two is found twice.
 	known := false

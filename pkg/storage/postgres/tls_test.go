@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // secret is in every password here, so that a text that has one is found.
@@ -191,7 +192,7 @@ func TestRefusedOverTLS(t *testing.T) {
 			for what, err := range map[string]error{
 				"schema": target.CheckSchema(t.Context()), "migrate": migrating, "grant": Grant(t.Context(), c.dsn, []string{"SELECT 1"}),
 			} {
-				if txn.CodeOf(err) != txn.CodeUnauthenticated || !Unasked(err) {
+				if txn.CodeOf(err) != errcode.Unauthenticated || !Unasked(err) {
 					t.Errorf("%s: %v", what, err)
 				}
 				tells(t, err, c.want...)
@@ -216,12 +217,12 @@ func TestRefusedOverTLS(t *testing.T) {
 		tells(t, err, want)
 		_, err = Migrate(t.Context(), dsn, nil, nil)
 		tells(t, err, want)
-		if txn.CodeOf(err) != txn.CodeInvalidArgument {
+		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("migrate: %v", err)
 		}
 		err = Grant(t.Context(), dsn, nil)
 		tells(t, err, want)
-		if txn.CodeOf(err) != txn.CodeInvalidArgument {
+		if txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("grant: %v", err)
 		}
 	}

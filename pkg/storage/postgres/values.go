@@ -9,8 +9,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 const (
@@ -50,7 +52,7 @@ func (t *Target) completeValues(ctx context.Context, tbl *table) error {
 	if !done {
 		if err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, tbl) }); err != nil {
 			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
-				return txn.Errorf(txn.CodeUnavailable, "the values of %s are not complete yet; a storage worker sees to it when it starts: %w", tbl.mapping.Concern, err)
+				return txn.Errorf(errcode.Unavailable, "the values of %s are not complete yet; a storage worker sees to it when it starts: %w", tbl.mapping.Concern, err)
 			}
 			return err
 		}
@@ -126,14 +128,14 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 func valueOf(v *storage.Values, owner string, row []any) (string, error) {
 	m, err := v.Of.Decode(row)
 	if err != nil {
-		return "", txn.Errorf(txn.CodeInternal, "a row of table %s cannot be read: %w", v.Of.Table, fmt.Errorf("%q: %w", owner, err))
+		return "", txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w", v.Of.Table, fmt.Errorf("%q: %w", owner, err))
 	}
 	value := v.Value(m)
 	if value == "" {
 		return "", nil
 	}
-	if err := txn.CheckKey(value); err != nil {
-		return "", txn.Errorf(txn.CodeInternal, "a row of table %s has a %s that cannot be unique: %w", v.Of.Table, v.Field, fmt.Errorf("%q: %w", owner, err))
+	if err := txnplan.CheckKey(value); err != nil {
+		return "", txn.Errorf(errcode.Internal, "a row of table %s has a %s that cannot be unique: %w", v.Of.Table, v.Field, fmt.Errorf("%q: %w", owner, err))
 	}
 	return value, nil
 }
@@ -154,6 +156,6 @@ JOIN %s AS t USING (value) WHERE t.owner <> u.owner ORDER BY 1, 2, 3 LIMIT 1`, t
 	if err != nil {
 		return err
 	}
-	return txn.Errorf(txn.CodeInternal, "rows of table %s have the same %s, which has to be unique; change all but one: %w",
+	return txn.Errorf(errcode.Internal, "rows of table %s have the same %s, which has to be unique; change all but one: %w",
 		index.Values.Of.Table, index.Values.Field, fmt.Errorf("%q and %q have %q", one, other, value))
 }

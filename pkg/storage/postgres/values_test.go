@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -87,7 +88,7 @@ func TestValuesThatCannotBeUnique(t *testing.T) {
 			t.Errorf("got %v, want %s", err, want)
 		}
 		_, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"})
-		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != txn.CodeInternal {
+		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
 			t.Errorf("Load: %v", err)
 		} else if told, _ := txn.Withhold(e); strings.Contains(told.Error(), "zoe") {
 			t.Errorf("callers are told of rows: %v", told)
@@ -122,7 +123,7 @@ func TestReadersWaitForValues(t *testing.T) {
 	reading := cfg
 	reading.DSN += map[bool]string{true: "&", false: "?"}[strings.Contains(cfg.DSN, "?")] + "role=" + name
 	reader := open(t, reading)
-	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != txn.CodeUnavailable {
+	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
 	// What a storage worker does first.

@@ -10,8 +10,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -37,7 +39,7 @@ const copyTable = "rkcy_copy"
 // changes nothing, and needs the right to make temporary tables.
 func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verified, err error) {
 	if t.tables[concern] == nil {
-		return out, txn.Errorf(txn.CodeUnimplemented, "no mapping for the Concern %q", concern)
+		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
 	m := t.tables[concern].mapping
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
@@ -46,7 +48,7 @@ func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time,
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	if err := verify(ctx, tx, m, fit, &out); err != nil {
-		return out, txn.Errorf(txn.CodeFailedPrecondition, "postgres: verify table %s: %w", nameOf(m), describe(err))
+		return out, txn.Errorf(errcode.FailedPrecondition, "postgres: verify table %s: %w", nameOf(m), describe(err))
 	}
 	return out, nil
 }
@@ -135,7 +137,7 @@ func through(m storage.Mapping, fit func(time.Time, proto.Message) error, values
 		return nil, err
 	}
 	key := m.KeyOf(values)
-	if err := txn.CheckKey(key); err != nil {
+	if err := txnplan.CheckKey(key); err != nil {
 		return nil, err
 	}
 	if err := fit(time.UnixMilli(0), instance); err != nil {

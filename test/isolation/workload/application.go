@@ -8,8 +8,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -59,7 +61,7 @@ func definition(name string) concern.Definition {
 		}, {
 			Name: commandRefuse, NewPayload: newMessage, NewResult: newMessage,
 			Run: func(concern.Context, proto.Message, proto.Message) (proto.Message, error) {
-				return nil, txn.Errorf(txn.CodeFailedPrecondition, "refused on purpose")
+				return nil, txn.Errorf(errcode.FailedPrecondition, "refused on purpose")
 			},
 		}},
 	}
@@ -117,29 +119,29 @@ type site struct {
 	Cooperative bool
 }
 
-// Route implements txn.Router.
+// Route implements txnplan.Router.
 func (s site) Route(name, key string) (string, int32, error) {
 	return s.topic(name, "process"), kafka.PartitionFor([]byte(key), s.Partitions), nil
 }
 
-// IdempotencyHome implements txn.Router.
+// IdempotencyHome implements txnplan.Router.
 func (s site) IdempotencyHome() string { return concerns[0] }
 
 func (s site) topic(name, kind string) string { return s.Prefix + "." + name + "." + kind }
 
 func (s site) responses() string { return s.Prefix + ".response" }
 
-func (s site) processor(log kafka.Config) concern.Config {
-	cfg := concern.Config{
+func (s site) processor(log kafka.Config) processor.Config {
+	cfg := processor.Config{
 		Stream: log, Group: s.Prefix + ".process", ResponseTopic: s.responses(), Router: s,
 		Loader: nothing{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
 		// Small, so that snapshots of the state happen all the time.
 		StateRecords: 500,
 	}
 	for _, name := range concerns {
-		cfg.Concerns = append(cfg.Concerns, concern.Served{
+		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: definition(name), StorageGroup: s.Prefix + ".storage",
-			Topics: concern.Topics{
+			Topics: processor.Topics{
 				Process: s.topic(name, "process"), State: s.topic(name, "state"),
 				Storage: s.topic(name, "storage"), Error: s.topic(name, "error"), Journal: s.topic(name, "journal"),
 			},

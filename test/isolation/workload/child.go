@@ -10,7 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
 // envChild carries a site to a child process.
@@ -22,7 +22,7 @@ const envChild = "RKCY_ISOLATION_CHILD"
 func Child() { childproc.Run(envChild, child) }
 
 func child(s site) error {
-	p, err := concern.NewProcessor(s.processor(kafka.Config{
+	p, err := processor.New(s.processor(kafka.Config{
 		Bootstrap: s.Bootstrap, Logger: slog.New(slog.DiscardHandler),
 	}))
 	if err != nil {

@@ -7,7 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -20,7 +23,7 @@ type client struct {
 	id       int
 	rng      *rand.Rand
 	keys     *keys
-	txns     *txn.Client
+	txns     *txnclient.Client
 	recorder *isolation.Recorder
 }
 
@@ -134,13 +137,13 @@ func (c *client) do(ctx context.Context, steps []isolation.Step, refuse *isolati
 }
 
 // refusals are the codes with which a transaction ends without effect.
-var refusals = []txn.Code{
-	txn.CodeAborted, txn.CodeUnavailable, txn.CodeResourceExhausted, txn.CodeDeadlineExceeded, txn.CodeNotFound, txn.CodeFailedPrecondition,
+var refusals = []errcode.Code{
+	errcode.Aborted, errcode.Unavailable, errcode.ResourceExhausted, errcode.DeadlineExceeded, errcode.NotFound, errcode.FailedPrecondition,
 }
 
 func outcome(err error) isolation.Outcome {
 	e, ok := errors.AsType[*txn.Error](err)
-	if !ok || e.Details[txn.DetailOutcome] == txn.OutcomeUnknown || !slices.Contains(refusals, e.Code) {
+	if !ok || e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown || !slices.Contains(refusals, e.Code) {
 		return isolation.Unknown
 	}
 	return isolation.Failed

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -25,7 +25,7 @@ type cluster struct {
 
 // running is a processor of this process.
 type running struct {
-	p      *concern.Processor
+	p      *processor.Processor
 	cancel context.CancelFunc
 	done   chan error
 }
@@ -33,7 +33,7 @@ type running struct {
 func (c *cluster) startInside() error {
 	cfg := c.site.processor(c.cfg.Stream)
 	cfg.Now = c.cfg.Now
-	p, err := concern.NewProcessor(cfg)
+	p, err := processor.New(cfg)
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -17,7 +19,7 @@ const perKey = 60
 
 // keys are the hot instances. Safe for concurrent use.
 type keys struct {
-	client *txn.Client
+	client *txnclient.Client
 
 	mu    sync.Mutex
 	slots map[string][]*slot // by Concern
@@ -32,7 +34,7 @@ type slot struct {
 	renewal sync.Mutex
 }
 
-func newKeys(ctx context.Context, client *txn.Client, perConcern int) (*keys, error) {
+func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*keys, error) {
 	k := &keys{client: client, slots: map[string][]*slot{}}
 	for _, c := range concerns {
 		for i := range perConcern {
@@ -52,7 +54,7 @@ func (k *keys) create(ctx context.Context, o isolation.Object) error {
 		once, cancel := context.WithTimeout(ctx, 5*time.Second)
 		_, err := txn.Do(once, k.client, create(o))
 		cancel()
-		if err == nil || txn.CodeOf(err) == txn.CodeAlreadyExists {
+		if err == nil || txn.CodeOf(err) == errcode.AlreadyExists {
 			k.mu.Lock()
 			defer k.mu.Unlock()
 			k.all = append(k.all, o)

@@ -10,7 +10,7 @@ import (
 // the log.
 type nothing struct{}
 
-// Load implements concern.Loader.
+// Load implements processor.Loader.
 func (nothing) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }

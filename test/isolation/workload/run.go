@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -65,7 +65,7 @@ type Stats struct {
 	// Kills of processes, and Moves: a processor came and another went.
 	Kills, Moves int
 	// Engine counts of the processors of this process.
-	Engine concern.Stats
+	Engine processor.Stats
 }
 
 // longest is how many times its duration a load may last.
@@ -146,7 +146,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 }
 
 // readAll reads every instance: the last word.
-func readAll(ctx context.Context, cfg Config, keys *keys, txns *txn.Client, recorder *isolation.Recorder) error {
+func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client, recorder *isolation.Recorder) error {
 	var g errgroup.Group
 	g.SetLimit(8)
 	for i, o := range keys.objects() {
@@ -171,12 +171,12 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txn.Client, reco
 }
 
 // connect returns a client of transactions, and what ends it.
-func connect(ctx context.Context, cfg Config, s site) (*txn.Client, func(), error) {
+func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func(), error) {
 	producer, err := kafka.NewPacker(cfg.Stream, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	client, err := txn.NewClient(txn.ClientConfig{Router: s, Sender: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: patience, Logger: cfg.Stream.Logger})
+	client, err := txnclient.New(txnclient.Config{Router: s, Sender: producer, EdgeID: cfg.Seed + 1, DefaultTimeout: patience, Logger: cfg.Stream.Logger})
 	if err != nil {
 		producer.Close()
 		return nil, nil, err

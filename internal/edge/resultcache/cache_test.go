@@ -1,0 +1,79 @@
+package resultcache
+
+import (
+	"runtime"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// end is the response of a transaction of two steps.
+func end(id txn.ID) *rkcyv1.Response {
+	return &rkcyv1.Response{TxnId: id[:], Edge: 7, Attempts: 1, Results: []*rkcyv1.StepResult{{Version: 3}, {Version: 4}}}
+}
+
+// What an edge keeps of results takes the memory that it may, and not more, however
+// many there are; the newest are there.
+func TestResultsAreBounded(t *testing.T) {
+	const most, many = 4 << 20, 200_000
+	r := New(time.Now, most)
+	live := func() int64 {
+		runtime.GC()
+		runtime.GC() // sweeps what the first one has found
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return int64(m.HeapAlloc) //nolint:gosec // far below 2^63
+	}
+	before := live()
+	var first, last txn.ID
+	for i := range many {
+		last = txn.NewID()
+		if i == 0 {
+			first = last
+		}
+		r.Submitted(last)
+		r.Answered(end(last))
+	}
+	// Beside them: the ids that were submitted.
+	const ids = 16 * resultsRunning * 5 / 4
+	if grew, may := live()-before, int64(most+most/4+ids); grew > may {
+		t.Errorf("%d results of %d bytes take %d bytes, at most %d are allowed", len(r.ended), r.bytes, grew, may)
+	}
+	if len(r.ended) != len(r.queue) || r.bytes > most || r.bytes < most-1024 {
+		t.Errorf("%d results, %d in the queue, %d bytes", len(r.ended), len(r.queue), r.bytes)
+	}
+	if got := r.Find(last); !proto.Equal(got, end(last)) {
+		t.Errorf("the newest is %v", got)
+	}
+	if got := r.Find(first); got != nil {
+		t.Errorf("the oldest is still there: %v", got)
+	}
+	if len(r.running.m) != 0 {
+		t.Errorf("%d go on", len(r.running.m))
+	}
+	runtime.KeepAlive(r)
+}
+
+// Results go when they are too old, when the next one comes.
+func TestResultsAge(t *testing.T) {
+	now := time.Unix(1000, 0)
+	r := New(func() time.Time { return now }, 1<<20)
+	old, next := txn.NewID(), txn.NewID()
+	r.Answered(end(old))
+	r.Answered(end(old)) // it is read again
+	if now = now.Add(resultAge); r.Find(old) == nil {
+		t.Error("it has gone too early")
+	}
+	now = now.Add(time.Second)
+	r.Answered(end(next))
+	if r.Find(old) != nil || r.Find(next) == nil || len(r.queue) != 1 {
+		t.Errorf("%d results, %d in the queue", len(r.ended), len(r.queue))
+	}
+	if want := int64(proto.Size(end(next)) + resultOverhead); r.bytes != want {
+		t.Errorf("%d bytes, want %d", r.bytes, want)
+	}
+}

@@ -1,0 +1,220 @@
+package processor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// command is one command as the engine runs it: provided and own commands
+// alike. instance is nil where none exists; the command returns the instance
+// as it is to be, nil for none.
+type command struct {
+	name string
+	// readOnly commands leave the instance as it is.
+	readOnly bool
+	// outside is set if it calls another service, and own is its definition then.
+	outside *concern.Outside
+	own     concern.Command
+	run     func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (after, result proto.Message, err error)
+}
+
+// commandSet is a Definition made ready to run.
+type commandSet struct {
+	def    concern.Definition
+	byName map[string]*command
+}
+
+func newCommandSet(def concern.Definition) (*commandSet, error) {
+	if err := def.Validate(); err != nil {
+		return nil, err
+	}
+	s := &commandSet{def: def, byName: map[string]*command{}}
+	for _, c := range []*command{
+		{name: txn.CommandCreate, run: s.create},
+		{name: txn.CommandRead, readOnly: true, run: s.read},
+		{name: txn.CommandUpdate, run: s.update},
+		{name: txn.CommandDelete, run: s.delete},
+	} {
+		s.byName[c.name] = c
+	}
+	for _, own := range def.Commands {
+		if own.Outside != nil {
+			o := own.Outside.WithDefaults()
+			s.byName[own.Name] = &command{name: own.Name, readOnly: true, outside: &o, own: own, run: misplaced(own.Name)}
+			continue
+		}
+		s.byName[own.Name] = &command{name: own.Name, readOnly: own.ReadOnly, run: s.own(own)}
+	}
+	for _, c := range s.byName {
+		if run := c.run; def.Fit != nil && !c.readOnly {
+			c.run = func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (after, result proto.Message, err error) {
+				if after, result, err = run(ctx, instance, payload, bind); err == nil && after != nil {
+					err = def.Fit(ctx.EffectiveTime(), after)
+				}
+				return after, result, err
+			}
+		}
+	}
+	return s, nil
+}
+
+// misplaced runs a command that calls another service where that is not possible.
+func misplaced(name string) func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
+	return func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which needs a saga, and a visit of its own; the generated step sees to that", name)
+	}
+}
+
+func (s *commandSet) unknown(name string) error {
+	var known []string
+	for n := range s.byName {
+		known = append(known, n)
+	}
+	slices.Sort(known)
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; it has %s", s.def.Name, name, strings.Join(known, ", "))
+}
+
+func (s *commandSet) missing(ctx concern.Context) error {
+	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.def.Name, ctx.Key())
+}
+
+func decode(what string, raw []byte, into proto.Message, bind func(proto.Message) error) error {
+	if err := proto.Unmarshal(raw, into); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s is not a %s: %w", what, into.ProtoReflect().Descriptor().FullName(), err)
+	}
+	if err := bind(into); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s: %w", what, err)
+	}
+	return nil
+}
+
+func (s *commandSet) create(
+	ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error,
+) (proto.Message, proto.Message, error) {
+	if instance != nil && s.def.Taken != nil {
+		return nil, nil, s.def.Taken(ctx)
+	}
+	if instance != nil {
+		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q exists already", s.def.Name, ctx.Key())
+	}
+	in := s.def.New()
+	if err := decode("payload of create", payload, in, bind); err != nil {
+		return nil, nil, err
+	}
+	if key := s.def.KeyOf(in); key != ctx.Key() {
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, its step is on %q", s.def.Name, key, ctx.Key())
+	}
+	if s.def.ValidateCreate != nil {
+		if err := s.def.ValidateCreate(ctx, in); err != nil {
+			return nil, nil, err
+		}
+	}
+	return in, in, nil
+}
+
+func (s *commandSet) read(
+	ctx concern.Context, instance proto.Message, _ []byte, _ func(proto.Message) error,
+) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	return instance, instance, nil
+}
+
+func (s *commandSet) update(
+	ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error,
+) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	change := &rkcyv1.UpdatePayload{}
+	if err := decode("payload of update", payload, change, bind); err != nil {
+		return nil, nil, err
+	}
+	in := s.def.New()
+	if err := decode("value of update", change.GetValue(), in, func(proto.Message) error { return nil }); err != nil {
+		return nil, nil, err
+	}
+	after := proto.Clone(instance)
+	if len(change.GetPaths()) == 0 {
+		after = in
+		if s.def.KeyOf(in) != ctx.Key() {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed, from %q to %q", s.def.Name, ctx.Key(), s.def.KeyOf(in))
+		}
+	}
+	for _, path := range change.GetPaths() {
+		if err := setPath(after.ProtoReflect(), in.ProtoReflect(), path); err != nil {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "update of %s: %w", s.def.Name, err).With(errdetail.Field, path)
+		}
+	}
+	if s.def.ValidateUpdate != nil {
+		if err := s.def.ValidateUpdate(ctx, instance, after); err != nil {
+			return nil, nil, err
+		}
+	}
+	return after, after, nil
+}
+
+// setPath sets the field of dst that a dotted path names to what src has.
+func setPath(dst, src protoreflect.Message, path string) error {
+	name, rest, nested := strings.Cut(path, ".")
+	fd := dst.Descriptor().Fields().ByName(protoreflect.Name(name))
+	if fd == nil {
+		fd = dst.Descriptor().Fields().ByJSONName(name)
+	}
+	switch {
+	case fd == nil:
+		return fmt.Errorf("message %s has no field %q", dst.Descriptor().FullName(), name)
+	case nested && (fd.Kind() != protoreflect.MessageKind || fd.IsList() || fd.IsMap()):
+		return fmt.Errorf("field %q is not a message, so it has no field %q", name, rest)
+	case nested:
+		return setPath(dst.Mutable(fd).Message(), src.Get(fd).Message(), rest)
+	case src.Has(fd):
+		dst.Set(fd, src.Get(fd))
+	default:
+		dst.Clear(fd)
+	}
+	return nil
+}
+
+func (s *commandSet) delete(
+	ctx concern.Context, instance proto.Message, _ []byte, _ func(proto.Message) error,
+) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	if s.def.ValidateDelete != nil {
+		if err := s.def.ValidateDelete(ctx, instance); err != nil {
+			return nil, nil, err
+		}
+	}
+	return nil, instance, nil
+}
+
+func (s *commandSet) own(own concern.Command) func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
+	return func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (proto.Message, proto.Message, error) {
+		if instance == nil {
+			return nil, nil, s.missing(ctx)
+		}
+		in := own.NewPayload()
+		if err := decode("payload of "+own.Name, payload, in, bind); err != nil {
+			return nil, nil, err
+		}
+		given := instance
+		if own.ReadOnly {
+			given = proto.Clone(instance) // what it changes is dropped
+		}
+		result, err := own.Run(ctx, given, in)
+		return instance, result, err
+	}
+}

@@ -1,0 +1,289 @@
+package processor
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+)
+
+// How many batches may be on their way at once, and how large they may be together.
+const (
+	sendingMax   = 1024
+	sendingBytes = 2 * maxCommitBytes
+)
+
+// A request to a broker costs as much as dozens of records, and is for one partition only. So under steady load, what no
+// caller waits for is sent in rounds: one per roundTime, plus roundTimeEach for each partition in it, up to roundTimeMax.
+// A worker that was idle saves up to roundCredit of that time, and sends at once while it lasts.
+const (
+	roundTime     = 20 * time.Millisecond
+	roundTimeEach = time.Millisecond
+	roundTimeMax  = 200 * time.Millisecond
+	roundCredit   = time.Second
+)
+
+// committer writes the batches of a worker to its journal, one after another, and sends what
+// follows from them. It is given up as a whole once something does not arrive: whoever takes its
+// partitions over, mostly the same worker, sends that again.
+type committer struct {
+	journal *journal.Journal
+	// fast has what somebody waits for: the journal, messages and answers. bulk has the rest.
+	fast, bulk *kafka.Producer
+
+	//nolint:containedctx // the lifetime of what is on its way
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	wg   sync.WaitGroup
+
+	// Batches go through both, in order.
+	answering, arriving chan *sending
+	// unacknowledged counts batches whose messages may not have arrived.
+	unacknowledged atomic.Int64
+
+	answers answerQueue
+	room    *semaphore.Weighted // of sendingBytes
+
+	mu      sync.Mutex
+	left    int // batches that have not arrived
+	arrived []*sending
+	news    chan struct{} // has an element when arrived has, or when something failed
+}
+
+// sending is a batch whose effects are on their way.
+type sending struct {
+	batch *batch
+	// from is the offset of the journal behind the batch.
+	from     int64
+	bytes    int64
+	copies   []kafka.Record
+	messages *kafka.Delivery
+	answered bool
+	// last has the last offsets of a round, for its last batch.
+	last map[kafka.TopicPartition]int64
+}
+
+// answerQueue keeps answers in order on their way to the response topic.
+type answerQueue struct {
+	mu     sync.Mutex
+	unsent []kafka.Record
+	sent   []*kafka.Delivery
+}
+
+func newCommitter(ctx context.Context, journal *journal.Journal, fast, bulk *kafka.Producer) *committer {
+	c := &committer{
+		journal: journal, fast: fast, bulk: bulk, news: make(chan struct{}, 1), room: semaphore.NewWeighted(sendingBytes),
+		answering: make(chan *sending, sendingMax), arriving: make(chan *sending, sendingMax),
+	}
+	c.ctx, c.stop = context.WithCancelCause(ctx)
+	c.wg.Go(c.answer)
+	c.wg.Go(c.collect)
+	return c
+}
+
+// close gives up what is on its way. It may arrive all the same.
+func (c *committer) close() {
+	c.stop(nil)
+	c.wg.Wait()
+	for len(c.answering) > 0 {
+		(<-c.answering).batch.lose(c.failure())
+	}
+}
+
+// commit writes a batch to the journal. Once it returns nil, the batch is committed, and its effects
+// are on their way. One goroutine commits at a time.
+func (c *committer) commit(b *batch) error {
+	s := &sending{batch: b, copies: b.copies()}
+	if !b.isEmpty() {
+		value, err := b.marshal()
+		if err != nil {
+			return err
+		}
+		s.bytes = min(int64(len(value)), sendingBytes)
+		if c.room.Acquire(c.ctx, s.bytes) != nil {
+			return c.failure()
+		}
+		failpoint.Hit(failpoint.CommitBefore)
+		if _, err = c.journal.Append(c.ctx, value); err != nil {
+			return err
+		}
+		failpoint.Hit(failpoint.CommitAfter)
+	}
+	s.from = c.journal.Next()
+	date(b.changes, b.saved)
+	c.mu.Lock()
+	c.left++
+	c.mu.Unlock()
+	s.messages = c.fast.Deliver(c.ctx, b.messages)
+	if len(b.messages) == 0 && c.unacknowledged.Load() == 0 {
+		c.respond(s)
+	} else {
+		c.unacknowledged.Add(1)
+	}
+	select {
+	case c.answering <- s:
+		return nil
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
+	}
+}
+
+// answer sends the answers that wait for messages: whoever has one may send a request at once, and
+// must find it behind them.
+func (c *committer) answer() {
+	for {
+		select {
+		case s := <-c.answering:
+			if !s.answered {
+				if _, err := s.messages.Wait(c.ctx); err != nil {
+					s.batch.lose(err)
+					c.fail(err)
+					return
+				}
+				c.respond(s)
+				c.unacknowledged.Add(-1)
+			}
+			select {
+			case c.arriving <- s:
+			case <-c.ctx.Done():
+				return
+			}
+		case <-c.ctx.Done():
+			return
+		}
+	}
+}
+
+// respond gives out the answers of a batch. If their edges get all of them directly, the log can wait
+// for the next round.
+func (c *committer) respond(s *sending) {
+	s.answered = true
+	date(s.batch.answers)
+	told := s.batch.tell()
+	c.answers.mu.Lock()
+	defer c.answers.mu.Unlock()
+	c.answers.unsent = append(c.answers.unsent, s.batch.answers...)
+	if !told {
+		c.sendAnswers()
+	}
+}
+
+// date keeps the wait for a round out of timelines, and out of the durations in the history.
+func date(lists ...[]kafka.Record) {
+	now := time.Now()
+	for _, list := range lists {
+		for i := range list {
+			list[i].Date(now)
+		}
+	}
+}
+
+// sendAnswers needs the lock of the queue.
+func (c *committer) sendAnswers() {
+	q := &c.answers
+	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
+}
+
+// collect sends the remaining effects in rounds, and notes what has arrived.
+func (c *committer) collect() {
+	var next time.Time // of the next round
+	for {
+		var round []*sending
+		select {
+		case s := <-c.arriving:
+			round = append(round, s)
+		case <-c.ctx.Done():
+			return
+		}
+		// A checkpoint ends its round: it names the offsets that its own records got.
+		for len(c.arriving) > 0 && len(round[len(round)-1].batch.positions) == 0 {
+			round = append(round, <-c.arriving)
+		}
+		last, err := c.send(round)
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		round[len(round)-1].last = last
+		for _, s := range round {
+			c.room.Release(s.bytes)
+		}
+		failpoint.Hit(failpoint.CommitSent)
+		c.mu.Lock()
+		c.left -= len(round)
+		c.arrived = append(c.arrived, round...)
+		c.mu.Unlock()
+		c.tell()
+
+		if time.Since(next) > roundCredit {
+			next = time.Now().Add(-roundCredit)
+		}
+		next = next.Add(min(roundTime+time.Duration(len(last))*roundTimeEach, roundTimeMax))
+		select {
+		case <-time.After(time.Until(next)):
+		case <-c.ctx.Done():
+			return
+		}
+	}
+}
+
+// send returns once all effects of some answered batches have arrived, with the last offset in each
+// state and storage partition.
+func (c *committer) send(round []*sending) (map[kafka.TopicPartition]int64, error) {
+	c.answers.mu.Lock()
+	c.sendAnswers()
+	answers := c.answers.sent
+	c.answers.sent = nil
+	c.answers.mu.Unlock()
+	lists := make([][]kafka.Record, 0, 3*len(round))
+	for _, s := range round {
+		lists = append(lists, s.batch.changes, s.batch.saved, s.copies)
+	}
+	rest := c.bulk.Deliver(c.ctx, lists...)
+	for _, d := range answers {
+		if _, err := d.Wait(c.ctx); err != nil {
+			return nil, err
+		}
+	}
+	return rest.Wait(c.ctx)
+}
+
+func (c *committer) fail(err error) {
+	c.stop(fmt.Errorf("effects of a batch may not have arrived: %w", err))
+	c.tell()
+}
+
+func (c *committer) tell() {
+	select {
+	case c.news <- struct{}{}:
+	default:
+	}
+}
+
+// take returns the batches that have arrived since it was called last, and how many have not.
+func (c *committer) take() (arrived []*sending, left int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	arrived, c.arrived = c.arrived, nil
+	return arrived, c.left
+}
+
+// sending returns how many batches are on their way.
+func (c *committer) sending() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.failure() != nil {
+		return 0 // the next owner sends them
+	}
+	return c.left
+}
+
+// failure returns why the committer is of no use any more, nil while it is.
+func (c *committer) failure() error { return context.Cause(c.ctx) }

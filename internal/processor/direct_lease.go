@@ -1,0 +1,94 @@
+package processor
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+// lease says until when a worker knows that nobody else owns its partitions: the
+// session time-out after it asked the group's coordinator for something that is
+// refused to those who are not members, and was not refused. Membership cannot
+// end sooner without the worker being told, since the coordinator began to count
+// no earlier than the question was sent.
+type lease struct {
+	mu sync.Mutex
+	// epoch counts the assignments that ended; what was asked under an earlier
+	// one says nothing.
+	epoch uint64
+	until time.Time // has a monotonic reading
+}
+
+func (l *lease) now() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.epoch
+}
+
+// renew extends the lease, unless the assignment of epoch has ended.
+func (l *lease) renew(epoch uint64, until time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.epoch == epoch && until.After(l.until) {
+		l.until = until
+	}
+}
+
+// end ends the lease, and the assignment it was for.
+func (l *lease) end() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.epoch++
+	l.until = time.Time{}
+}
+
+// valid is asked after a value was read: what holds then held before.
+func (l *lease) valid() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return time.Now().Before(l.until)
+}
+
+// askForLease makes keepLease renew the lease at once.
+func (w *worker) askForLease() {
+	select {
+	case w.assigned <- struct{}{}:
+	default:
+	}
+}
+
+// leaseOf returns the partition of a state topic by which the lease for process
+// partitions is renewed. Those of former generations have none, and need none.
+func (p *Processor) leaseOf(owned []kafka.TopicPartition) (kafka.TopicPartition, bool) {
+	for _, tp := range owned {
+		if c := p.served[tp.Topic]; c.retired == nil {
+			return kafka.TopicPartition{Topic: c.topics.State, Partition: tp.Partition}, true
+		}
+	}
+	return kafka.TopicPartition{}, false
+}
+
+// keepLease renews the worker's lease until ctx ends.
+func (w *worker) keepLease(ctx context.Context) {
+	tick := time.NewTicker(max(w.cfg.SessionTimeout/6, 50*time.Millisecond))
+	defer tick.Stop()
+	for {
+		if _, owned := w.p.leaseOf(w.ownedPartitions()); owned {
+			epoch, asked := w.lease.now(), time.Now()
+			if err := w.prove(); err == nil {
+				// A tenth less, for clocks that do not run alike.
+				w.lease.renew(epoch, asked.Add(w.cfg.SessionTimeout-w.cfg.SessionTimeout/10))
+			} else if ctx.Err() == nil {
+				w.cfg.Logger.Debug("the lease for direct reads could not be renewed", "error", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-w.assigned:
+		}
+	}
+}

@@ -1,0 +1,333 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// readAny asks processors in turn until one owns the instance.
+func readAny(ctx context.Context, ps []*Processor, r Read) (*list, uint64, error) {
+	for i := 0; ; i++ {
+		found, err := ps[i%len(ps)].Read(ctx, r)
+		if err == nil {
+			err = found[0].Err
+		}
+		if e, ok := errors.AsType[*txn.Error](err); ok && e.Details[DetailNotOwner] == "true" {
+			select {
+			case <-ctx.Done():
+				return nil, 0, err
+			case <-time.After(time.Millisecond):
+			}
+			continue
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		l := &list{}
+		return l, found[0].Instance.GetVersion(), proto.Unmarshal(found[0].Instance.GetValue(), l)
+	}
+}
+
+// Two processors; every runner writes two instances in one transaction and, once
+// it has the answer, reads both from whoever owns them. A processor goes away in
+// the middle.
+func TestDirectReadsSeeOwnWrites(t *testing.T) {
+	r := newRig(t, 4)
+	one, stopOne := r.start(3 * time.Second)
+	defer stopOne()
+	two, stopTwo := r.start(3 * time.Second)
+	defer stopTwo()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	ps := []*Processor{one, two}
+	const keys = 8
+	for k := range keys {
+		key := fmt.Sprint("instance-", k)
+		b := txn.New()
+		txn.Add(b, listStep(txn.CommandCreate, key))
+		res, err := r.client.Run(ctx, b)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, version, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID}}); err != nil || version != 1 {
+			t.Fatalf("%s after its create: version %d, %v", key, version, err)
+		}
+	}
+	const runners, each = 8, 25
+	var g errgroup.Group
+	for i := range runners {
+		g.Go(func() error {
+			for j := range each {
+				if i == 0 && j == each/2 {
+					stopTwo()
+				}
+				written := []string{fmt.Sprint("instance-", (i+j)%keys), fmt.Sprint("instance-", (i+3*j+1)%keys)}
+				b := txn.New()
+				for _, key := range written {
+					txn.Add(b, listStep("Append", key))
+				}
+				res, err := r.client.Run(ctx, b)
+				if err != nil {
+					return err
+				}
+				for _, key := range written {
+					l, _, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{key}, Session: true, After: []txn.ID{res.ID}})
+					if err != nil {
+						return err
+					}
+					if !slices.Contains(l.GetPaths(), res.ID.String()) {
+						return fmt.Errorf("%s does not have what %s wrote", key, res.ID)
+					}
+				}
+			}
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestDirectReadRefusals(t *testing.T) {
+	r := newRig(t, 1)
+	p, stop := r.start(3 * time.Second)
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	ps := []*Processor{p}
+	// What nobody has made has version 0, also the second time.
+	for range 2 {
+		if _, version, err := readAny(ctx, ps, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || version != 0 {
+			t.Fatalf("version %d, %v", version, err)
+		}
+	}
+	for name, read := range map[string]Read{
+		"no key":         {Concern: "list"},
+		"too many keys":  {Concern: "list", Keys: make([]string, MaxReadKeys+1)},
+		"a long session": {Concern: "list", Keys: []string{"k"}, After: make([]txn.ID, MaxSession+1)},
+	} {
+		if _, err := p.Read(ctx, read); txn.CodeOf(err) != errcode.InvalidArgument {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if _, err := p.Read(ctx, Read{Concern: "nothing", Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Unimplemented {
+		t.Errorf("unknown Concern: %v", err)
+	}
+	found, err := p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", ""}})
+	if err != nil || found[0].Err != nil || txn.CodeOf(found[1].Err) != errcode.InvalidArgument {
+		t.Errorf("%v, %v", found, err)
+	}
+	// A session waits for a transaction that holds the instance, and no longer than
+	// the caller.
+	at := p.mirrors.get(kafka.TopicPartition{Topic: r.prefix + ".list.process"})
+	id := txn.NewID()
+	at.mirror.hold("nobody", id)
+	gone, leave := context.WithCancel(ctx)
+	leave()
+	found, err = p.Read(gone, Read{Concern: "list", Keys: []string{"nobody"}, Session: true, After: []txn.ID{id}})
+	if err != nil || txn.CodeOf(found[0].Err) != errcode.Cancelled {
+		t.Errorf("a hold: %v, %v", found, err)
+	}
+	// One that names as many as it can may have been told of others: the log has to say.
+	for n, refused := range map[int]bool{MaxSession - 1: false, MaxSession: true} {
+		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
+		if err != nil || found[1].Err != nil || (found[0].Err != nil) != refused || refused && txn.AsError(found[0].Err).Details[DetailNotOwner] != "true" {
+			t.Errorf("a hold of another, with %d names: %v, %v", n, found, err)
+		}
+	}
+	at.mirror.release("nobody", id)
+	stop()
+	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || txn.AsError(found[0].Err).Details[DetailNotOwner] != "true" {
+		t.Errorf("a processor that has stopped: %v, %v", found, err)
+	}
+}
+
+// A lease is worth nothing once its time has passed, which is how an owner that
+// was stopped and goes on finds out, nor once its assignment has ended.
+func TestDirectReadNeedsALease(t *testing.T) {
+	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
+	w := &worker{}
+	s := &served{mirror: newMirror(), worker: w}
+	refused := func() bool {
+		f := s.answer("list", "k", value)
+		return f.Instance == nil && txn.AsError(f.Err).Details[DetailNotOwner] == "true"
+	}
+	if !refused() {
+		t.Error("no lease")
+	}
+	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
+	if refused() {
+		t.Error("refused with a lease")
+	}
+	epoch := w.lease.now()
+	w.lease.end()
+	w.lease.renew(epoch, time.Now().Add(time.Hour)) // was asked before
+	if !refused() {
+		t.Error("the assignment has ended")
+	}
+	w.lease.renew(w.lease.now(), time.Now().Add(-time.Millisecond))
+	if !refused() {
+		t.Error("the lease has passed")
+	}
+	// The value was looked up before, by a reader that was frozen meanwhile.
+	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
+	s.mirror.close()
+	if !refused() {
+		t.Error("the lease is of a later assignment")
+	}
+}
+
+// A session that names as many transactions as it can may have had more, unless they are of a
+// longer time than a marker needs.
+func TestCrowdedSession(t *testing.T) {
+	m := newMirror()
+	m.set("k", &rkcyv1.Instance{Version: 1})
+	m.hold("k", txn.ID{1})
+	for apart, unsure := range map[time.Duration]bool{time.Millisecond: true, 2 * time.Second: false} {
+		after := make([]txn.ID, MaxSession)
+		for i := range after {
+			ms := time.UnixMilli(1_000_000).Add(time.Duration(i) * apart).UnixMilli()
+			after[i] = txn.ID{0, 0, byte(ms >> 24), byte(ms >> 16), byte(ms >> 8), byte(ms), 2, byte(i)} //nolint:gosec // as UUIDv7 begins
+		}
+		if got := m.look("k", true, after); got.unsure != unsure || got.wait != nil {
+			t.Errorf("%v apart: unsure is %v", apart, got.unsure)
+		}
+		if got := m.look("k", true, after[1:]); got.unsure {
+			t.Errorf("%v apart: one less is unsure", apart)
+		}
+	}
+}
+
+// After a change of partitions a worker may also own previous process topics.
+func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
+	p := &Processor{served: map[string]*servedConcern{
+		"process.1": {retired: &retired{}}, "process.2": {topics: Topics{State: "state.2"}},
+	}}
+	before, now := kafka.TopicPartition{Topic: "process.1", Partition: 1}, kafka.TopicPartition{Topic: "process.2", Partition: 2}
+	if at, owned := p.leaseOf([]kafka.TopicPartition{before, now}); !owned || at != (kafka.TopicPartition{Topic: "state.2", Partition: 2}) {
+		t.Errorf("%v, %v", at, owned)
+	}
+	if at, owned := p.leaseOf([]kafka.TopicPartition{before}); owned {
+		t.Errorf("%v for a partition that nobody reads from", at)
+	}
+}
+
+// What a batch changes is not seen before it lands, also if the next one has
+// changed it again.
+func TestMirrorShowsWhatHasLanded(t *testing.T) {
+	m := newMirror()
+	first, second, third := &rkcyv1.Instance{Version: 1}, &rkcyv1.Instance{Version: 2}, &rkcyv1.Instance{Version: 3}
+	m.set("k", first)
+	en := &entry{key: "k", instance: second}
+	m.change("k", 1)
+	values := valuesOf([]*entry{en})
+	en.instance = third
+	m.change("k", 2)
+	if got := m.look("k", false, nil); got.value != first || got.wait != nil {
+		t.Errorf("eventual: %v", got)
+	}
+	waiting := m.look("k", true, nil)
+	if waiting.wait == nil {
+		t.Error("a session does not wait")
+	}
+	m.commit(1, []*entry{en}, values)
+	select {
+	case <-waiting.wait:
+	default:
+		t.Error("nobody was woken")
+	}
+	if got := m.look("k", false, nil); got.value != second {
+		t.Errorf("after the first batch: %v", got.value)
+	}
+	if got := m.look("k", true, nil); got.wait == nil {
+		t.Error("the second batch is not waited for")
+	}
+	m.commit(2, []*entry{en}, valuesOf([]*entry{en}))
+	if got := m.look("k", true, nil); got.value != third || got.wait != nil {
+		t.Errorf("after the second batch: %v", got)
+	}
+	if !m.stillMissing("other", 0) {
+		t.Error("nothing was removed")
+	}
+	m.remove("k")
+	if m.stillMissing("other", 0) {
+		t.Error("an instance left the cache, which may be any")
+	}
+	m.close()
+	if got := m.look("k", true, nil); !got.closed || got.value != nil {
+		t.Errorf("closed: %v", got)
+	}
+}
+
+// sharedDatabase is one that another program writes to.
+type sharedDatabase struct {
+	mu   sync.Mutex
+	rows map[string]*rkcyv1.Instance
+}
+
+func (d *sharedDatabase) insert(key string, m proto.Message) error {
+	value, err := proto.Marshal(m)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.rows[key] = &rkcyv1.Instance{Value: value, Version: 1}
+	return err
+}
+
+func (d *sharedDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	found := map[string]*rkcyv1.Instance{}
+	for _, key := range keys {
+		if d.rows[key] != nil {
+			found[key] = d.rows[key]
+		}
+	}
+	return found, nil
+}
+
+// That an instance does not exist holds until another program inserts its row, also
+// where it was asked for before, in the log or past it.
+func TestRowsThatOthersInsertAreSeen(t *testing.T) {
+	r := newRig(t, 1)
+	db := &sharedDatabase{rows: map[string]*rkcyv1.Instance{}}
+	p, stop := r.startWith(func(c *Config) { c.Loader = db })
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	run := func(command, key string, want errcode.Code) {
+		t.Helper()
+		if _, err := txn.Do(ctx, r.client, listStep(command, key)); txn.CodeOf(err) != want {
+			t.Errorf("%s of %q: %v, want %v", command, key, err, want)
+		}
+	}
+	look := func(key string, want uint64) {
+		t.Helper()
+		if _, version, err := readAny(ctx, []*Processor{p}, Read{Concern: "list", Keys: []string{key}}); err != nil || version != want {
+			t.Errorf("direct read of %q: version %d, %v; want version %d", key, version, err, want)
+		}
+	}
+	for _, key := range []string{"a", "b", "c"} {
+		run(txn.CommandRead, key, errcode.NotFound)
+		look(key, 0)
+		look(key, 0)
+		if err := db.insert(key, &list{Value: []byte(key)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	run(txn.CommandCreate, "a", errcode.AlreadyExists)
+	run(txn.CommandRead, "b", 0)
+	look("c", 1)
+}

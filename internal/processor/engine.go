@@ -1,0 +1,527 @@
+package processor
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Topics names the topics of one generation of a Concern. All but Error have the same number of
+// partitions.
+type Topics struct {
+	Process, State, Storage, Error, Journal string
+}
+
+type servedConcern struct {
+	commands     *commandSet
+	topics       Topics
+	storageGroup string
+	// retired is set for a process topic of a former generation.
+	retired *retired
+	// parent says that instances of a Concern that is not served here refer to this one.
+	parent bool
+}
+
+type engineConfig struct {
+	served        map[string]*servedConcern // by process topic
+	responseTopic string
+	// history: responses in the log have the transaction that they answer.
+	history bool
+	router  txnplan.Router
+	// retired has the Concern of each process topic of a former generation.
+	retired map[string]string
+	// cacheBytes bounds the cache; past overlayBytes of pinned entries new
+	// transactions that write are refused.
+	cacheBytes, overlayBytes int64
+	stateRecords             int
+	// parkedBytes bounds what may wait behind the holds of a partition.
+	parkedBytes int64
+	// claimBytes bounds the idempotency entries of a partition, each of which is
+	// kept for claimWindowMs.
+	claimBytes, claimWindowMs int64
+	logger                    *slog.Logger
+	// watchdog is told of handlers; nil: nobody is.
+	watchdog *watchdog
+	// observer is told of steps; nil: nobody is.
+	observer stepObserver
+	// wholeParents writes a parent with each change of a child, for who looks at what is
+	// written and at nothing else.
+	wholeParents bool
+	// holdsOff switches isolation off, overtakingOff what keeps records that come directly behind others,
+	// to show that a test would notice.
+	holdsOff, overtakingOff bool
+	// cutsOff does the same for what messages say of cuts.
+	cutsOff bool
+}
+
+// engine is the partition logic of one worker: all partitions that it owns,
+// their cache, and the batch being built. It is pure: records and time come
+// in, records go out. It is used by one goroutine.
+//
+// A batch goes begin, process..., finish, and then either committed, or the
+// engine is thrown away with everything in it: effects of a batch that is not in the
+// journal are never seen. While a batch is in flight the next one
+// can be built; begin may then be called for each part of it.
+type engine struct {
+	cfg   engineConfig
+	parts map[kafka.TopicPartition]*partition
+	order []*partition // the same, sorted: output must not depend on map order
+	cache *cache
+	stats Stats
+
+	nowMs int64
+	// out is what the batch being built has to send, and how much that is.
+	out      effects
+	outBytes int
+	local    []localVisit // visits that stay with this worker
+	woken    []wake       // instances whose hold was released
+	wanted   []wake       // instances to load before the next batch
+	// instances that timers wait for, likewise
+	wantedByTimers []instanceRef
+	ahead          []instanceRef // instances of visits that follow, likewise
+	measured       measured
+	from           *partition // by whose log came what is worked on; nil: it waited here
+	config         *concern.ConfigSet
+	// orders name the edges whose submissions are refused.
+	orders *PauseSet
+	cause  cause // of what is worked on
+	failed map[instanceRef]error
+	// renewMs is when rows that other programs have changed are read again.
+	renewMs int64
+	// sent numbers the messages of a journal's writer to each partition.
+	writer uint64
+	sent   map[kafka.TopicPartition]uint64
+	// parents are the Concerns that others refer to.
+	parents map[string]bool
+	// cut is the last one that is known: what is decided now lies behind it.
+	cut uint64
+	// flights are batches in flight, oldest first; building numbers the batch
+	// being built.
+	flights  []flight
+	building uint64
+}
+
+type localVisit struct {
+	part  *partition
+	visit *rkcyv1.Visit
+	bytes int // its size, 0 if nobody has looked
+	// from is the partition by whose log the transaction has come here.
+	from *partition
+}
+
+type wake struct {
+	part *partition
+	slot *slot
+}
+
+type instanceRef struct {
+	part *partition
+	key  string
+}
+
+// Bounds of what a partition keeps, where nothing else is said.
+const (
+	defaultParkedBytes = 64 << 20
+	defaultClaimBytes  = 64 << 20
+	defaultClaimWindow = 24 * time.Hour
+)
+
+func newEngine(cfg engineConfig) *engine {
+	cfg.parkedBytes = cmp.Or(cfg.parkedBytes, defaultParkedBytes)
+	cfg.claimBytes = cmp.Or(cfg.claimBytes, defaultClaimBytes)
+	cfg.claimWindowMs = cmp.Or(cfg.claimWindowMs, defaultClaimWindow.Milliseconds())
+	return &engine{
+		cfg: cfg, parts: map[kafka.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
+		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), sent: map[kafka.TopicPartition]uint64{},
+	}
+}
+
+// parentsOf returns the Concerns that others refer to.
+func parentsOf(served map[string]*servedConcern) map[string]bool {
+	parents := map[string]bool{}
+	for _, c := range served {
+		for _, r := range c.commands.def.Relations {
+			parents[r.Parent] = true
+		}
+		if c.parent {
+			parents[c.commands.def.Name] = true
+		}
+	}
+	return parents
+}
+
+func (e *engine) add(p *partition) {
+	e.parts[p.tp] = p
+	e.order = append(e.order, p)
+	slices.SortFunc(e.order, func(a, b *partition) int {
+		return cmp.Or(strings.Compare(a.tp.Topic, b.tp.Topic), cmp.Compare(a.tp.Partition, b.tp.Partition))
+	})
+}
+
+func (e *engine) drop(tp kafka.TopicPartition) {
+	if p := e.parts[tp]; p != nil {
+		p.mirror.close()
+		e.cache.drop(p)
+		delete(e.parts, tp)
+		e.order = slices.DeleteFunc(e.order, func(o *partition) bool { return o == p })
+		e.woken = slices.DeleteFunc(e.woken, func(w wake) bool { return w.part == p })
+		e.wanted = slices.DeleteFunc(e.wanted, func(w wake) bool { return w.part == p })
+		e.wantedByTimers = slices.DeleteFunc(e.wantedByTimers, func(r instanceRef) bool { return r.part == p })
+	}
+}
+
+// input is a record of a process topic, decoded.
+type input struct {
+	part   *partition
+	record kafka.Record
+	visit  *rkcyv1.Visit
+	marker *rkcyv1.Marker
+	// other is one of the records that are seldom: outcome, cancel, retry,
+	// related.
+	other *rkcyv1.ProcessRecord
+	fault error
+	// repeated: the partition has taken it before. early: others have to come before it.
+	repeated, early bool
+	submission      *submission // of which it is the last; else nil
+}
+
+// decode reads a record. A record of a partition that is not owned any more
+// gives nil.
+func (e *engine) decode(r kafka.Record) *input {
+	p := e.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+	if p == nil {
+		return nil
+	}
+	in := &input{part: p, record: r, repeated: p.repeats(&r)}
+	if in.repeated {
+		return in
+	}
+	pr := &rkcyv1.ProcessRecord{}
+	if err := proto.Unmarshal(r.Value, pr); err != nil {
+		in.fault = fmt.Errorf("not a process record: %w", err)
+		return in
+	}
+	switch k := pr.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Visit:
+		in.visit = k.Visit
+		if err := checkWire(k.Visit.GetTxn()); err != nil {
+			in.fault = err
+			if !begins(k.Visit) {
+				in.visit = nil // what it has done is not understood here, so it is not ended
+			}
+			return in
+		}
+		if in.fault = protocol.CheckVisit(k.Visit); in.fault == nil {
+			e.remapParticipants(k.Visit)
+			in.fault = e.checkPlace(p, k.Visit)
+		}
+	case *rkcyv1.ProcessRecord_Marker:
+		in.marker = k.Marker
+		_, in.fault = protocol.IDFromBytes(k.Marker.GetTxnId())
+	case *rkcyv1.ProcessRecord_Outcome:
+		in.other = pr
+	case *rkcyv1.ProcessRecord_Cancel:
+		in.other = pr
+		_, in.fault = protocol.IDFromBytes(k.Cancel.GetTxnId())
+	case *rkcyv1.ProcessRecord_Retry:
+		in.other = pr
+		_, in.fault = protocol.IDFromBytes(k.Retry.GetTxnId())
+	case *rkcyv1.ProcessRecord_Related:
+		in.other = pr
+		if c := k.Related.GetConcern(); c != p.concern.commands.def.Name {
+			in.fault = fmt.Errorf("a relation to %s on a topic of %s", c, p.concern.commands.def.Name)
+		} else if err := txnplan.CheckKey(k.Related.GetParent()); err != nil {
+			in.fault = err
+		}
+	case *rkcyv1.ProcessRecord_AskPosition:
+		in.other = pr
+		_, in.fault = protocol.IDFromBytes(k.AskPosition.GetId())
+	default:
+		in.fault = fmt.Errorf("a process record of a kind that is not known here")
+	}
+	return in
+}
+
+// checkPlace returns an error if a visit has come to a partition that is not its
+// instance's: an instance has one owner.
+func (e *engine) checkPlace(p *partition, v *rkcyv1.Visit) error {
+	concern, key := protocol.Instance(v)
+	if v.GetClaim() {
+		concern, key = e.cfg.router.IdempotencyHome(), protocol.HomeKey(v.GetTxn().GetIdempotency().GetKey())
+	}
+	if concern != p.concern.commands.def.Name {
+		return fmt.Errorf("a visit to %s %q on a topic of %s", concern, key, p.concern.commands.def.Name)
+	}
+	topic, partition, err := e.cfg.router.Route(concern, key)
+	if err == nil && topic == p.tp.Topic && partition != p.tp.Partition {
+		return fmt.Errorf("a visit to %s %q, which is at home in partition %d, has come to partition %d", concern, key, partition, p.tp.Partition)
+	}
+	return nil
+}
+
+// missing returns the instance that an input needs and the cache does not
+// have.
+func (e *engine) missing(in *input) (key string, ok bool) {
+	switch {
+	case in.fault != nil || in.repeated || in.part.concern.retired != nil:
+		return "", false
+	case in.other.GetRelated() != nil:
+		key = in.other.GetRelated().GetParent()
+	case in.visit == nil || in.visit.GetClaim():
+		return "", false
+	default:
+		e.lookAhead(in.visit)
+		_, key = protocol.Instance(in.visit)
+		e.isCached(in.part, in.visit, protocol.PlanIndex(in.visit))
+	}
+	found := e.cache.get(in.part, key) != nil
+	e.stats.looked(found)
+	return key, !found
+}
+
+// wants returns the instances that parked visits wait for, and that have to be
+// loaded before the next batch.
+func (e *engine) wants() []instanceRef {
+	var refs []instanceRef
+	for _, w := range e.wanted {
+		if w.part.instances[w.slot.key] == nil {
+			refs = append(refs, instanceRef{w.part, w.slot.key})
+		}
+	}
+	e.woken, e.wanted = append(e.woken, e.wanted...), nil
+	refs, e.wantedByTimers = append(refs, e.wantedByTimers...), nil
+	refs, e.ahead = append(refs, e.ahead...), nil
+	refs = append(refs, e.outdated()...)
+	return append(refs, e.undeliveredParents()...)
+}
+
+// loaded stores what the database has of an instance; nil: it has none.
+func (e *engine) loaded(p *partition, key string, instance *rkcyv1.Instance) {
+	e.stats.Loaded++
+	if instance == nil {
+		instance = &rkcyv1.Instance{}
+	}
+	if en := p.instances[key]; en == nil {
+		e.know(p, key, instance)
+	} else if p.outdated[key] {
+		e.renew(p, en, instance)
+	}
+}
+
+// know takes in the committed state of an instance that was not in memory.
+func (e *engine) know(p *partition, key string, instance *rkcyv1.Instance) {
+	instance = p.complete(key, instance)
+	e.put(p, key, instance)
+	if instance.GetVersion() > 0 { // direct reads ask the database for the others
+		p.mirror.set(key, instance)
+	}
+}
+
+// unavailable notes, for this batch, that an instance could not be read.
+func (e *engine) unavailable(p *partition, key string, err error) {
+	e.failed[instanceRef{p, key}] = err
+	if p.outdated[key] {
+		e.renewMs = e.nowMs + renewInterval.Milliseconds()
+	}
+}
+
+func (e *engine) begin(now time.Time, config *concern.ConfigSet) {
+	e.nowMs, e.config, e.cause = now.UnixMilli(), config, noCause()
+	e.redeliver()
+	e.drain()
+}
+
+// process works on one input and on all that follows from it here.
+func (e *engine) process(in *input) {
+	p := in.part
+	if !isDirect(&in.record) {
+		if in.record.Offset < p.next {
+			return // fetched before the partition was restored
+		}
+		p.next, p.at = in.record.Next(), in.record.Offset
+	}
+	switch {
+	case p.concern.retired != nil:
+		p.touched = true
+		e.passOn(p, in.record)
+		return
+	case !p.accept(&in.record):
+		in.early = !p.repeats(&in.record)
+		e.stats.Duplicates++
+		return
+	}
+	p.touched = true
+	e.cause, e.from = causeOf(in), p
+	if !e.cfg.cutsOff {
+		e.cutAt(max(in.visit.GetCut(), in.marker.GetCut()))
+	}
+	switch {
+	case isDirect(&in.record) && e.overtakes(in) && !e.cfg.overtakingOff:
+		e.hop(in)
+	case in.fault != nil:
+		e.quarantine(in, in.fault.Error())
+		if in.visit != nil {
+			e.reject(p, in.visit, in.fault)
+		}
+	case in.marker != nil:
+		e.stats.Markers++
+		e.settleAt(p, in.marker)
+	case in.other != nil:
+		e.processOther(p, in.other)
+	default:
+		if err := e.orders.errFenced(in.visit); err != nil {
+			e.refuse(p, in.visit, err)
+		} else {
+			e.arrive(p, in.visit)
+		}
+	}
+	e.drain()
+}
+
+func (e *engine) processOther(p *partition, r *rkcyv1.ProcessRecord) {
+	switch k := r.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Outcome:
+		e.outcome(p, k.Outcome)
+	case *rkcyv1.ProcessRecord_Cancel:
+		e.cancel(p, k.Cancel)
+	case *rkcyv1.ProcessRecord_Retry:
+		e.retry(p, k.Retry)
+	case *rkcyv1.ProcessRecord_Related:
+		e.related(p, k.Related)
+	case *rkcyv1.ProcessRecord_AskPosition:
+		e.position(p, k.AskPosition)
+	}
+}
+
+// expire ends what is parked and past its deadline, and resumes what waited for
+// its time.
+func (e *engine) expire() {
+	e.cause, e.from = noCause(), nil
+	for _, p := range e.order {
+		e.fire(p)
+		e.forgetClaims(p)
+		e.forgetCancels(p)
+		if p.expiry >= e.nowMs {
+			continue
+		}
+		// Seldom: some deadline among the parked has passed, or would have if
+		// its visit still waited.
+		p.expiry = never
+		var late []*parked
+		for _, s := range p.slots {
+			for _, w := range s.queue.Remove(func(w protocol.Waiting[*parked]) bool {
+				return deadlineOf(w.Value.visit) < e.nowMs
+			}) {
+				late = append(late, w.Value)
+			}
+			s.queue.Each(func(w protocol.Waiting[*parked]) {
+				p.expiry = min(p.expiry, deadlineOf(w.Value.visit))
+			})
+		}
+		slices.SortFunc(late, func(a, b *parked) int { return cmp.Compare(a.sequence, b.sequence) })
+		for _, w := range late {
+			p.unpark(w)
+			if w.fault != nil {
+				e.reject(p, w.visit, w.fault)
+			} else {
+				e.refuseForNow(p, w.visit, errDeadline(w.visit))
+			}
+			e.stats.Expired++
+			e.woken = append(e.woken, wake{p, p.slots[w.key]})
+		}
+	}
+	e.drain()
+}
+
+// deadlineOf returns when a visit must not run any more, Unix ms. An undo has no
+// deadline.
+func deadlineOf(v *rkcyv1.Visit) int64 {
+	if protocol.Undoing(v) {
+		return never
+	}
+	return v.GetTxn().GetDeadlineMs()
+}
+
+func errDeadline(v *rkcyv1.Visit) *txn.Error {
+	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before step %d of %d could run; %s",
+		v.GetTxn().GetVisits()[protocol.PlanIndex(v)].GetSteps()[0]+1, len(v.GetTxn().GetSteps()), whatIsLeft(v))
+}
+
+// drain runs local visits and woken queues until there is nothing left to do, or the batch is
+// full: then visits go through the log, and queues wait for the next batch.
+func (e *engine) drain() {
+	for {
+		switch {
+		case len(e.woken) > 0 && !e.isFull():
+			w := e.woken[0]
+			e.woken, e.from = e.woken[1:], nil
+			e.wake(w.part, w.slot)
+		case len(e.local) > 0:
+			l := e.local[0]
+			e.local = e.local[1:]
+			l.part.touched = true
+			e.cause = noCause()
+			e.measured, e.from = measured{l.visit, l.bytes}, l.from
+			e.arrive(l.part, l.visit)
+		default:
+			return
+		}
+	}
+}
+
+// advance takes a new watermark: the storage records up to this number are in the primary target.
+func (e *engine) advance(tp kafka.TopicPartition, watermark uint64) {
+	p := e.parts[tp]
+	if p == nil || watermark <= p.watermark {
+		return
+	}
+	p.watermark = watermark
+	n := 0
+	for n < len(p.overlay) && p.overlay[n].number <= watermark {
+		item := p.overlay[n]
+		if item.entry.change == item.number {
+			e.cache.change(item.entry, func() { item.entry.change = 0 })
+		}
+		n++
+	}
+	p.overlay = p.overlay[n:]
+}
+
+func (e *engine) put(p *partition, key string, instance *rkcyv1.Instance) *entry {
+	en := e.cache.put(p, key, instance)
+	if s := p.slots[key]; s != nil && s.pinned == nil {
+		s.pinned = en
+		e.cache.pin(en)
+	}
+	return en
+}
+
+// store makes instance the committed state and emits its change, which was decided behind a cut.
+func (e *engine) store(p *partition, instance *rkcyv1.Instance, change *rkcyv1.Change, cut uint64) {
+	change.Cut = cut
+	p.written(change.GetKey())
+	en := e.put(p, change.GetKey(), instance)
+	p.changes++
+	e.cache.change(en, func() { en.change = p.changes })
+	p.overlaid(p.changes, en)
+	p.changed = append(p.changed, en)
+	p.mirror.change(change.GetKey(), e.building)
+	p.touched = true
+	e.stats.Changes++
+	r := e.record(p.concern.topics.Storage, p.tp.Partition, []byte(change.GetKey()), e.marshal(change))
+	r.Number = p.changes
+	e.out.changes = append(e.out.changes, r)
+}

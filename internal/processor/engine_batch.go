@@ -1,0 +1,169 @@
+package processor
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// fullBytes is how much a batch may have to send before it takes in no more.
+const fullBytes = 4 << 20
+
+func (e *engine) isFull() bool { return e.outBytes >= fullBytes }
+
+// isTouched reports whether the batch being built has anything. It can without a record that was
+// read: visits wake up, and deadlines pass.
+func (e *engine) isTouched() bool {
+	return slices.ContainsFunc(e.order, (*partition).isTouched)
+}
+
+// isTouched also counts changed state: even a duplicate, if it was forwarded, uses up a number of its writer.
+func (p *partition) isTouched() bool { return p.touched || len(p.state.dirty.keys) > 0 }
+
+// effects are records to be sent once a batch is committed.
+type effects struct {
+	// changes are for storage topics, messages for process and error topics, answers for
+	// the response topic.
+	changes, messages, answers []kafka.Record
+	// replies are the answers once more, for edges that wait for them here.
+	replies []reply
+	// calls are made once the batch is in the journal.
+	calls []*outsideCall
+}
+
+// batch is all that follows from some inputs.
+type batch struct {
+	number uint64
+	effects
+	parts []batchPart
+	// state is what became of holds and parked visits. It stays in the journal.
+	state []kafka.Record
+	// saved is what the state topics lack, positions where all partitions are; only of a
+	// checkpoint. snapshots are the partitions whose saved records make the ones before useless.
+	saved     []kafka.Record
+	positions []batchPart
+	snapshots []kafka.TopicPartition
+	// submitted are the records that came directly.
+	submitted []*submission
+}
+
+// batchPart is where a partition is after a batch.
+type batchPart struct {
+	tp            kafka.TopicPartition
+	next          int64
+	epoch, number uint64 // the owner's, and that of the last storage record
+}
+
+// isEmpty reports whether there is nothing to commit.
+func (b *batch) isEmpty() bool { return len(b.parts) == 0 }
+
+// flight is a batch that is finished and is not known to be in the journal.
+type flight struct {
+	number uint64
+	parts  []flightPart
+}
+
+type flightPart struct {
+	*partition
+	changed []*entry
+	values  []*rkcyv1.Instance // of changed; a later batch may change them again
+}
+
+// finish ends the batch being built. Another one may be built meanwhile, which counts on
+// this one. Messages are numbered for the writer of a journal. A checkpoint has
+// besides what the state topics lack, so that nobody needs the journal up to here.
+func (e *engine) finish(writer uint64, checkpoint bool) *batch {
+	if writer != e.writer {
+		e.writer = writer
+		clear(e.sent)
+	}
+	b := &batch{number: e.building, effects: e.out}
+	f := flight{number: e.building}
+	for _, p := range e.order {
+		if p.isTouched() {
+			p.touched = false
+			emit := e.stateEmitter(p, &b.state)
+			p.state.flush(emit)
+			// The position of a touched partition is always in the batch, even
+			// where it did not move.
+			b.parts = append(b.parts, p.place())
+			f.parts = append(f.parts, flightPart{partition: p, changed: p.changed, values: valuesOf(p.changed)})
+			p.changed = nil
+		}
+		if checkpoint {
+			b.positions = append(b.positions, p.place())
+			if p.state.save(e.cfg.stateRecords, e.stateEmitter(p, &b.saved)) {
+				b.snapshots = append(b.snapshots, p.tp)
+			}
+		}
+	}
+	b.messages = kafka.Pack(b.messages)
+	for i := range b.messages {
+		m := &b.messages[i]
+		to := kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+		e.sent[to]++
+		m.Writer, m.Number = writer, e.sent[to]
+	}
+	b.answers = kafka.Pack(b.answers)
+	clear(e.failed)
+	e.cache.forgetAbsent()
+	e.out, e.outBytes = effects{}, 0
+	e.flights = append(e.flights, f)
+	e.building++
+	return b
+}
+
+func (p *partition) place() batchPart { return batchPart{p.tp, p.next, p.epoch, p.changes} }
+
+// stateEmitter returns what makes state records of a partition.
+func (e *engine) stateEmitter(p *partition, to *[]kafka.Record) func(string, *rkcyv1.StateRecord) {
+	return func(key string, record *rkcyv1.StateRecord) {
+		r := kafka.Record{Topic: p.concern.topics.State, Partition: p.tp.Partition, Key: []byte(key), Number: p.stamp(e.building)}
+		if record != nil {
+			r.Value = e.marshal(record)
+		}
+		*to = append(*to, r)
+	}
+}
+
+// committed makes the effects of the oldest batch in flight count.
+func (e *engine) committed() {
+	f := e.flights[0]
+	e.flights = e.flights[1:]
+	for _, p := range f.parts {
+		p.mirror.commit(f.number, p.changed, p.values)
+	}
+	e.cache.evict()
+}
+
+// record makes a record of the batch being built.
+func (e *engine) record(topic string, partition int32, key, value []byte) kafka.Record {
+	e.outBytes += len(key) + len(value)
+	return kafka.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: e.cause.headers()}
+}
+
+// report adds to an error topic.
+func (e *engine) report(topic string, key []byte, q *rkcyv1.Quarantined) {
+	e.out.messages = append(e.out.messages, e.record(topic, 0, key, e.marshal(q)))
+}
+
+// pass emits a record for the owner of a partition of a process topic.
+func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.ProcessRecord) {
+	m := e.record(topic, partition, key, e.marshal(r))
+	m.Packs = true
+	e.out.messages = append(e.out.messages, m)
+}
+
+// marshal serializes a message that the engine made itself. Its strings were
+// decoded from valid messages, so it cannot fail.
+func (e *engine) marshal(m proto.Message) []byte {
+	raw, err := proto.Marshal(m)
+	if err != nil {
+		panic(fmt.Sprintf("concern: cannot serialize a %T: %v", m, err))
+	}
+	return raw
+}

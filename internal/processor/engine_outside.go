@@ -1,0 +1,258 @@
+package processor
+
+import (
+	"container/heap"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A visit whose step calls another service is among the timers until that has answered. docs/design.md,
+// "Calls to other services", says what happens to it.
+
+// The pause behind a call that failed, ms. It doubles from the first to the last.
+const (
+	callPause    = 200
+	callPauseMax = 30_000
+)
+
+// outsideCall is one call that a worker makes once the batch which asks for it is committed.
+type outsideCall struct {
+	part    *partition
+	of      *parked
+	command *command
+	call    concern.Call // without its context
+	// The rest is not changed by anybody.
+	instance *rkcyv1.Instance
+	step     *rkcyv1.Step
+	results  []*rkcyv1.StepResult
+	headers  map[string]string
+	untilMs  int64 // nothing begins later
+}
+
+// called is what became of an outsideCall.
+type called struct {
+	*outsideCall
+	value []byte
+	err   error
+	// panicked is the stack of a panic.
+	panicked string
+}
+
+// outside returns the command of a visit that calls another service, nil if it has none.
+func (p *partition) outside(v *rkcyv1.Visit) *command {
+	steps := protocol.StepsOf(v)
+	if len(steps) != 1 {
+		return nil
+	}
+	c := p.concern.commands.byName[protocol.StepAt(v, steps[0]).GetCommand()]
+	if c == nil || c.outside == nil {
+		return nil
+	}
+	return c
+}
+
+// callOut puts a visit aside until another service has answered.
+func (e *engine) callOut(p *partition, v *rkcyv1.Visit) {
+	waited := canStartAgain(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs() // so it has had its room
+	if p.timers.bytes > e.cfg.parkedBytes && !protocol.Undoing(v) && !waited {
+		e.stats.Shed++
+		e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of transactions wait here for other services or for their time, the limit; try again later", e.cfg.parkedBytes>>20))
+		return
+	}
+	_, key := protocol.Instance(v)
+	if err := e.failed[instanceRef{p, key}]; err != nil && p.instances[key] == nil && canStartAgain(v) {
+		e.refuseForNow(p, v, errUnread(v, err))
+		return
+	}
+	w := e.wait(p, v, e.nowMs, false)
+	w.calling = &rkcyv1.Calling{SinceMs: e.nowMs}
+	p.recordTimed(w)
+	e.call(p, w)
+}
+
+// callAgain goes on with a visit whose pause is over, or that another owner has left.
+func (e *engine) callAgain(p *partition, w *parked) {
+	e.cause = w.cause
+	e.about(w.visit)
+	switch now := e.nowMs; {
+	case p.cancels.until[txn.ID(w.visit.GetTxn().GetId())] >= now && !protocol.Undoing(w.visit):
+		e.refuseCall(p, w, errCancelled(w.visit), nil)
+	case now > w.callUntil(p):
+		e.refuseCall(p, w, w.unanswered(p), nil)
+	default:
+		e.call(p, w)
+	}
+}
+
+// callUntil returns when no call of a visit may begin any more, Unix ms.
+func (w *parked) callUntil(p *partition) int64 {
+	if protocol.Undoing(w.visit) {
+		return never
+	}
+	within := txn.DefaultWithin
+	if c := p.outside(w.visit); c != nil {
+		within = c.outside.Within
+	}
+	return min(w.calling.GetSinceMs()+within.Milliseconds(), deadlineOf(w.visit))
+}
+
+// call asks for a call, or ends the step if none is needed.
+func (e *engine) call(p *partition, w *parked) {
+	v, id := w.visit, txn.ID(w.visit.GetTxn().GetId())
+	i := protocol.StepsOf(v)[0]
+	s := protocol.StepAt(v, i)
+	c := p.outside(v)
+	if c == nil { // a program with another definition has put it aside
+		e.refuseCall(p, w, stepError(txn.Errorf(errcode.Unimplemented, "%s calls no other service any more", s.GetCommand()), s), nil)
+		return
+	}
+	en := e.cache.get(p, w.key)
+	if en == nil {
+		e.callFailed(p, w, errUnread(v, e.failed[instanceRef{p, w.key}]))
+		return
+	}
+	if failure := protocol.CheckPrecondition(s, en.instance.GetVersion()); failure != nil && !w.tried() {
+		e.refuseCall(p, w, stepError(failure, s), nil)
+		return
+	}
+	switch skip, err := txnplan.Skips(s, v.GetResults()); {
+	case err != nil:
+		e.refuseCall(p, w, stepError(txn.Errorf(errcode.InvalidArgument, "%w", err), s), nil)
+		return
+	case skip:
+		e.answered(p, w, &rkcyv1.StepResult{Version: en.instance.GetVersion(), Skipped: true})
+		return
+	case en.instance.GetVersion() == 0:
+		e.refuseCall(p, w, stepError(txn.Errorf(errcode.NotFound, "%s %q does not exist", s.GetConcern(), w.key), s), nil)
+		return
+	}
+	if w.at >= 0 {
+		heap.Remove(&p.timers.due, w.at)
+	}
+	w.underWay, w.version = true, en.instance.GetVersion()
+	p.touched = true // so that the journal confirms who owns the partition
+	// Unlike the ids of changes, which the same service may get.
+	key := fmt.Sprintf("%v.%d", id, i+1)
+	undoes := ""
+	if protocol.Undoing(v) {
+		key, undoes = key+".undo", key
+	}
+	call := concern.NewCall(e.context(p, v, w.key, en.instance.GetRelated()), key, undoes, int(w.calling.GetFailed())+1)
+	e.out.calls = append(e.out.calls, &outsideCall{
+		part: p, of: w, command: c, call: call, instance: en.instance, step: s, results: v.GetResults(), headers: v.GetTxn().GetHeaders(), untilMs: w.callUntil(p),
+	})
+}
+
+// tried reports whether a call may have been made before the one that is known of.
+func (w *parked) tried() bool { return w.restored || w.calling.GetFailed() > 0 }
+
+// called takes what became of a call, between begin and finish. One that nobody waits for any more is
+// dropped.
+func (e *engine) called(r *called) {
+	p, w := r.part, r.of
+	if e.parts[p.tp] != p || p.timers.byKey[w.stateKey()] != w || !w.underWay {
+		return
+	}
+	w.underWay = false
+	if r.panicked != "" {
+		e.stats.Panics++
+	}
+	e.cause, e.from = w.cause, nil
+	e.about(w.visit)
+	result := &rkcyv1.StepResult{Value: r.value, Version: w.version}
+	switch cancelled := p.cancels.until[txn.ID(w.visit.GetTxn().GetId())] >= e.nowMs && !protocol.Undoing(w.visit); {
+	case r.err != nil && isRefusal(r.err):
+		e.refuseCall(p, w, stepError(r.err, r.step), nil)
+	case cancelled:
+		e.refuseCall(p, w, errCancelled(w.visit), result)
+	case r.err != nil:
+		e.callFailed(p, w, stepError(r.err, r.step))
+	default:
+		e.answered(p, w, result)
+	}
+	e.drain()
+}
+
+// answered goes on with what follows the step.
+func (e *engine) answered(p *partition, w *parked, result *rkcyv1.StepResult) {
+	v := w.visit
+	results := e.resultsFor(v)
+	if !protocol.Undoing(v) {
+		results[protocol.StepsOf(v)[0]] = result
+	}
+	t, failure := e.next(p, v, results, nil)
+	if failure != nil {
+		e.refuseCall(p, w, failure, result)
+		return
+	}
+	e.endCall(p, w)
+	e.stats.Visits++
+	if t.Next != nil {
+		e.forward(t.Next)
+		return
+	}
+	if t.Commit {
+		e.stats.Committed++
+	}
+	e.settle(v, t)
+}
+
+func (e *engine) endCall(p *partition, w *parked) {
+	p.timers.remove(w)
+	p.touched = true
+	p.state.set(w.stateKey(), nil)
+}
+
+// callFailed plans the next call, or gives up. Whether this one has had an effect is not known.
+func (e *engine) callFailed(p *partition, w *parked, err *txn.Error) {
+	w.calling = &rkcyv1.Calling{SinceMs: w.calling.GetSinceMs(), Failed: w.calling.GetFailed() + 1, Error: err.ToProto().GetMessage()}
+	w.dueMs = e.nowMs + min(int64(callPause)<<min(w.calling.GetFailed()-1, 16), callPauseMax)
+	if w.dueMs > w.callUntil(p) {
+		e.refuseCall(p, w, w.unanswered(p), nil)
+		return
+	}
+	if w.at >= 0 {
+		heap.Fix(&p.timers.due, w.at)
+	} else {
+		heap.Push(&p.timers.due, w)
+	}
+	p.recordTimed(w)
+}
+
+// unanswered is the error of a step that is given up.
+func (w *parked) unanswered(p *partition) *txn.Error {
+	s := protocol.StepAt(w.visit, protocol.StepsOf(w.visit)[0])
+	last := "the processor that asked is gone"
+	if w.calling.GetFailed() > 0 {
+		last = w.calling.GetError()
+	}
+	return stepError(txn.Errorf(errcode.Unavailable, "%s was given up after %v and %d failed calls: %s", s.GetCommand(),
+		time.Duration(w.callUntil(p)-w.calling.GetSinceMs())*time.Millisecond, w.calling.GetFailed(), last), s)
+}
+
+// refuseCall ends the step with an error. The saga goes back, and undoes this step, too, if a call may
+// have had an effect; result is what it returned, nil if that is not known. One that is too large for a
+// record is forgotten.
+func (e *engine) refuseCall(p *partition, w *parked, err *txn.Error, result *rkcyv1.StepResult) {
+	v := w.visit
+	e.endCall(p, w)
+	if (w.tried() || result != nil) && !protocol.Undoing(v) {
+		results := e.resultsFor(v)
+		if proto.Size(v)+proto.Size(result) > txnplan.MaxRecordBytes {
+			result = nil
+		}
+		results[protocol.StepsOf(v)[0]] = &rkcyv1.StepResult{Value: result.GetValue(), Version: max(w.version, 1)}
+		v = &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: results}
+	}
+	e.refuse(p, v, err)
+}

@@ -1,0 +1,95 @@
+package processor
+
+import (
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// quarantine keeps a record that cannot be worked on, with what becomes of its
+// transaction, which the caller rejects.
+func (e *engine) quarantine(in *input, reason string) {
+	fate := rkcyv1.Fate_FATE_UNREAD
+	switch v := in.visit; {
+	case in.other.GetRelated() != nil:
+		fate = rkcyv1.Fate_FATE_UNTOLD
+	case v != nil && hasEffects(v) && protocol.CheckVisit(v) != nil:
+		fate = rkcyv1.Fate_FATE_CUT_OFF
+	case v != nil && protocol.Undoing(v):
+		fate = rkcyv1.Fate_FATE_COMPENSATING
+	case v != nil && hasEffects(v):
+		fate = rkcyv1.Fate_FATE_UNDOING
+	case v != nil:
+		fate = rkcyv1.Fate_FATE_REFUSED
+	}
+	e.stats.Quarantined++
+	e.cfg.logger.Warn("record quarantined", "topic", in.record.Topic, "partition", in.record.Partition,
+		"offset", in.record.Offset, "reason", reason)
+	e.report(in.part.concern.topics.Error, in.record.Key, &rkcyv1.Quarantined{
+		Topic: in.record.Topic, Partition: in.record.Partition, Offset: in.record.Offset, Reason: strings.ToValidUTF8(reason, "\uFFFD"),
+		Key: in.record.Key, Value: in.record.Value, TimeMs: e.nowMs, Fate: fate, RecordTimeMs: max(in.record.Time.UnixMilli(), 0),
+	})
+}
+
+// quarantineStep keeps a step whose handler panicked, and its transaction if
+// that ends without effect.
+func (e *engine) quarantineStep(ctx concern.Context, v *rkcyv1.Visit, s *rkcyv1.Step, reason string) {
+	topic, partition, err := e.cfg.router.Route(ctx.Concern(), ctx.Key())
+	if err != nil {
+		return
+	}
+	p := e.parts[tpOf(&rkcyv1.Participant{Topic: topic, Partition: partition})]
+	if p == nil {
+		return
+	}
+	id := ctx.TxnID()
+	q := &rkcyv1.Quarantined{
+		Topic: topic, Partition: partition, Offset: p.at, Reason: strings.ToValidUTF8(reason, "\uFFFD"), TxnId: id[:],
+		Key: []byte(ctx.Key()), TimeMs: e.nowMs,
+	}
+	// The caller refuses the visit, and asks the same.
+	switch t := protocol.Refuse(v, txn.Errorf(errcode.Internal, "panic")); {
+	case protocol.Undoing(v):
+		q.Fate = rkcyv1.Fate_FATE_COMPENSATING
+	case t.Next != nil:
+		q.Fate = rkcyv1.Fate_FATE_UNDOING
+	case hasEffects(v): // which need no compensation
+		q.Fate = rkcyv1.Fate_FATE_CUT_OFF
+	default:
+		q.Fate, q.Txn = rkcyv1.Fate_FATE_REFUSED, v.GetTxn()
+	}
+	if proto.Size(q.GetTxn())+proto.Size(s) > txnplan.MaxRecordBytes {
+		// The transaction has its payload.
+		s = &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
+	}
+	q.Value = e.marshal(s)
+	e.stats.Quarantined++
+	e.report(p.concern.topics.Error, []byte(ctx.Key()), q)
+}
+
+// hasEffects reports whether an earlier visit of the transaction has committed.
+func hasEffects(v *rkcyv1.Visit) bool {
+	return txnplan.IsSaga(v.GetTxn()) && (v.GetVisit() > 0 || len(v.GetResults()) > 0)
+}
+
+// checkWire returns an error if a transaction needs a later version of the protocol
+// than this program speaks.
+func checkWire(t *rkcyv1.Transaction) error {
+	if err := protocol.CheckWire(t); err != nil && !failpoint.Off(failpoint.WireCheck) {
+		return err
+	}
+	return nil
+}
+
+// begins reports whether nothing of a transaction can have been done before a visit.
+func begins(v *rkcyv1.Visit) bool {
+	return v.GetVisit() == 0 && v.GetAttempt() <= 1 && len(v.GetParticipants()) == 0 && len(v.GetResults()) == 0
+}

@@ -1,0 +1,296 @@
+package processor
+
+import (
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ran is what the steps of a visit did.
+type ran struct {
+	// after is the instance as it is to be, nil if it is not to exist. Only
+	// meaningful if wrote.
+	after   []byte
+	wrote   bool
+	results []*rkcyv1.StepResult
+	// added are steps that keep values unique, related what parents are told.
+	added   []*rkcyv1.Step
+	related []*rkcyv1.Related
+	events  []*rkcyv1.Event
+}
+
+// run executes the steps of a visit on a private copy of base.
+func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Instance, related []*rkcyv1.RelatedInstance) (out ran, failure *txn.Error) {
+	set := p.concern.commands
+	var published []proto.Message
+	ctx := e.context(p, v, key, related).WithEvents(&published)
+	out.results = e.resultsFor(v)
+	for _, i := range protocol.StepsOf(v) {
+		s := protocol.StepAt(v, i)
+		if failure := protocol.CheckPrecondition(s, base.GetVersion()); failure != nil {
+			return out, stepError(failure, s)
+		}
+	}
+	if reads(v) && base.GetVersion() > 0 {
+		// The provided read returns what is stored, as it is stored.
+		for _, i := range protocol.StepsOf(v) {
+			e.stepBegins()
+			out.results[i] = &rkcyv1.StepResult{Value: base.GetValue(), Version: base.GetVersion()}
+			e.stepEnds(p, set.byName[txn.CommandRead], v, i, nil)
+		}
+		return out, nil
+	}
+	before, err := set.decode(base, key)
+	if err != nil {
+		return out, err
+	}
+	instance := before
+	if before != nil && set.derives() {
+		instance = proto.Clone(before)
+	}
+	steps := protocol.StepsOf(v)
+	for _, i := range steps {
+		s := protocol.StepAt(v, i)
+		c := set.byName[s.GetCommand()]
+		if c == nil { // parked by a program that had it
+			return out, stepError(set.unknown(s.GetCommand()), s)
+		}
+		skip, err := txnplan.Skips(s, out.results)
+		switch {
+		case err != nil:
+			return out, stepError(txn.Errorf(errcode.InvalidArgument, "%w", err), s)
+		case skip:
+			out.results[i] = &rkcyv1.StepResult{Version: base.GetVersion(), Skipped: true}
+			continue
+		}
+		e.stepBegins()
+		next, result, err := e.step(c, ctx, instance, v, s, out.results)
+		e.stepEnds(p, c, v, i, err)
+		if err != nil {
+			return out, stepError(err, s)
+		}
+		if !c.readOnly {
+			instance = next
+			out.wrote = true
+		}
+		for _, m := range published {
+			event, err := set.event(c, m)
+			if err != nil {
+				return out, stepError(err, s)
+			}
+			out.events = append(out.events, event)
+		}
+		published = nil
+		if protocol.Undoing(v) {
+			continue // compensations that follow may want the results
+		}
+		value, err := proto.Marshal(result)
+		if err != nil {
+			return out, stepError(txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.name, err), s)
+		}
+		out.results[i] = &rkcyv1.StepResult{Value: value, Version: base.GetVersion()}
+	}
+	if !out.wrote {
+		return out, nil
+	}
+	if n := sizeOfEvents(out.events); n > maxEventBytes {
+		return out, errTooLarge("list of published events", n, maxEventBytes)
+	}
+	last := protocol.StepAt(v, steps[len(steps)-1])
+	if set.def.Keep != nil {
+		if err := set.def.Keep(instance, before); err != nil {
+			return out, stepError(err, last)
+		}
+	}
+	if !protocol.Undoing(v) && hasUnknown(instance) { // what a saga took away may come back
+		// Decoded anew, since handlers may have changed the one before.
+		if stored, _ := set.decode(base, key); !hasUnknown(stored) {
+			return out, stepError(txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", set.def.Name, key), last)
+		}
+	}
+	if out.after, failure = set.encode(instance, key); failure != nil {
+		return out, stepError(failure, last)
+	}
+	if set.derives() {
+		if out.added, failure = set.constrain(key, before, instance); failure != nil {
+			return out, stepError(failure, last)
+		}
+		var err error
+		if out.related, err = set.relate(key, before, instance); err != nil {
+			return out, stepError(txn.Errorf(errcode.Internal, "relations of %s %q: %w", set.def.Name, key, err), last)
+		}
+	}
+	return out, nil
+}
+
+// context returns what the handlers of a visit may know.
+func (e *engine) context(p *partition, v *rkcyv1.Visit, key string, related []*rkcyv1.RelatedInstance) concern.Context {
+	effective := time.UnixMilli(v.GetTxn().GetEffectiveTimeMs()).UTC()
+	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.commands.def.Name, key, effective, related...).WithConfig(e.config)
+}
+
+// event returns what a command has published.
+func (s *commandSet) event(c *command, m proto.Message) (*rkcyv1.Event, error) {
+	name := m.ProtoReflect().Descriptor().FullName()
+	topic := EventTopic(m.ProtoReflect().Descriptor())
+	switch {
+	case c.readOnly:
+		return nil, txn.Errorf(errcode.Internal, "%s is read-only and cannot publish %s", c.name, name)
+	case topic == "":
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: it has no option (rkcy.v1.event) with a topic", name)
+	case s.def.Topics != nil && !slices.Contains(s.def.Topics, topic):
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: no file of the program's Concerns imports it, so the platform does not know topic %s", name, topic)
+	}
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be serialized: %w", name, err)
+	}
+	return &rkcyv1.Event{Type: string(name), Topic: topic, Value: value}, nil
+}
+
+// EventTopic returns the topic that messages of a type are published to; "" if they are no events.
+func EventTopic(m protoreflect.MessageDescriptor) string {
+	option, _ := proto.GetExtension(m.Options(), rkcyv1.E_Event).(*rkcyv1.EventOptions)
+	return option.GetTopic()
+}
+
+// maxEventBytes bounds what the commands of a visit publish.
+const maxEventBytes = maxInstanceBytes
+
+// resultsFor returns where the steps of a visit put their results, behind those that there
+// are.
+func (e *engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
+	if e.measured.visit == v && e.measured.bytes > 0 && !txnplan.IsSaga(v.GetTxn()) {
+		// It was made here a moment ago, and nobody looks at it again. In a saga it tells
+		// what has to be undone.
+		return v.GetResults()
+	}
+	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
+	copy(results, v.GetResults())
+	for i, r := range results {
+		if r == nil {
+			results[i] = &rkcyv1.StepResult{}
+		}
+	}
+	return results
+}
+
+func sizeOfEvents(events []*rkcyv1.Event) (n int) {
+	for _, e := range events {
+		n += len(e.GetValue())
+	}
+	return n
+}
+
+// hasUnknown reports whether an instance, nil for none, has fields that only a newer program
+// knows. Where it had none before, they are from a client, in an Any for instance.
+func hasUnknown(instance proto.Message) bool {
+	if instance == nil {
+		return false
+	}
+	in, _ := txnplan.UnknownField(instance)
+	return in != nil
+}
+
+// reads reports whether a visit is made of the provided read alone.
+func reads(v *rkcyv1.Visit) bool {
+	for _, i := range protocol.StepsOf(v) {
+		s := protocol.StepAt(v, i)
+		if s.GetCommand() != txn.CommandRead || len(s.GetSkipWhen()) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// derives reports whether a change of an instance has to be compared with what was before, since it
+// may cause others.
+func (s *commandSet) derives() bool {
+	return len(s.def.Relations) > 0 || len(s.def.Unique) > 0 || len(s.def.References) > 0 || s.def.Keep != nil
+}
+
+// decode returns the message of an instance, nil if it does not exist.
+func (s *commandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+	if base.GetVersion() == 0 {
+		return nil, nil //nolint:nilnil // no instance
+	}
+	m := s.def.New()
+	if err := proto.Unmarshal(base.GetValue(), m); err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.def.Name, key, err)
+	}
+	return m, nil
+}
+
+// maxInstanceBytes is the largest instance, without what it knows of its children. A
+// record has room for several, and for what surrounds them.
+const maxInstanceBytes = txnplan.MaxRecordBytes / 4
+
+// encode checks and serializes an instance; nil if it is not to exist.
+func (s *commandSet) encode(instance proto.Message, key string) ([]byte, *txn.Error) {
+	if instance == nil {
+		return nil, nil
+	}
+	if k := s.def.KeyOf(instance); k != key {
+		return nil, txn.Errorf(errcode.Internal, "a handler changed the key of %s %q to %q", s.def.Name, key, k)
+	}
+	after, err := proto.MarshalOptions{Deterministic: true}.Marshal(instance)
+	switch {
+	case err != nil:
+		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be serialized: %w", s.def.Name, key, err)
+	case len(after) > maxInstanceBytes:
+		return nil, errTooLarge(s.def.Name, len(after), maxInstanceBytes)
+	}
+	if err := txnplan.CheckText(instance, after); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", s.def.Name, key, err)
+	}
+	if after == nil {
+		after = []byte{}
+	}
+	return after, nil
+}
+
+// step runs one command. A panic ends the transaction, goes to the error
+// topic, and the processor goes on.
+func (e *engine) step(
+	c *command, ctx concern.Context, instance proto.Message, v *rkcyv1.Visit, s *rkcyv1.Step, results []*rkcyv1.StepResult,
+) (after, result proto.Message, err error) {
+	defer func() {
+		if r := recover(); r != nil {
+			e.stats.Panics++
+			e.cfg.logger.Error("handler panicked", "txn_id", ctx.TxnID().String(), "concern", ctx.Concern(), "step", s.GetCommand(),
+				"panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			e.quarantineStep(ctx, v, s, fmt.Sprintf("handler panicked: %v", r))
+			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the error topic", c.name)
+		}
+	}()
+	e.cfg.watchdog.begin(ctx, c.name)
+	defer e.cfg.watchdog.end()
+	return c.run(ctx, instance, s.GetPayload(), func(payload proto.Message) error {
+		return txnplan.ApplyInputs(payload, s.GetInputs(), results)
+	})
+}
+
+// stepError adds to an error which step it came from.
+func stepError(err error, s *rkcyv1.Step) *txn.Error {
+	e := txn.AsError(err)
+	for _, d := range [][2]string{
+		{errdetail.Concern, s.GetConcern()}, {errdetail.Key, s.GetKey()}, {errdetail.Command, s.GetCommand()},
+	} {
+		if _, ok := e.Details[d[0]]; !ok {
+			e = e.With(d[0], d[1])
+		}
+	}
+	return e
+}

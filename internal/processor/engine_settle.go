@@ -1,0 +1,198 @@
+package processor
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// refuse ends the transaction of a visit to p without effect: a saga after it
+// was undone.
+func (e *engine) refuse(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	p.touched = true
+	if protocol.Undoing(v) {
+		e.compensationRefused(p, v, err)
+		return
+	}
+	t := protocol.Refuse(v, err)
+	if t.Next != nil { // a saga goes back
+		e.stats.Undone++
+		e.forward(t.Next)
+		return
+	}
+	e.stats.Refused++
+	e.settle(v, t)
+}
+
+// reject ends the transaction of a visit that cannot be worked on, as far as
+// it can be read: else what it holds elsewhere would stay for ever. A saga goes
+// back, if its plan can be read.
+func (e *engine) reject(p *partition, v *rkcyv1.Visit, fault error) {
+	if _, err := protocol.IDFromBytes(v.GetTxn().GetId()); err != nil {
+		return
+	}
+	if hasEffects(v) && protocol.CheckVisit(v) == nil {
+		e.rejectSaga(p, v, txn.Errorf(errcode.Internal, "the step cannot be worked on: %w", fault))
+		return
+	}
+	v.Participants = slices.DeleteFunc(v.GetParticipants(), func(at *rkcyv1.Participant) bool {
+		return at.GetTopic() == "" || at.GetPartition() < 0
+	})
+	if v.GetTxn().GetReplyTo().GetPartition() < 0 {
+		v.Txn.ReplyTo = nil
+	}
+	e.stats.Refused++
+	p.touched = true
+	failure := txn.AsError(fault)
+	if failure.Code != errcode.Unimplemented {
+		failure = txn.Errorf(errcode.Internal, "the transaction cannot be worked on: %w", fault)
+	}
+	e.settle(v, protocol.Transition{Settle: v.GetParticipants(), Response: &rkcyv1.Response{
+		TxnId: v.GetTxn().GetId(), Edge: v.GetTxn().GetReplyTo().GetEdge(), Attempts: v.GetAttempt(), Error: failure.ToProto(),
+	}})
+}
+
+// rejectSaga undoes what a saga has done whose visit is well-formed, but has come to a
+// place where it cannot run. A compensation is sent to its place again.
+func (e *engine) rejectSaga(p *partition, v *rkcyv1.Visit, failure *txn.Error) {
+	if !protocol.Undoing(v) {
+		e.refuse(p, v, failure)
+		return
+	}
+	p.touched = true
+	again := &rkcyv1.Visit{
+		Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: v.GetResults(), Undo: v.GetUndo(), Tries: v.GetTries() + 1,
+	}
+	if again.GetTries() >= compensationTries {
+		e.lost(again, failure)
+		return
+	}
+	e.forward(again)
+}
+
+// settle tells the participants and the submitter how a transaction ended, or
+// that this attempt of it did: those of some partitions through the log, behind what
+// it has there.
+func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.TopicPartition) {
+	e.about(v)
+	m := &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, Cut: e.cut}
+	for _, at := range t.Settle {
+		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() {
+			e.settleAt(p, m)
+			continue
+		}
+		e.pass(at.GetTopic(), at.GetPartition(), m.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: m}})
+	}
+	if t.Response != nil {
+		e.stats.ended(t.Response)
+		e.answer(v, t.Response)
+		e.tellHome(v.GetTxn(), t.Response)
+	}
+}
+
+// answer tells the submitter how a transaction ended.
+func (e *engine) answer(v *rkcyv1.Visit, r *rkcyv1.Response) {
+	if to := v.GetTxn().GetReplyTo(); to != nil {
+		e.reply(to, r, v.GetTxn())
+	}
+}
+
+// reply writes a response. In the log it has the transaction, for the history.
+func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transaction) {
+	r.Edge = to.GetEdge()
+	if r.GetPartition() == nil {
+		r.Cut = e.cut
+	}
+	value := e.marshal(r)
+	logged := value
+	if t != nil && e.cfg.history {
+		logged = withTxn(value, t)
+	}
+	a := e.record(e.cfg.responseTopic, to.GetPartition(), r.GetTxnId(), logged)
+	a.Packs = true
+	e.out.answers = append(e.out.answers, a)
+	e.out.replies = append(e.out.replies, reply{to.GetEdge(), value})
+}
+
+// withTxn returns a serialized response with the field txn behind the others.
+func withTxn(response []byte, t *rkcyv1.Transaction) []byte {
+	const field, around = 15, 8
+	size := proto.Size(t)
+	out := append(make([]byte, 0, len(response)+size+around), response...)
+	out = protowire.AppendVarint(protowire.AppendTag(out, field, protowire.BytesType), uint64(size)) //nolint:gosec // not negative
+	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(out, t)
+	if err != nil {
+		panic(fmt.Sprintf("concern: cannot serialize a transaction: %v", err)) // it was decoded
+	}
+	return out
+}
+
+// tellHome tells the partition that has the idempotency key how a transaction
+// ended.
+func (e *engine) tellHome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
+	claim := t.GetIdempotency()
+	if claim.GetHome() == nil {
+		return
+	}
+	o := &rkcyv1.Outcome{Key: claim.GetKey(), Response: r}
+	if p := e.parts[tpOf(claim.GetHome())]; p != nil {
+		e.outcome(p, o)
+		return
+	}
+	e.pass(claim.GetHome().GetTopic(), claim.GetHome().GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o},
+	})
+}
+
+// settleAt ends what an attempt of a transaction holds in a partition. Told a
+// second time, it finds nothing to do.
+func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) {
+	id, attempt, commit := txn.ID(m.GetTxnId()), m.GetAttempt(), m.GetCommit()
+	var keep []*hold
+	for _, h := range p.holds[id] {
+		if h.attempt != attempt {
+			keep = append(keep, h)
+			continue
+		}
+		p.touched = true
+		p.state.set(holdKey(id, h.attempt, h.visit), nil)
+		if commit && h.change != nil {
+			e.keepOthers(p, h)
+			e.store(p, h.pending, h.change, m.GetCut())
+		}
+		p.mirror.release(h.key, id)
+		s := p.slots[h.key]
+		s.queue.Release(id)
+		e.woken = append(e.woken, wake{p, s})
+	}
+	if len(keep) == 0 {
+		delete(p.holds, id)
+	} else {
+		p.holds[id] = keep
+	}
+}
+
+// lost ends the transaction of a visit that leads nowhere: a saga goes back.
+func (e *engine) lost(v *rkcyv1.Visit, err *txn.Error) {
+	t := protocol.Refuse(v, err)
+	switch {
+	case protocol.Undoing(v):
+		// No partition could keep it for another try.
+		e.cfg.logger.Error("a saga cannot be undone", "txn_id", txn.ID(v.GetTxn().GetId()).String(), "error", err)
+		t = protocol.Stuck(v, err)
+	case t.Next != nil:
+		e.stats.Undone++
+		e.forward(t.Next)
+		return
+	}
+	e.stats.Refused++
+	e.settle(v, t)
+}

@@ -1,0 +1,167 @@
+package processor
+
+import (
+	"container/heap"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// timers are the visits of a partition that wait for a time, or for somebody
+// who asks for them, and not behind a hold.
+type timers struct {
+	due   timerHeap
+	byKey map[string]*parked // all of them, the stuck ones too, by state key
+	bytes int64              // size of all of them
+}
+
+func newTimers() timers { return timers{byKey: map[string]*parked{}} }
+
+func (t *timers) add(w *parked) {
+	t.byKey[w.stateKey()] = w
+	w.bytes = int64(proto.Size(w.visit))
+	t.bytes += w.bytes
+	if !w.stuck {
+		heap.Push(&t.due, w)
+	}
+}
+
+func (t *timers) remove(w *parked) {
+	delete(t.byKey, w.stateKey())
+	t.bytes -= w.bytes
+	if w.at >= 0 {
+		heap.Remove(&t.due, w.at)
+	}
+}
+
+// timerHeap is ordered by time and then by order of arrival.
+type timerHeap []*parked
+
+func (h timerHeap) Len() int { return len(h) }
+func (h timerHeap) Less(i, j int) bool {
+	if h[i].dueMs != h[j].dueMs {
+		return h[i].dueMs < h[j].dueMs
+	}
+	return h[i].sequence < h[j].sequence
+}
+func (h timerHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].at, h[j].at = i, j
+}
+func (h *timerHeap) Push(x any) {
+	w := x.(*parked) //nolint:forcetypeassert // only add pushes
+	w.at = len(*h)
+	*h = append(*h, w)
+}
+func (h *timerHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	last.at = -1
+	return last
+}
+
+// wait puts a visit aside until dueMs, or until somebody asks for it.
+func (e *engine) wait(p *partition, v *rkcyv1.Visit, dueMs int64, stuck bool) *parked {
+	_, key := protocol.Instance(v)
+	p.sequence++
+	w := &parked{sequence: p.sequence, visit: v, key: key, timed: true, dueMs: dueMs, stuck: stuck, at: -1, cause: e.cause.again()}
+	p.timers.add(w)
+	p.recordTimed(w)
+	e.outBytes += proto.Size(v)
+	return w
+}
+
+// recordTimed writes a visit that was put aside to the state topic.
+func (p *partition) recordTimed(w *parked) {
+	p.touched = true
+	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{
+		Sequence: w.sequence, Visit: w.visit, Key: w.key, DueMs: w.dueMs, Stuck: w.stuck, Calling: w.calling,
+	}}})
+}
+
+// resume lets a visit go on that was put aside.
+func (e *engine) resume(p *partition, w *parked) {
+	if w.calling != nil && w.fault == nil {
+		e.callAgain(p, w)
+		return
+	}
+	p.timers.remove(w)
+	p.touched = true
+	p.state.set(w.stateKey(), nil)
+	e.cause = w.cause
+	e.about(w.visit)
+	if w.fault != nil {
+		e.reject(p, w.visit, w.fault)
+		return
+	}
+	e.admit(p, w.visit)
+}
+
+func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
+
+func canStartAgain(v *rkcyv1.Visit) bool { return isDelayed(v) && !hasEffects(v) }
+
+// isBehind reports whether the partition has not read all that was sent to it before the takeover. Timers wait
+// for that, since one of these records may cancel them.
+func (p *partition) isBehind() bool { return p.next < p.backlog }
+
+// startingAt returns the first visit of a delayed transaction with another start, Unix ms. The deadline
+// moves with it; the time that handlers see does not.
+func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
+	v = proto.CloneOf(v)
+	t := v.GetTxn()
+	ms = max(ms, t.GetSubmitTimeMs())
+	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), t.GetSubmitTimeMs())
+	t.NotBeforeMs = ms
+	return v
+}
+
+// The pause before a delayed transaction is tried again grows by retryPause with each attempt, ms.
+const (
+	retryPause    = 1000
+	retryPauseMax = 30_000
+)
+
+// refuseForNow refuses a visit for a reason that may pass: the database is down, memory is full, or time is up. A delayed
+// transaction has no caller who would try again, so it starts again later, unless it already has effects.
+func (e *engine) refuseForNow(p *partition, v *rkcyv1.Visit, err *txn.Error) {
+	if !canStartAgain(v) || !mayRunAgain(err.ToProto()) {
+		e.refuse(p, v, err)
+		return
+	}
+	p.touched = true
+	t := protocol.Die(v)
+	e.settle(v, t)
+	again := startingAt(t.Restart, e.nowMs+min(retryPause*int64(v.GetAttempt()), retryPauseMax))
+	// With a timeout that is too short it would be tried for ever.
+	again.Txn.DeadlineMs = max(again.GetTxn().GetDeadlineMs(), again.GetTxn().GetNotBeforeMs()+protocol.DefaultTimeout.Milliseconds())
+	e.forward(again)
+}
+
+// maxDueLoads is how many instances that timers wait for are loaded at once.
+const maxDueLoads = 1000
+
+// fire resumes the visits whose time has come.
+func (e *engine) fire(p *partition) {
+	if p.isBehind() {
+		return
+	}
+	var absent []*parked
+	for len(p.timers.due) > 0 && p.timers.due[0].dueMs <= e.nowMs && len(absent) < maxDueLoads && !e.isFull() {
+		w := p.timers.due[0]
+		if p.instances[w.key] == nil && (w.fault != nil || !e.isCached(p, w.visit, protocol.PlanIndex(w.visit))) && e.failed[instanceRef{p, w.key}] == nil {
+			// Loaded before the next batch, which fires again.
+			e.wantedByTimers = append(e.wantedByTimers, instanceRef{p, w.key})
+			heap.Pop(&p.timers.due)
+			absent = append(absent, w)
+			continue
+		}
+		e.resume(p, w)
+	}
+	for _, w := range absent {
+		heap.Push(&p.timers.due, w)
+	}
+}

@@ -1,0 +1,525 @@
+package processor
+
+import (
+	"slices"
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// arrive handles a visit that came through the log or from this worker.
+func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
+	if v.GetClaim() {
+		e.claim(p, v)
+		return
+	}
+	id := txn.ID(v.GetTxn().GetId())
+	// An attempt ends before the next one starts, but its abort marker may
+	// still be on its way here when a visit that did not hop overtakes it.
+	for _, h := range p.holds[id] {
+		if h.attempt < v.GetAttempt() {
+			e.settleAt(p, &rkcyv1.Marker{TxnId: id[:], Attempt: h.attempt})
+			break
+		}
+	}
+	if before := v.GetTxn().GetNotBeforeMs(); isDelayed(v) && v.GetVisit() == 0 && (before > e.nowMs || p.isBehind()) {
+		switch {
+		case p.cancels.until[id] >= e.nowMs: // forgotten until its time has come
+			e.refuse(p, v, errCancelled(v))
+		case p.timers.bytes > e.cfg.parkedBytes && v.GetAttempt() == 1:
+			e.stats.Shed++
+			e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
+				"more than %d MiB of transactions wait for their time here, the limit; try again later", e.cfg.parkedBytes>>20))
+		default:
+			e.wait(p, v, max(before, v.GetTxn().GetSubmitTimeMs()), false)
+		}
+		return
+	}
+	e.admit(p, v)
+}
+
+// admit lets a visit go on that has arrived, or whose time has come: it runs,
+// parks, dies or is refused.
+func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
+	if isDelayed(v) && v.GetVisit() == 0 {
+		v = startingAt(v, e.nowMs)
+	}
+	id := txn.ID(v.GetTxn().GetId())
+	write, err := e.writes(p, v)
+	_, key := protocol.Instance(v)
+	saga := txnplan.IsSaga(v.GetTxn())
+	starts := len(v.GetParticipants()) == 0 && (!saga || v.GetVisit() == 0)
+	switch {
+	case err != nil:
+		e.refuse(p, v, txn.AsError(err))
+		return
+	case deadlineOf(v) < e.nowMs:
+		e.refuseForNow(p, v, errDeadline(v))
+		return
+	case p.cancels.until[id] >= e.nowMs && !protocol.Undoing(v):
+		e.refuse(p, v, errCancelled(v))
+		return
+	case write && starts && e.cache.pinnedBytes > e.cfg.overlayBytes:
+		e.stats.Shed++
+		e.refuseForNow(p, v, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of changes wait for the database, the limit of this processor; try again later", e.cfg.overlayBytes>>20))
+		return
+	case saga && !write && p.outside(v) != nil:
+		e.callOut(p, v)
+		return
+	case saga && !write:
+		// It sees the committed value and never waits.
+		e.visit(p, v, key)
+		return
+	}
+	request := requestOf(v, write)
+	decision := protocol.Granted
+	if s := p.slots[key]; s != nil && !e.cfg.holdsOff {
+		decision = s.queue.Ask(request)
+	}
+	switch decision {
+	case protocol.Granted:
+		e.visit(p, v, key)
+	case protocol.Wait:
+		if starts && p.parkedBytes > e.cfg.parkedBytes {
+			e.stats.Shed++
+			e.refuseForNow(p, v, txn.Errorf(errcode.ResourceExhausted,
+				"more than %d MiB of transactions wait for instances that others hold, the limit here; try again later", e.cfg.parkedBytes>>20))
+			return
+		}
+		if most := e.cfg.parkedBytes / 4; starts && p.slots[key].bytes > most { // the rest is for other instances
+			e.stats.Shed++
+			e.refuseForNow(p, v, txn.Errorf(errcode.ResourceExhausted,
+				"more than %d MiB of transactions wait for %s %q, the limit for one instance; try again later", most>>20, p.concern.commands.def.Name, key))
+			return
+		}
+		e.stats.Parked++
+		e.park(p, key, request, &parked{visit: v, key: key, write: write})
+	case protocol.Dead:
+		e.stats.Deaths++
+		t := protocol.Die(v)
+		e.settle(v, t)
+		request.Ghost, request.HoldsOther = true, false
+		e.park(p, key, request, &parked{visit: t.Restart, key: key, write: write, restart: true})
+		// What it held here may have been all that it waited for.
+		e.woken = append(e.woken, wake{p, p.slots[key]})
+	}
+}
+
+// writes reports whether a visit may change its instance.
+func (e *engine) writes(p *partition, v *rkcyv1.Visit) (bool, error) {
+	write := false
+	for _, i := range protocol.StepsOf(v) {
+		s := protocol.StepAt(v, i)
+		c := p.concern.commands.byName[s.GetCommand()]
+		if c == nil {
+			return false, stepError(p.concern.commands.unknown(s.GetCommand()), s)
+		}
+		write = write || !c.readOnly
+	}
+	return write, nil
+}
+
+// requestOf returns what a visit asks the queue of its instance for.
+func requestOf(v *rkcyv1.Visit, write bool) protocol.Request {
+	return protocol.Request{
+		Age: protocol.AgeOf(v.GetTxn()), Write: write, HoldsOther: len(v.GetParticipants()) > 0, Passing: !write && len(v.GetTxn().GetVisits()) == 1,
+	}
+}
+
+// slot returns the slot of an instance, made and pinned if need be.
+func (e *engine) slot(p *partition, key string) *slot {
+	s := p.slots[key]
+	if s == nil {
+		s = &slot{key: key}
+		p.slots[key] = s
+		if en := p.instances[key]; en != nil {
+			s.pinned = en
+			e.cache.pin(en)
+		}
+	}
+	return s
+}
+
+func (e *engine) free(p *partition, s *slot) {
+	if !s.queue.Empty() || p.slots[s.key] != s {
+		return
+	}
+	delete(p.slots, s.key)
+	if s.pinned != nil {
+		e.cache.unpin(s.pinned)
+		s.pinned = nil
+	}
+}
+
+func (e *engine) park(p *partition, key string, r protocol.Request, w *parked) {
+	p.sequence++
+	w.sequence, w.cause = p.sequence, e.cause.again()
+	p.park(e.slot(p, key), r, w)
+	e.outBytes += int(w.bytes)
+	access := rkcyv1.Access_ACCESS_READ
+	if w.write {
+		access = rkcyv1.Access_ACCESS_WRITE
+	}
+	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{
+		Sequence: w.sequence, Visit: w.visit, Key: key, Access: access, Restart: w.restart,
+	}}})
+}
+
+// wake lets the parked requests of an instance go on whose turn has come.
+func (e *engine) wake(p *partition, s *slot) {
+	for p.slots[s.key] == s {
+		if s.queue.Ready() && p.instances[s.key] == nil && e.failed[instanceRef{p, s.key}] == nil {
+			// Right after a restore the instance may not be at hand. It is
+			// loaded before the next batch, which calls wake again.
+			e.wanted = append(e.wanted, wake{p, s})
+			return
+		}
+		w, ok := s.queue.Next()
+		if !ok {
+			break
+		}
+		p.unpark(w.Value)
+		v := w.Value.visit
+		e.cause = w.Value.cause
+		e.about(v)
+		switch {
+		case w.Value.fault != nil:
+			e.reject(p, v, w.Value.fault)
+		case w.Value.restart:
+			e.forward(v)
+		case deadlineOf(v) < e.nowMs:
+			e.refuseForNow(p, v, errDeadline(v))
+		default:
+			e.visit(p, v, s.key)
+		}
+	}
+	e.free(p, s)
+}
+
+// visit runs the steps of a visit that nothing stands in the way of.
+func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
+	e.about(v)
+	id := txn.ID(v.GetTxn().GetId())
+	en := e.cache.get(p, key)
+	own := p.holdOf(id, key)
+	base := (*rkcyv1.Instance)(nil)
+	switch {
+	case own != nil && own.pending != nil:
+		base = own.pending
+	case en != nil:
+		base = en.instance
+	case e.failed[instanceRef{p, key}] != nil:
+		e.refuseForNow(p, v, errUnread(v, e.failed[instanceRef{p, key}]))
+		return
+	default:
+		e.refuse(p, v, txn.Errorf(errcode.Internal, "%s %q was not loaded", p.concern.commands.def.Name, key))
+		return
+	}
+	e.stats.Visits++
+	// Of an instance that this transaction makes, only its hold knows children.
+	related := base.GetRelated()
+	if en != nil && en.instance.GetVersion() > 0 {
+		related = en.instance.GetRelated()
+	}
+	did, err := e.run(p, v, key, base, related)
+	if err != nil {
+		e.refuse(p, v, err)
+		return
+	}
+	saga := txnplan.IsSaga(v.GetTxn())
+	if len(did.added) > 0 {
+		switch n := len(v.GetTxn().GetSteps()) + len(did.added); {
+		case saga:
+			e.refuse(p, v, txn.Errorf(errcode.FailedPrecondition, "a saga cannot change a unique field of %s; use an isolated transaction", p.concern.commands.def.Name))
+			return
+		case n > txnplan.MaxSteps:
+			e.refuse(p, v, txn.Errorf(errcode.InvalidArgument, "with those that keep values unique the transaction has %d steps; at most %d are allowed", n, txnplan.MaxSteps))
+			return
+		}
+		known := e.measured.visit == v && e.measured.bytes > 0
+		v, did.results = extend(v, did.results, did.added)
+		if known {
+			e.measured = measured{v, e.measured.bytes + sizeOfAdded(did.added)}
+		}
+	}
+	var change *rkcyv1.Change
+	var pending *rkcyv1.Instance
+	write := did.wrote
+	if write {
+		pending = &rkcyv1.Instance{Value: did.after}
+		if did.after != nil {
+			pending.Version = base.GetVersion() + 1
+			if own != nil && own.pending != nil {
+				pending.Version = max(own.pending.GetVersion(), 1)
+			}
+			if base.GetVersion() > 0 {
+				pending.Related = related
+			}
+			if !protocol.Undoing(v) {
+				for _, i := range protocol.StepsOf(v) {
+					did.results[i].Version = pending.GetVersion()
+				}
+			}
+		}
+		change = &rkcyv1.Change{
+			Key: key, After: pending, TxnId: id[:], Attempt: v.GetAttempt(), Visit: v.GetVisit(),
+			EffectiveTimeMs: v.GetTxn().GetEffectiveTimeMs(),
+		}
+		change.Events = slices.Concat(own.events(), did.events)
+		switch {
+		case own != nil && own.change != nil:
+			change.Before = own.change.Before
+		case p.concern.commands.def.Before && base.GetVersion() > 0:
+			change.Before = append([]byte{}, base.GetValue()...)
+		}
+	}
+	tell := slices.Concat(v.GetRelated(), did.related)
+	t, err := e.next(p, v, did.results, tell)
+	if err != nil {
+		e.refuse(p, v, err)
+		return
+	}
+	if t.Next != nil && !saga {
+		if n := p.heldBytes(id) + len(pending.GetValue()); n > maxHeldBytes {
+			e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
+				"the transaction changes %d MiB of instances that are committed together; at most %d MiB are allowed", n>>20, maxHeldBytes>>20).
+				With(errdetail.LimitBytes, strconv.Itoa(maxHeldBytes)))
+			return
+		}
+		e.prepare(p, v, key, write, pending, change)
+		e.forward(t.Next)
+		return
+	}
+	// What this visit did is committed now, in a saga even if others follow.
+	told := e.tellParents(tell)
+	switch {
+	case write && own != nil && slices.Contains(told, p.tp):
+		// The marker that ends the hold comes through the log, perhaps to the next owner.
+		e.prepare(p, v, key, write, pending, change)
+	case write && own != nil:
+		// The hold's own change would be the older one.
+		own.change, own.pending = change, pending
+	case write:
+		e.store(p, pending, change, e.cut)
+	}
+	switch {
+	case t.Next != nil:
+		e.forward(t.Next)
+		return
+	case t.Commit:
+		e.stats.Committed++
+	}
+	e.settle(v, t, told...)
+}
+
+// next returns what follows once the steps of a visit have run, and tell what parents learn at the commit.
+// An error means that the record would be too large.
+func (e *engine) next(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResult, tell []*rkcyv1.Related) (protocol.Transition, *txn.Error) {
+	saga := txnplan.IsSaga(v.GetTxn())
+	t := protocol.Transition{}
+	if protocol.Undoing(v) {
+		t = protocol.AdvanceUndo(v)
+	} else {
+		t = protocol.Advance(v, results, p.self, !saga)
+	}
+	if t.Response != nil {
+		if n := proto.Size(t.Response); n > txnplan.MaxRecordBytes {
+			return t, errTooLarge("answer", n, txnplan.MaxRecordBytes)
+		}
+		return t, nil
+	}
+	if !saga {
+		t.Next.Related = tell
+	}
+	// The reason makes an undo larger than the visits before it, for which
+	// brokers have room; to refuse it would leave the saga stuck.
+	if n := e.sizeOfNext(v, t.Next); n > txnplan.MaxRecordBytes && !protocol.Undoing(v) {
+		return t, errTooLarge("transaction", n, txnplan.MaxRecordBytes)
+	}
+	return t, nil
+}
+
+// errUnread is what a transaction is told that needs an instance which could not be read.
+// Why the database is away is for operators, who find it in the log by the id.
+func errUnread(v *rkcyv1.Visit, err error) *txn.Error {
+	failure := txn.AsError(err)
+	if failure.Code != errcode.Unavailable {
+		return failure
+	}
+	s := v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[protocol.PlanIndex(v)].GetSteps()[0]]
+	message := "%s %q is not in memory, and the database is away; try again later"
+	if s.GetCommand() == txn.CommandCreate {
+		message = "only the database knows whether there is a %s %q already, and it is away; try again later"
+	}
+	told := stepError(txn.Errorf(errcode.Unavailable, message, s.GetConcern(), s.GetKey()), s)
+	if id, ok := failure.Details[errdetail.ErrorID]; ok {
+		told = told.With(errdetail.ErrorID, id)
+	}
+	return told
+}
+
+// measured is the size of a visit, or a little more; 0: nobody has looked.
+type measured struct {
+	visit *rkcyv1.Visit
+	bytes int
+}
+
+// around is what a field costs besides its value, and what lengths around it grow by.
+const around = 16
+
+// sizeOfAdded returns what steps add to a visit at most: each has a result, and a visit.
+func sizeOfAdded(steps []*rkcyv1.Step) (n int) {
+	for _, s := range steps {
+		n += proto.Size(s) + 3*around
+	}
+	return n
+}
+
+// sizeOfNext returns the size of the visit that follows v, or a little more if it is far
+// from the limit: thousands of visits to instances of this worker would take long if
+// each looked at the steps of all.
+func (e *engine) sizeOfNext(v, next *rkcyv1.Visit) int {
+	n := 0
+	if e.measured.visit == v && e.measured.bytes > 0 && v.GetTxn() == next.GetTxn() && !protocol.Undoing(next) {
+		n = e.measured.bytes + around
+		for _, i := range protocol.StepsOf(v) {
+			n += proto.Size(next.GetResults()[i]) + around
+		}
+		for _, at := range next.GetParticipants()[len(v.GetParticipants()):] {
+			n += proto.Size(at) + around
+		}
+		for _, r := range next.GetRelated()[len(v.GetRelated()):] {
+			n += proto.Size(r) + around
+		}
+	}
+	if n == 0 || n > txnplan.MaxRecordBytes {
+		n = proto.Size(next)
+	}
+	e.measured = measured{next, n}
+	return n
+}
+
+func errTooLarge(what string, n, limit int) *txn.Error {
+	return txn.Errorf(errcode.ResourceExhausted, "the %s has grown to %d bytes; at most %d are allowed", what, n, limit).
+		With(errdetail.LimitBytes, strconv.Itoa(limit))
+}
+
+// maxHeldBytes bounds what a transaction changes in one partition: a commit is one record.
+const maxHeldBytes = 32 << 20
+
+// prepare records what a transaction holds here.
+func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, pending *rkcyv1.Instance, change *rkcyv1.Change) {
+	id := txn.ID(v.GetTxn().GetId())
+	age := protocol.AgeOf(v.GetTxn())
+	total := p.heldBytes(id) + len(pending.GetValue())
+	h := p.holdOf(id, key)
+	if h == nil {
+		h = &hold{id: id, attempt: v.GetAttempt(), visit: v.GetVisit(), age: age, key: key}
+		p.holds[id] = append(p.holds[id], h)
+	}
+	p.holds[id][len(p.holds[id])-1].total = total
+	h.write = h.write || write
+	if write {
+		h.pending, h.change = pending, change
+		p.mirror.hold(key, id)
+	}
+	e.slot(p, key).queue.Grant(protocol.Request{Age: age, Write: write})
+	e.recordHold(p, h)
+}
+
+// recordHold writes a hold to the state topic.
+func (e *engine) recordHold(p *partition, h *hold) {
+	e.outBytes += len(h.pending.GetValue())
+	access := rkcyv1.Access_ACCESS_READ
+	if h.write {
+		access = rkcyv1.Access_ACCESS_WRITE
+	}
+	p.state.set(holdKey(h.id, h.attempt, h.visit), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{
+		TxnId: h.id[:], Attempt: h.attempt, Visit: h.visit, Key: h.key, Access: access, Pending: h.pending,
+		SubmitTimeMs: h.age.SubmitMs, EffectiveTimeMs: h.change.GetEffectiveTimeMs(), Before: h.change.GetBefore(), Events: h.change.GetEvents(),
+	}}})
+}
+
+// forward sends a visit to the partition of its instance. It does not hop if
+// that is one of ours, the instance is at hand and the batch is not full. A parent is visited
+// through the log, where what it has been told of its children may be on its way; a large
+// transaction that has come by that very log need not do so once more.
+func (e *engine) forward(v *rkcyv1.Visit) {
+	concern, key := protocol.Instance(v)
+	topic, partition, err := e.cfg.router.Route(concern, key)
+	if err != nil {
+		e.lost(v, txn.AsError(err).With(errdetail.Concern, concern))
+		return
+	}
+	p := e.parts[tpOf(&rkcyv1.Participant{Topic: topic, Partition: partition})]
+	if p != nil && e.isCached(p, v, protocol.PlanIndex(v)) && (!e.parents[concern] || e.from == p && txnplan.IsLarge(v.GetTxn())) && !e.isFull() && !e.wouldBeStale(p, v, key) {
+		e.stats.LocalVisits++
+		next := localVisit{part: p, visit: v, from: e.from}
+		if e.measured.visit == v {
+			next.bytes = e.measured.bytes
+		}
+		e.local = append(e.local, next)
+		return
+	}
+	e.send(topic, partition, key, v)
+}
+
+// isCached reports whether the instance of a visit, by its index in the plan, is in memory.
+// One that the visit makes under a new key is known not to exist.
+func (e *engine) isCached(p *partition, v *rkcyv1.Visit, visit int) bool {
+	s := v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[visit].GetSteps()[0]]
+	if p.instances[s.GetKey()] != nil {
+		return true
+	}
+	if s.GetNewKey() && !protocol.Undoing(v) {
+		e.know(p, s.GetKey(), &rkcyv1.Instance{})
+		return true
+	}
+	return false
+}
+
+// lookAhead asks for the instances that a large transaction visits next, up to the first
+// that is elsewhere: what is at hand does not hop.
+func (e *engine) lookAhead(v *rkcyv1.Visit) {
+	if !txnplan.IsLarge(v.GetTxn()) || protocol.Undoing(v) || v.GetTxn().GetNotBeforeMs() > e.nowMs {
+		return
+	}
+	for i := int(v.GetVisit()) + 1; i < len(v.GetTxn().GetVisits()); i++ {
+		s := v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[i].GetSteps()[0]]
+		topic, partition, err := e.cfg.router.Route(s.GetConcern(), s.GetKey())
+		p := e.parts[kafka.TopicPartition{Topic: topic, Partition: partition}]
+		if err != nil || p == nil {
+			return
+		}
+		if !e.isCached(p, v, i) {
+			e.ahead = append(e.ahead, instanceRef{p, s.GetKey()})
+		}
+	}
+}
+
+// wouldBeStale reports whether a visit of a saga must go through the log, since it waits
+// for nobody: the marker of a transaction that holds its instance may be in the
+// log already, and its submitter may have seen the response.
+func (e *engine) wouldBeStale(p *partition, v *rkcyv1.Visit, key string) bool {
+	if s := p.slots[key]; s == nil || !s.queue.Held() {
+		return false
+	}
+	write, err := e.writes(p, v)
+	return err == nil && !write && txnplan.IsSaga(v.GetTxn())
+}
+
+func (e *engine) send(topic string, partition int32, key string, v *rkcyv1.Visit) {
+	e.stats.Hops++
+	e.about(v)
+	v.Cut = e.cut
+	e.pass(topic, partition, []byte(key), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
+}

@@ -1,0 +1,75 @@
+package processor
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// FuzzRestore lets a partition be taken over from any records of its state and
+// storage topics: it is refused, or it works.
+func FuzzRestore(f *testing.F) {
+	files, err := filepath.Glob(filepath.Join(wireDir, "state.*.pb"))
+	if err != nil || len(files) == 0 {
+		f.Fatalf("no recordings: %v", err)
+	}
+	change, err := os.ReadFile(filepath.Join(wireDir, "change.pb"))
+	if err != nil {
+		f.Fatal(err)
+	}
+	for _, file := range files {
+		state, err := os.ReadFile(file)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add([]byte("key"), state, change)
+		f.Add([]byte(snapshotKey), state, change[:len(change)/2])
+	}
+	id := txn.NewID()
+	for _, p := range []*rkcyv1.Parked{
+		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Visit: 7}, Key: "k0"},
+		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Visits: []*rkcyv1.VisitPlan{{}}}}, DueMs: 1},
+		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}}, Stuck: true, Restart: true},
+	} {
+		raw, err := proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: p}})
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add([]byte(holdKey(id, 1, 0)), raw, []byte(nil))
+	}
+	f.Fuzz(func(t *testing.T, key, state, change []byte) {
+		set, err := newCommandSet(listDefinition("alpha"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		tp := kafka.TopicPartition{Topic: processTopic("alpha")}
+		served := &servedConcern{commands: set, topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", Error: "error"}}
+		e := newEngine(engineConfig{
+			served: map[string]*servedConcern{tp.Topic: served}, responseTopic: "response", router: fixedRoute{}, overlayBytes: 1 << 20, stateRecords: 10,
+			logger: slog.New(slog.DiscardHandler),
+		})
+		r := newRestorer(newPartition(tp, served), 0)
+		if r.stateRecord(kafka.Record{Key: key, Value: state}) != nil || len(change) > 0 && r.change(kafka.Record{Key: []byte("k"), Value: change}) != nil {
+			return
+		}
+		r.finish(e, 0)
+		for turn := range int64(3) {
+			for _, at := range e.wants() {
+				e.loaded(at.part, at.key, nil)
+			}
+			e.begin(time.UnixMilli(1+turn<<40), nil)
+			e.expire()
+			b := e.finish(1, true)
+			e.committed()
+			e.arrived(b, map[kafka.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+		}
+	})
+}

@@ -1,0 +1,161 @@
+package processor
+
+import (
+	"errors"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+)
+
+// What was sent again says where partitions end, but for those that got nothing: a new owner would
+// wait for ever for a record that nobody has written.
+func TestCheckpointAfterATail(t *testing.T) {
+	state, storage := kafka.TopicPartition{Topic: "state"}, kafka.TopicPartition{Topic: "storage"}
+	for name, c := range map[string]struct {
+		last         map[kafka.TopicPartition]int64
+		from         checkpoint
+		state, after int64
+	}{
+		"nothing":          {nil, checkpoint{}, 0, 0},
+		"nothing new":      {nil, checkpoint{stateEnd: 4, storageEnd: 5}, 4, 5},
+		"the first record": {map[kafka.TopicPartition]int64{storage: 0}, checkpoint{}, 0, 1},
+		"some":             {map[kafka.TopicPartition]int64{state: 7, storage: 2}, checkpoint{stateEnd: 4, storageEnd: 5}, 8, 5},
+	} {
+		if got := c.from.sent(c.last, state, storage); got.stateEnd != c.state || got.storageEnd != c.after {
+			t.Errorf("%s: %d and %d, want %d and %d", name, got.stateEnd, got.storageEnd, c.state, c.after)
+		}
+	}
+}
+
+// newCommittingWorker returns a worker that has a journal, and no partitions.
+func newCommittingWorker(t *testing.T) (*worker, *committer) {
+	t.Helper()
+	r := newRig(t, 1)
+	p, err := New(r.config(0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := newWorker(p, 0)
+	w.base = t.Context()
+	if w.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, w.poller); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := w.group.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	producer, err := kafka.NewProducer(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(producer.Close)
+	journal, err := journal.Claim(t.Context(), r.cfg, producer, kafka.TopicPartition{Topic: r.prefix + ".list.journal"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCommitter(t.Context(), journal, producer, producer)
+	w.committer.Store(c)
+	return w, c
+}
+
+// Whoever gives partitions up does not wait for news of a committer that has failed.
+func TestSettleEndsWithItsCommitter(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	c.left = 1
+	c.stop(errors.New("a send has failed, and the news of it were taken"))
+	done := make(chan bool, 1)
+	go func() { done <- w.settle() }()
+	select {
+	case settled := <-done:
+		if settled || w.committer.Load() != nil {
+			t.Errorf("settled: %v", settled)
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("it waits for news of a committer that is gone")
+	}
+}
+
+// The next owner of a partition that was given up reads its state topic only. So that has to have
+// what became of visits that woke up last, without a record that was read.
+func TestSettleSavesWhatWokeUp(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	var p *partition
+	for topic, served := range w.p.served {
+		p = newPartition(kafka.TopicPartition{Topic: topic}, served)
+	}
+	p.epoch = 1
+	w.engine.add(p)
+	p.state.live["waits"] = cutRecord(1)
+	p.state.journaled["waits"], p.state.saved["waits"] = true, true
+	w.dirty = false // the last batch was a checkpoint
+	p.state.set("waits", nil)
+	p.touched = true
+	if !w.settle() {
+		t.Fatal("not settled")
+	}
+	if p.state.saved["waits"] {
+		t.Error("the state topic has a visit that does not wait any more")
+	}
+}
+
+// Batches share rounds. All the same each partition gets its records in order, also answers of which some can
+// wait and others cannot, and each checkpoint learns the offset of its own state records.
+func TestRoundsKeepOrder(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	var topics Topics
+	for _, served := range w.p.served {
+		topics = served.topics
+	}
+	answers := topics.Error // a client reads the response topic, and these are no responses
+	const batches, checkpoints = 600, 50
+	for i := range batches {
+		to := func(topic string) []kafka.Record {
+			return []kafka.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
+		}
+		b := &batch{effects: effects{changes: to(topics.Storage), answers: to(answers), replies: []reply{{edge: 1}}}}
+		if i%7 != 0 {
+			b.submitted = []*submission{{edge: 1, record: to(topics.Process)[0], done: make(chan submitted, 1)}}
+		}
+		if i%checkpoints == 0 {
+			b.positions, b.saved = []batchPart{{}}, to(topics.State)
+		}
+		if err := c.commit(b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	committed := time.Now()
+	for c.sending() > 0 {
+		<-c.news
+	}
+	arrived, _ := c.take()
+	if len(arrived) != batches {
+		t.Fatalf("%d batches have arrived: %v", len(arrived), c.failure())
+	}
+	for i := 0; i < batches; i += checkpoints {
+		if at, ok := arrived[i].last[kafka.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+			t.Errorf("the checkpoint of batch %d has the offsets %v", i, arrived[i].last)
+		}
+	}
+	reader, err := kafka.NewReader(w.cfg.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	for _, topic := range []string{topics.Storage, answers} {
+		next := 0
+		_, err := reader.ReadTo(t.Context(), kafka.TopicPartition{Topic: topic}, 0, func(r kafka.Record) error {
+			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
+				t.Fatalf("%s has %q of %v in place of %d", topic, r.Value, r.Time, next)
+			}
+			next++
+			return nil
+		})
+		if err != nil || next != batches {
+			t.Errorf("%s has %d records: %v", topic, next, err)
+		}
+	}
+}

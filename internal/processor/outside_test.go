@@ -1,0 +1,119 @@
+package processor
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// outside returns a command that calls another service.
+func outside(name string, o concern.Outside, call func(concern.Call) error) concern.Command {
+	o.Call = func(ctx concern.Call, _, _ proto.Message) (proto.Message, error) {
+		return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx)
+	}
+	return concern.Command{Name: name, NewPayload: newList, NewResult: newList, Outside: &o}
+}
+
+// pay runs a saga that calls another service, and stores what it said.
+func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
+	b := txn.Saga()
+	answer := txn.Add(b, listStep(command, key).WithoutCompensation().Outside(time.Minute))
+	stored := txn.Add(b, listStep("Append", key).WithoutCompensation())
+	txn.Bind(b, answer, "", stored, "")
+	result, err := r.client.Run(ctx, b)
+	if err != nil {
+		return nil, err
+	}
+	return answer.Result(result)
+}
+
+// Workers make calls beside their other work, so many at a time, and again if they fail in whatever way. A
+// call whose processor stops is made by the next one, with the same key.
+func TestProcessorCallsOutside(t *testing.T) {
+	r := newRig(t, 4)
+	var running, most, tries atomic.Int32
+	hung, release := make(chan string, 2), make(chan struct{})
+	r.outside = []concern.Command{
+		outside("Ask", concern.Outside{Parallel: 2}, func(ctx concern.Call) error {
+			most.Store(max(most.Load(), running.Add(1)))
+			defer running.Add(-1)
+			if _, err := txn.Do(ctx, r.client, listStep("Append", ctx.Key())); err != nil {
+				return err // the instance is not locked
+			}
+			return nil
+		}),
+		outside("Fail", concern.Outside{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
+			switch tries.Add(1) {
+			case 1:
+				panic("on purpose")
+			case 2:
+				<-ctx.Done()
+				return ctx.Err()
+			case 3:
+				<-release // it does not heed its context
+			case 4:
+				close(release)
+			case 5:
+				return status.Error(codes.FailedPrecondition, "no")
+			}
+			return nil
+		}),
+		outside("Hang", concern.Outside{}, func(ctx concern.Call) error {
+			hung <- ctx.IdempotencyKey()
+			if len(hung) == 1 {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		}),
+	}
+	_, stop := r.start(0)
+	defer func() { stop() }()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	for k := range 10 {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint(k))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var wg sync.WaitGroup
+	for k := range 10 {
+		wg.Go(func() {
+			if _, err := r.pay(ctx, "Ask", fmt.Sprint(k)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	if most.Load() != 2 {
+		t.Errorf("%d calls at a time, not 2", most.Load())
+	}
+	if _, err := r.pay(ctx, "Fail", "0"); err != nil || tries.Load() != 4 {
+		t.Errorf("%d tries: %v", tries.Load(), err)
+	}
+	if _, err := r.pay(ctx, "Fail", "0"); txn.CodeOf(err) != errcode.FailedPrecondition {
+		t.Errorf("refused by gRPC: %v", err)
+	}
+	wg.Go(func() {
+		answer, err := r.pay(ctx, "Hang", "1")
+		if key := <-hung; err != nil || answer.GetPaths()[0] != key || key != <-hung {
+			t.Errorf("%v %v, first with %s", answer, err, key)
+		}
+	})
+	for len(hung) == 0 && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+	}
+	stop()
+	_, stop = r.start(0)
+	wg.Wait()
+}

@@ -1,0 +1,240 @@
+package processor
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// partition is all that a worker knows of one process partition that it owns.
+type partition struct {
+	tp       kafka.TopicPartition
+	self     *rkcyv1.Participant // the same as tp
+	concern  *servedConcern
+	next     int64 // offset of the next record to process
+	at       int64 // offset of the last one that was
+	backlog  int64 // where the process partition ended at the takeover
+	touched  bool  // something was emitted for it in this batch
+	sequence uint64
+
+	instances map[string]*entry
+	slots     map[string]*slot
+	holds     map[txn.ID][]*hold // by transaction
+	senders   senders
+	state     *stateLog
+	// changes is the number of its last storage record, watermark that of the last one
+	// which the primary target has, overlay what lies in between, in order.
+	changes, watermark uint64
+	overlay            []overlayItem
+	// epoch is one more with every owner.
+	epoch uint64
+	// storageEnd is behind the last storage record that has arrived.
+	storageEnd int64
+	// noted is its last checkpoint.
+	noted   batchPart
+	notedMs int64
+	// expiry is not after the earliest deadline of a parked visit, Unix ms.
+	expiry int64
+	// parkedBytes is the size of what waits behind holds.
+	parkedBytes int64
+	// Entries that changed in the batch in flight, in order.
+	changed []*entry
+
+	timers  timers
+	claims  claims
+	cancels cancels
+	// undelivered is what parents could not be told, by parent and key of its state
+	// record.
+	undelivered map[string]map[string]*rkcyv1.Related
+	// unwritten is what parents know of their children and the change feed has not,
+	// likewise; unwrittenBytes is its size.
+	unwritten      map[string]*childUpdates
+	unwrittenBytes int
+	// outdated has instances in memory whose rows other programs have changed.
+	outdated map[string]bool
+	// mirror is what direct reads see.
+	mirror *mirror
+}
+
+type overlayItem struct {
+	number uint64
+	entry  *entry
+}
+
+// slot is an instance that transactions hold or wait for.
+type slot struct {
+	key    string
+	queue  protocol.HoldQueue[*parked]
+	pinned *entry
+	bytes  int64 // of what is parked
+}
+
+// overlaid notes that a storage record has the last change of an instance. Now
+// and then it drops what later changes of the same instances have replaced, so that a few
+// hot ones take no more and more memory while the database is away.
+func (p *partition) overlaid(number uint64, en *entry) {
+	p.overlay = append(p.overlay, overlayItem{number, en})
+	if len(p.overlay) > 2*len(p.instances)+1000 {
+		p.overlay = slices.DeleteFunc(p.overlay, func(o overlayItem) bool { return o.entry.change != o.number })
+	}
+}
+
+// stamp orders what owners write to the state topic: by owner, and then by batch.
+func (p *partition) stamp(batch uint64) uint64 { return p.epoch<<40 | batch }
+
+// hold is what one transaction prepared on one instance.
+type hold struct {
+	id      txn.ID
+	attempt uint32
+	visit   uint32
+	age     protocol.Age
+	key     string
+	write   bool
+	pending *rkcyv1.Instance // nil for a shared hold
+	change  *rkcyv1.Change   // what a commit will write; nil for a shared hold
+	// total is the size of what the transaction has prepared here up to this hold, bytes.
+	total int
+}
+
+// events returns what the transaction has published with the instance so far.
+func (h *hold) events() []*rkcyv1.Event {
+	if h == nil {
+		return nil
+	}
+	return h.change.GetEvents()
+}
+
+// parked is a visit that waits behind a hold.
+type parked struct {
+	sequence uint64
+	visit    *rkcyv1.Visit
+	key      string
+	write    bool
+	restart  bool
+	// fault says why the visit cannot be worked on; only after a restore, of
+	// what a program with other rules has written.
+	fault error
+	// timed visits wait for a time, or are stuck, and not behind a hold. at is
+	// the place in the heap, -1 outside.
+	timed bool
+	bytes int64
+	dueMs int64
+	stuck bool
+	at    int
+	// calling is set while a step calls another service. underWay: a worker makes a call, for which
+	// version is that of the instance. restored: a former owner may have made one.
+	calling            *rkcyv1.Calling
+	underWay, restored bool
+	version            uint64
+	// cause is forgotten when the partition moves.
+	cause cause
+}
+
+func newPartition(tp kafka.TopicPartition, c *servedConcern) *partition {
+	return &partition{
+		tp:          tp,
+		self:        &rkcyv1.Participant{Topic: tp.Topic, Partition: tp.Partition},
+		concern:     c,
+		instances:   map[string]*entry{},
+		slots:       map[string]*slot{},
+		holds:       map[txn.ID][]*hold{},
+		senders:     senders{},
+		state:       newStateLog(),
+		expiry:      never,
+		timers:      newTimers(),
+		claims:      newClaims(),
+		cancels:     newCancels(),
+		undelivered: map[string]map[string]*rkcyv1.Related{},
+		unwritten:   map[string]*childUpdates{},
+		outdated:    map[string]bool{},
+		mirror:      newMirror(),
+	}
+}
+
+// never is a deadline that does not pass.
+const never = math.MaxInt64
+
+// park queues a visit behind what holds its instance.
+func (p *partition) park(s *slot, r protocol.Request, w *parked) {
+	s.queue.Park(r, w)
+	w.bytes = int64(proto.Size(w.visit))
+	p.parkedBytes += w.bytes
+	s.bytes += w.bytes
+	p.expiry = min(p.expiry, deadlineOf(w.visit))
+}
+
+// unpark notes that a visit does not wait behind a hold any more, and that the
+// log need not know of it.
+func (p *partition) unpark(w *parked) {
+	p.touched = true
+	p.parkedBytes -= w.bytes
+	p.slots[w.key].bytes -= w.bytes
+	p.state.set(w.stateKey(), nil)
+}
+
+// holdOf returns what a transaction holds on an instance, or nil.
+func (p *partition) holdOf(id txn.ID, key string) *hold {
+	if p.slots[key] == nil {
+		return nil // nobody holds it; a transaction may have thousands of holds here
+	}
+	i := slices.IndexFunc(p.holds[id], func(h *hold) bool { return h.key == key })
+	if i < 0 {
+		return nil
+	}
+	return p.holds[id][i]
+}
+
+// heldBytes returns how much a transaction has prepared here.
+func (p *partition) heldBytes(id txn.ID) int {
+	if all := p.holds[id]; len(all) > 0 {
+		return all[len(all)-1].total
+	}
+	return 0
+}
+
+// Keys of state records.
+const (
+	stateHold   = 'h'
+	stateParked = 'p'
+	stateGhost  = 'g'
+	stateTimed  = 't'
+)
+
+// snapshotKey is the key of a Snapshot. A reader that is overtaken by DeleteRecords goes on at
+// one, and so does not miss the end of a hold whose beginning it has read.
+const snapshotKey = "s"
+
+func holdKey(id txn.ID, attempt, visit uint32) string { return stateKey(stateHold, id, attempt, visit) }
+
+// stateKey names the state record of a parked visit. One that waits to start
+// again has not arrived yet, in its next attempt, so it must not look as if.
+func (w *parked) stateKey() string {
+	kind := byte(stateParked)
+	switch {
+	case w.restart:
+		kind = stateGhost
+	case w.timed:
+		kind = stateTimed
+	}
+	return stateKey(kind, txn.ID(w.visit.GetTxn().GetId()), w.visit.GetAttempt(), w.visit.GetVisit())
+}
+
+func stateKey(kind byte, id txn.ID, attempt, visit uint32) string {
+	b := make([]byte, 0, 1+len(id)+8)
+	b = append(b, kind)
+	b = append(b, id[:]...)
+	b = binary.BigEndian.AppendUint32(b, attempt)
+	b = binary.BigEndian.AppendUint32(b, visit)
+	return string(b)
+}
+
+func tpOf(at *rkcyv1.Participant) kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: at.GetTopic(), Partition: at.GetPartition()}
+}

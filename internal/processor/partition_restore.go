@@ -1,0 +1,248 @@
+package processor
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/changewire"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// restorer rebuilds a partition from its state and storage topics. Feed it all
+// state records, then the storage records from the watermark to the end, then call finish. It is pure, and used by one goroutine
+// at a time: all that grows with the number of instances is done before finish,
+// which is for the goroutine of the engine.
+type restorer struct {
+	p *partition
+	// stamps has the newest stamp of each key of the state topic, and floor that of the last
+	// snapshot; newest is the newest of all.
+	stamps        map[string]uint64
+	floor, newest uint64
+	// snapshots have the keys that are missing of each, by stamp.
+	snapshots map[uint64]*snapshotRead
+	changes   kafka.Sequence
+	parked    []*parked
+	entries   []*rkcyv1.Entry
+	cancels   []*rkcyv1.Cancel
+	// cache has the instances until the engine takes them over.
+	cache *cache
+}
+
+// snapshotRead is what was read of a snapshot. One of which a part never arrived does not count.
+type snapshotRead struct {
+	records int
+	seen    map[string]bool
+}
+
+// newRestorer returns one for a partition whose primary target has the storage records up to
+// the number watermark.
+func newRestorer(p *partition, watermark uint64) *restorer {
+	p.watermark, p.changes = watermark, watermark
+	r := &restorer{p: p, stamps: map[string]uint64{}, snapshots: map[uint64]*snapshotRead{}, cache: newCache(math.MaxInt64)}
+	r.changes.Begin(watermark)
+	return r
+}
+
+// reserve makes room for instances before any is read. Growing the maps takes a seventh of a large takeover.
+func (r *restorer) reserve(instances int64) {
+	n := max(instances, 0)
+	r.p.instances, r.p.mirror.values, r.p.overlay = make(map[string]*entry, n), make(map[string]*rkcyv1.Instance, n), make([]overlayItem, 0, n)
+}
+
+// stateRecord takes one record of the state partition. Of one key the newest counts, in
+// whatever order they come: a former owner may have sent the others late.
+func (r *restorer) stateRecord(rec kafka.Record) error {
+	s := r.p.state
+	s.records++
+	s.end = max(s.end, rec.Offset+1)
+	r.newest = max(r.newest, rec.Number)
+	key := string(rec.Key)
+	record := &rkcyv1.StateRecord{}
+	if len(rec.Value) > 0 {
+		err := proto.Unmarshal(rec.Value, record)
+		if err == nil {
+			err = checkState(record)
+		}
+		if err != nil {
+			return fmt.Errorf("state record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
+		}
+	}
+	if begin := record.GetSnapshot(); begin != nil {
+		if r.snapshots[rec.Number] == nil {
+			r.snapshots[rec.Number] = &snapshotRead{int(begin.GetRecords()), map[string]bool{}}
+		}
+		r.replace(rec.Number)
+		return nil
+	}
+	if rec.Number >= max(r.floor, r.stamps[key]) {
+		r.stamps[key] = rec.Number
+		if record.GetKind() == nil {
+			delete(s.live, key)
+		} else {
+			s.live[key] = record
+		}
+	}
+	if part := r.snapshots[rec.Number]; part != nil && record.GetKind() != nil {
+		part.seen[key] = true
+		r.replace(rec.Number)
+	}
+	return nil
+}
+
+// replace drops what is older than a snapshot once all of that was read.
+func (r *restorer) replace(stamp uint64) {
+	part := r.snapshots[stamp]
+	if len(part.seen) < part.records || stamp <= r.floor {
+		return
+	}
+	r.floor, r.p.state.records = stamp, part.records+1
+	for key, was := range r.stamps {
+		if was < stamp {
+			delete(r.p.state.live, key)
+			delete(r.stamps, key)
+		}
+	}
+}
+
+// checkState returns an error unless finish can take the record.
+func checkState(record *rkcyv1.StateRecord) (err error) {
+	switch k := record.GetKind().(type) {
+	case *rkcyv1.StateRecord_Hold:
+		_, err = protocol.IDFromBytes(k.Hold.GetTxnId())
+	case *rkcyv1.StateRecord_Parked:
+		// An older processor must not end what it does not understand.
+		if err = checkWire(k.Parked.GetVisit().GetTxn()); err == nil {
+			_, err = protocol.IDFromBytes(k.Parked.GetVisit().GetTxn().GetId())
+		}
+	case *rkcyv1.StateRecord_Cancel:
+		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
+	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_Heard, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
+	case *rkcyv1.StateRecord_Related:
+		err = txnplan.CheckKey(k.Related.GetParent())
+	default:
+		err = errors.New("a kind that is not known here")
+	}
+	return err
+}
+
+// change takes one record of the storage partition, in order.
+func (r *restorer) change(rec kafka.Record) error {
+	if !r.changes.Take(&rec) {
+		return nil
+	}
+	c, err := changewire.Unmarshal(rec.Value)
+	if err != nil {
+		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
+	}
+	after := c.GetAfter()
+	if after == nil {
+		after = &rkcyv1.Instance{}
+	}
+	// A copy, since the record around it is as large again and would stay.
+	after.Value = bytes.Clone(after.GetValue())
+	en := r.cache.put(r.p, c.GetKey(), after)
+	r.p.mirror.set(c.GetKey(), after)
+	r.p.changes = rec.Number
+	r.cache.change(en, func() { en.change = rec.Number })
+	r.p.overlaid(rec.Number, en)
+	if r.p.concern.commands.def.Keep != nil { // another program may have changed its columns since
+		r.p.outdated[c.GetKey()] = true
+	}
+	return nil
+}
+
+// finish hands the partition to its engine, to go on at offset next of the
+// process partition. It takes time by the size of the state, not by the number
+// of instances.
+func (r *restorer) finish(e *engine, next int64) {
+	p := r.p
+	p.next, p.at = next, next-1
+	e.add(p)
+	e.cache.join(r.cache)
+	for _, key := range slices.Sorted(maps.Keys(p.state.live)) {
+		p.state.journaled[key], p.state.saved[key] = true, true
+		r.restoreState(e, p.state.live[key])
+	}
+	p.noteCut(e.cut)
+	slices.SortFunc(r.parked, func(a, b *parked) int { return cmp.Compare(a.sequence, b.sequence) })
+	for _, w := range r.parked {
+		if w.fault == nil {
+			e.remapParticipants(w.visit)
+		}
+		p.sequence = max(p.sequence, w.sequence)
+		if w.timed {
+			p.timers.add(w)
+			continue
+		}
+		s := e.slot(p, w.key)
+		request := requestOf(w.visit, w.write)
+		request.Ghost = w.restart
+		p.park(s, request, w)
+		// Normally a hold is in front of it. If none is, it goes on now.
+		e.woken = append(e.woken, wake{p, s})
+	}
+	slices.SortFunc(r.entries, func(a, b *rkcyv1.Entry) int {
+		return cmp.Or(cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()), cmp.Compare(a.GetKey(), b.GetKey()))
+	})
+	for _, en := range r.entries {
+		p.claims.put(en)
+	}
+	slices.SortFunc(r.cancels, func(a, b *rkcyv1.Cancel) int { return cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()) })
+	for _, c := range r.cancels {
+		p.cancels.add(txn.ID(c.GetTxnId()), c.GetExpiresMs())
+	}
+}
+
+func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
+	p := r.p
+	switch k := record.GetKind().(type) {
+	case *rkcyv1.StateRecord_Hold:
+		id := txn.ID(k.Hold.GetTxnId())
+		h := &hold{
+			id: id, attempt: k.Hold.GetAttempt(), visit: k.Hold.GetVisit(), key: k.Hold.GetKey(),
+			age:   protocol.Age{SubmitMs: k.Hold.GetSubmitTimeMs(), ID: id},
+			write: k.Hold.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
+		}
+		if k.Hold.GetPending() != nil {
+			h.pending = k.Hold.GetPending()
+			h.change = &rkcyv1.Change{
+				Key: h.key, After: h.pending, TxnId: id[:], Attempt: h.attempt, Visit: h.visit,
+				EffectiveTimeMs: k.Hold.GetEffectiveTimeMs(), Before: k.Hold.Before, Events: k.Hold.GetEvents(),
+			}
+		}
+		p.holds[id] = append(p.holds[id], h)
+		e.slot(p, h.key).queue.Grant(protocol.Request{Age: h.age, Write: h.write})
+		if h.write {
+			p.mirror.hold(h.key, id)
+		}
+	case *rkcyv1.StateRecord_Parked:
+		r.parked = append(r.parked, &parked{
+			sequence: k.Parked.GetSequence(), visit: k.Parked.GetVisit(), key: k.Parked.GetKey(),
+			write: k.Parked.GetAccess() == rkcyv1.Access_ACCESS_WRITE, restart: k.Parked.GetRestart(),
+			fault: protocol.CheckVisit(k.Parked.GetVisit()),
+			timed: k.Parked.GetDueMs() > 0 || k.Parked.GetStuck(), dueMs: k.Parked.GetDueMs(), stuck: k.Parked.GetStuck(), at: -1,
+			calling: k.Parked.GetCalling(), restored: k.Parked.GetCalling() != nil,
+		})
+	case *rkcyv1.StateRecord_Entry:
+		r.entries = append(r.entries, k.Entry)
+	case *rkcyv1.StateRecord_Cancel:
+		r.cancels = append(r.cancels, k.Cancel)
+	case *rkcyv1.StateRecord_Heard:
+		p.senders[k.Heard.GetWriter()] = lastReceived{k.Heard.GetNumber(), -1}
+	case *rkcyv1.StateRecord_Related:
+		e.restoreRelated(p, k.Related)
+	case *rkcyv1.StateRecord_Cut:
+		e.cutAt(k.Cut.GetNumber())
+	}
+}

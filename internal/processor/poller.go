@@ -1,0 +1,90 @@
+package processor
+
+import (
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+// poller reads the process partitions of a worker on a goroutine of its own, since the client
+// library cannot wait for records and for anything else at once. It reads when it is asked to.
+// What the group tells its member is done on the worker's goroutine.
+type poller struct {
+	worker *worker
+	group  *kafka.Group
+	asked  chan int // at most how many records
+	given  chan polled
+	calls  chan func()
+	// Of the worker: busy until it has taken what it has asked for; stale if that is of no use.
+	busy, stale bool
+	ended       bool
+}
+
+type polled struct {
+	records []kafka.Record
+	err     error
+}
+
+func newPoller(w *worker) *poller {
+	return &poller{worker: w, asked: make(chan int, 1), given: make(chan polled, 1), calls: make(chan func())}
+}
+
+func (p *poller) run(ctx context.Context) {
+	for maximum := range p.asked {
+		records, err := p.group.Poll(ctx, maximum, pollWait)
+		p.given <- polled{records, err}
+	}
+}
+
+// ask asks for records. They come by given, to be passed through take.
+func (p *poller) ask(maximum int) {
+	p.busy, p.stale = true, false
+	p.asked <- maximum
+}
+
+// take returns the records that count.
+func (p *poller) take(got polled) ([]kafka.Record, error) {
+	p.busy = false
+	if p.stale {
+		return nil, got.err
+	}
+	return got.records, got.err
+}
+
+// end returns once nothing is read any more.
+func (p *poller) end() {
+	close(p.asked)
+	for p.busy {
+		select {
+		case <-p.given:
+			p.busy = false
+		case f := <-p.calls:
+			f()
+		}
+	}
+	p.ended = true
+}
+
+// onWorker runs f on the worker's goroutine, which is the caller's once nothing is read any more.
+func (p *poller) onWorker(f func()) {
+	if p.ended {
+		f()
+		return
+	}
+	done := make(chan struct{})
+	p.calls <- func() {
+		defer close(done)
+		f()
+	}
+	<-done
+}
+
+// Assigned implements kafka.Listener.
+func (p *poller) Assigned(tps []kafka.TopicPartition) {
+	p.onWorker(func() { p.worker.gain(tps) })
+}
+
+// Revoked implements kafka.Listener.
+func (p *poller) Revoked(tps []kafka.TopicPartition, lost bool) {
+	p.onWorker(func() { p.worker.lose(tps, lost) })
+}

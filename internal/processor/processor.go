@@ -1,0 +1,313 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"go.opentelemetry.io/otel/metric"
+	"go.opentelemetry.io/otel/trace"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Loader reads committed instances from a database. Safe for concurrent use.
+type Loader interface {
+	// Load returns the instances that exist. An error refuses the
+	// transactions that need them; it should come within a bounded time and
+	// be a *txn.Error, errcode.Unavailable while the database is away.
+	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+}
+
+// Served is a Concern that a processor serves.
+type Served struct {
+	Definition concern.Definition
+	Topics     Topics
+	// StorageGroup is the consumer group of the primary target's storage
+	// worker. Its committed offsets are the watermarks.
+	StorageGroup string
+	// Parent says that instances of other Concerns refer to this one. It is known without
+	// where those are served, too.
+	Parent bool
+	// Retired are the process topics of former generations.
+	Retired []Retired
+}
+
+// Config configures a Processor.
+type Config struct {
+	Stream kafka.Config
+	// Group is the consumer group that shares the process partitions.
+	Group    string
+	Concerns []Served
+	// ResponseTopic gets the answers, with History also the transactions that they are to.
+	ResponseTopic string
+	History       bool
+	Router        txnplan.Router
+	Loader        Loader
+
+	// Workers is the number of group members in this process. Default 1.
+	Workers int
+	// CacheBytes bounds the instances in memory, of all workers together.
+	// Default 256 MiB.
+	CacheBytes int64
+	// OverlayBytes is how many of them may wait for the database before new
+	// writes are refused. Default: CacheBytes.
+	OverlayBytes int64
+	// BatchMax is the largest number of records that are worked on in one batch.
+	// Default 1,000.
+	BatchMax int
+	// LoadTimeout bounds one read of missing instances. Default 2 s.
+	LoadTimeout time.Duration
+	// WatermarkInterval is how often the watermarks are read. Default 500 ms.
+	WatermarkInterval time.Duration
+	// SessionTimeout is how long a worker may be silent before others take
+	// over its partitions. Default 6 s.
+	SessionTimeout time.Duration
+	// Cooperative lets a worker keep the partitions that stay with it while workers
+	// come and go; see kafka.GroupConfig.
+	Cooperative bool
+	// StateRecords is how many state records a partition may have before a
+	// snapshot replaces them. Default 20,000.
+	StateRecords int
+	// IdempotencyWindow is how long the outcome of a request with an idempotency
+	// key is remembered. Default 24 h.
+	IdempotencyWindow time.Duration
+	// IdempotencyBytes bounds what a partition remembers of such requests; past
+	// it new keys are refused. Default 64 MiB.
+	IdempotencyBytes int64
+	// ConfigSet returns the instances of config Concerns that are current. It is
+	// called before each batch. Default: none.
+	ConfigSet func() *concern.ConfigSet
+	// Pauses returns the partitions that are not to be worked on. It is called
+	// before each batch. Default: none.
+	Pauses func() *PauseSet
+	// Outdated reports whether a later version of the platform was published than the one that
+	// the processor goes by. It is called where somebody was about to change the number of
+	// partitions. Default: never.
+	Outdated func(context.Context) (bool, error)
+	Logger   *slog.Logger
+	// Now is the clock. Default time.Now.
+	Now func() time.Time
+	// TracerProvider and MeterProvider, where set, are told of steps and Kafka
+	// transactions.
+	TracerProvider trace.TracerProvider
+	MeterProvider  metric.MeterProvider
+
+	// writerLife is how long a worker writes to a journal under one number. Default 12 h.
+	writerLife time.Duration
+}
+
+// WithDefaults returns the configuration with zero values replaced.
+func (c Config) WithDefaults() Config {
+	def := func(v *int, d int) {
+		if *v == 0 {
+			*v = d
+		}
+	}
+	def(&c.Workers, defaults.Workers)
+	def(&c.BatchMax, defaults.BatchMax)
+	def(&c.StateRecords, 20_000)
+	if c.writerLife == 0 {
+		c.writerLife = writerLife
+	}
+	if c.CacheBytes == 0 {
+		c.CacheBytes = defaults.CacheBytes
+	}
+	if c.OverlayBytes == 0 {
+		c.OverlayBytes = c.CacheBytes
+	}
+	if c.IdempotencyWindow == 0 {
+		c.IdempotencyWindow = defaultClaimWindow
+	}
+	if c.IdempotencyBytes == 0 {
+		c.IdempotencyBytes = defaultClaimBytes
+	}
+	if c.ConfigSet == nil {
+		c.ConfigSet = func() *concern.ConfigSet { return nil }
+	}
+	if c.Outdated == nil {
+		c.Outdated = func(context.Context) (bool, error) { return false, nil }
+	}
+	if c.Pauses == nil {
+		c.Pauses = func() *PauseSet { return nil }
+	}
+	if c.LoadTimeout == 0 {
+		c.LoadTimeout = defaults.LoadTimeout
+	}
+	if c.WatermarkInterval == 0 {
+		c.WatermarkInterval = 500 * time.Millisecond
+	}
+	if c.SessionTimeout == 0 {
+		c.SessionTimeout = kafka.DefaultSessionTimeout
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.Now == nil {
+		c.Now = time.Now
+	}
+	return c
+}
+
+// Validate reports every fault of the configuration.
+func (c Config) Validate() error {
+	var faults []error
+	if c.Group == "" || c.ResponseTopic == "" {
+		faults = append(faults, errors.New("group and response topic are needed"))
+	}
+	if c.Router == nil || c.Loader == nil {
+		faults = append(faults, errors.New("router and loader are needed"))
+	}
+	if len(c.Concerns) == 0 {
+		faults = append(faults, errors.New("no Concern to serve"))
+	}
+	if c.Workers < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.OverlayBytes < 0 || c.StateRecords < 0 ||
+		c.IdempotencyWindow < 0 || c.IdempotencyBytes < 0 {
+		faults = append(faults, errors.New("a limit is negative"))
+	}
+	seen := map[string]bool{}
+	for _, s := range c.Concerns {
+		faults = append(faults, s.Definition.Validate())
+		if seen[s.Definition.Name] {
+			faults = append(faults, fmt.Errorf("concern %q is there twice", s.Definition.Name))
+		}
+		seen[s.Definition.Name] = true
+		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.Error, t.Journal, s.StorageGroup}, "") {
+			faults = append(faults, fmt.Errorf("concern %q: topics and storage group are needed", s.Definition.Name))
+		}
+	}
+	return errors.Join(faults...)
+}
+
+// Processor serves the partitions that the consumer group gives it.
+type Processor struct {
+	cfg       Config
+	served    map[string]*servedConcern
+	telemetry *processorTelemetry
+	// retired has the Concern of each process topic of a former generation.
+	retired map[string]string
+	parents map[string]bool // Concerns that others refer to
+	// queues are those of the commands that call other services.
+	queues map[*command]*callQueue
+
+	mu      sync.Mutex
+	workers []*worker
+
+	mirrors mirrors
+}
+
+// New returns a processor. Run starts it.
+func New(cfg Config) (*Processor, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("processor: %w", err)
+	}
+	p := &Processor{cfg: cfg, served: map[string]*servedConcern{}, retired: map[string]string{}, queues: map[*command]*callQueue{}}
+	for _, s := range cfg.Concerns {
+		set, err := newCommandSet(s.Definition)
+		if err != nil {
+			return nil, fmt.Errorf("processor: %w", err)
+		}
+		for _, c := range set.byName {
+			if c.outside != nil {
+				p.queues[c] = &callQueue{}
+			}
+		}
+		p.served[s.Topics.Process] = &servedConcern{commands: set, topics: s.Topics, storageGroup: s.StorageGroup, parent: s.Parent}
+		if err := p.addRetired(s, set); err != nil {
+			return nil, err
+		}
+	}
+	p.parents = parentsOf(p.served)
+	var err error
+	if p.telemetry, err = newProcessorTelemetry(cfg, p.served); err != nil {
+		return nil, fmt.Errorf("processor: %w", err)
+	}
+	return p, nil
+}
+
+// Run works until ctx ends, then finishes the batch in flight, gives up its
+// partitions and returns nil. An error means that a worker could not go on.
+func (p *Processor) Run(ctx context.Context) error {
+	g, ctx := errgroup.WithContext(ctx)
+	for i := range p.cfg.Workers {
+		w := newWorker(p, i)
+		p.mu.Lock()
+		p.workers = append(p.workers, w)
+		p.mu.Unlock()
+		g.Go(func() error { return w.run(ctx) })
+	}
+	return g.Wait()
+}
+
+// Settled reports whether every worker has joined the group and serves what it
+// was given. Safe for concurrent use.
+func (p *Processor) Settled() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, w := range p.workers {
+		if s := w.status.Load(); s == nil || !w.joined.Load() || s.Restoring > 0 {
+			return false
+		}
+	}
+	return len(p.workers) == p.cfg.Workers
+}
+
+// Status is what a processor tells about itself.
+type Status struct {
+	Stats Stats
+	// Partitions owned, and how many of them are being restored.
+	Partitions, Restoring int
+	// CacheBytes used, of which PinnedBytes may not be evicted; Instances is
+	// their number.
+	CacheBytes, PinnedBytes int64
+	Instances               int
+	// Blocked is the number of workers whose handler has not come back for 10 s.
+	Blocked int
+	// Commits are batches in the journal, Records what came in with them. Lost counts how often
+	// a worker dropped what it had in memory, and restored its partitions.
+	Commits, Records, Lost uint64
+	// Sending is the number of committed batches whose effects are not all in the log yet.
+	Sending int
+	// Waiting is at most a second old.
+	Waiting Waiting
+}
+
+// Status returns the sum over all workers. Safe for concurrent use.
+func (p *Processor) Status() Status {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var sum Status
+	for _, w := range p.workers {
+		s := w.status.Load()
+		if s == nil {
+			continue
+		}
+		sum.Stats = sum.Stats.Add(s.Stats)
+		sum.Partitions += s.Partitions
+		sum.Restoring += s.Restoring
+		sum.CacheBytes += s.CacheBytes
+		sum.PinnedBytes += s.PinnedBytes
+		sum.Instances += s.Instances
+		sum.Commits += s.Commits
+		sum.Records += s.Records
+		sum.Lost += s.Lost
+		sum.Waiting = sum.Waiting.Add(s.Waiting)
+		if c := w.committer.Load(); c != nil {
+			sum.Sending += c.sending()
+		}
+		if w.watchdog.blocked.Load() {
+			sum.Blocked++
+		}
+	}
+	return sum
+}

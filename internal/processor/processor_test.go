@@ -1,0 +1,456 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// rig is a platform without a database: one Concern of lists, a processor or
+// several, and a client.
+type rig struct {
+	t          *testing.T
+	cfg        kafka.Config
+	prefix     string
+	partitions int32
+	client     *txnclient.Client
+	pauses     atomic.Pointer[PauseSet]
+	processors sync.Map // *Processor, all that were started
+	submitted  atomic.Int64
+	outside    []concern.Command // besides those of listDefinition
+}
+
+// submit implements kafka.Owner: some records are given to their owner, which cannot always say so.
+func (r *rig) submit(ctx context.Context, record kafka.Record) error {
+	n, err := r.submitted.Add(1), kafka.ErrNotTaken
+	if n%4 == 0 {
+		return err
+	}
+	for p := range r.processors.Range {
+		var answers [][]byte
+		if answers, err = p.(*Processor).Submit(ctx, rigEdge, record); errors.Is(err, kafka.ErrNotTaken) {
+			continue
+		}
+		if n%4 == 1 {
+			return errors.New("the answer was lost")
+		}
+		for _, a := range answers {
+			err = errors.Join(err, r.client.Deliver(a))
+		}
+		return err
+	}
+	return err
+}
+
+const rigEdge = 7
+
+func (r *rig) Route(concern, key string) (string, int32, error) {
+	return r.prefix + "." + concern + ".process", kafka.PartitionFor([]byte(key), r.partitions), nil
+}
+
+func (r *rig) IdempotencyHome() string { return "list" }
+
+// emptyDatabase has nothing, so all that is created stays in the overlay.
+type emptyDatabase struct{}
+
+func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+	return nil, nil
+}
+
+func newRig(t *testing.T, partitions int32) *rig {
+	t.Helper()
+	r := &rig{t: t, cfg: kafkatest.Config(t), prefix: kafkatest.Name("rig"), partitions: partitions}
+	admin, err := kafka.NewAdmin(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	var specs []kafka.TopicSpec
+	for _, kind := range []string{"process", "state", "storage", "error", "journal"} {
+		specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".list." + kind, Partitions: int(partitions), Replication: 1})
+	}
+	specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".response", Partitions: 1, Replication: 1})
+	if _, err := admin.EnsureTopics(t.Context(), specs); err != nil {
+		t.Fatal(err)
+	}
+	packer, err := kafka.NewPacker(r.cfg, r.submit)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(packer.Close)
+	r.client, err = txnclient.New(txnclient.Config{Router: r, Sender: packer, EdgeID: rigEdge})
+	if err != nil {
+		t.Fatal(err)
+	}
+	reader, err := kafka.NewReader(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	started := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		err := reader.Follow(ctx, kafka.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd, func() { close(started) }, func(rec kafka.Record) {
+			if err := r.client.Deliver(rec.Value); err != nil {
+				t.Error(err)
+			}
+		})
+		if err != nil {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(func() { cancel(); wg.Wait(); reader.Close() })
+	<-started
+	return r
+}
+
+// config is that of a processor.
+func (r *rig) config(session time.Duration) Config {
+	lists := listDefinition("list")
+	lists.Commands = append(lists.Commands, r.outside...)
+	return Config{
+		Stream: r.cfg, Group: r.prefix + ".process", ResponseTopic: r.prefix + ".response", Router: r,
+		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load,
+		Concerns: []Served{{
+			Definition: lists, StorageGroup: r.prefix + ".storage",
+			Topics: Topics{
+				Process: r.prefix + ".list.process", State: r.prefix + ".list.state",
+				Storage: r.prefix + ".list.storage", Error: r.prefix + ".list.error", Journal: r.prefix + ".list.journal",
+			},
+		}},
+	}
+}
+
+// start runs a processor and returns what stops it.
+func (r *rig) start(session time.Duration) (p *Processor, stop func()) {
+	p, err := New(r.config(session))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.processors.Store(p, nil)
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- p.Run(ctx) }()
+	return p, sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			r.t.Error(err)
+		}
+	})
+}
+
+func listStep(command, key string) txn.TypedStep[*list] {
+	payload := proto.Message(&list{})
+	if command == txn.CommandCreate {
+		payload = &list{Value: []byte(key)}
+	}
+	return txn.NewStep("list", key, command, rkcyv1.Access_ACCESS_WRITE, payload, func() *list { return &list{} })
+}
+
+func TestProcessorRunsTransactions(t *testing.T) {
+	r := newRig(t, 4)
+	p, stop := r.start(0)
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	const keys = 8
+	for k := range keys {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint("instance-", k))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, "instance-0")); txn.CodeOf(err) != errcode.AlreadyExists {
+		t.Errorf("second create: %v", err)
+	}
+	if _, err := txn.Do(ctx, r.client, listStep("Append", "nobody")); txn.CodeOf(err) != errcode.NotFound {
+		t.Errorf("append to nobody: %v", err)
+	}
+	if _, err := txn.Do(ctx, r.client, listStep("Panic", "instance-0")); txn.CodeOf(err) != errcode.Internal {
+		t.Errorf("panic: %v", err)
+	}
+	if _, err := txn.Do(ctx, r.client, listStep("Nonsense", "instance-0")); txn.CodeOf(err) != errcode.Unimplemented {
+		t.Errorf("unknown command: %v", err)
+	}
+	const runners, each = 16, 20
+	var g errgroup.Group
+	for i := range runners {
+		g.Go(func() error {
+			for j := range each {
+				b := txn.New()
+				one := txn.Add(b, listStep("Append", fmt.Sprint("instance-", (i+j)%keys)))
+				two := txn.Add(b, listStep("Append", fmt.Sprint("instance-", (i+3*j+1)%keys)))
+				res, err := r.client.Run(ctx, b)
+				if err != nil {
+					return err
+				}
+				for _, h := range []*txn.Handle[*list]{one, two} {
+					if _, err := h.Result(res); err != nil {
+						return err
+					}
+				}
+			}
+			return nil
+		})
+	}
+	if err := g.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	total := 0
+	for k := range keys {
+		l, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, fmt.Sprint("instance-", k)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		total += len(l.GetPaths())
+	}
+	if total != 2*runners*each {
+		t.Errorf("%d appends took effect, not %d", total, 2*runners*each)
+	}
+	t.Logf("%+v", p.Status())
+}
+
+// awayDatabase fails as PostgreSQL's client does.
+type awayDatabase struct{}
+
+func (awayDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+	return nil, txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))
+}
+
+// Whoever needs an instance that cannot be read gets a code, a sentence and an id. The
+// log has the rest under that id.
+func TestProcessorWithholdsWhatTheDatabaseSays(t *testing.T) {
+	r := newRig(t, 1)
+	var log lockedBuffer
+	cfg := r.config(0)
+	cfg.Loader, cfg.Logger = awayDatabase{}, slog.New(slog.NewTextHandler(&log, nil))
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	run, stop := context.WithCancel(ctx)
+	done := make(chan error, 1)
+	go func() { done <- p.Run(run) }()
+	defer func() {
+		stop()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	}()
+	check := func(what, message string, err error) {
+		e := txn.AsError(err)
+		if e == nil || e.Code != errcode.Unavailable || e.Message != message {
+			t.Errorf("%s: %v", what, err)
+			return
+		}
+		id := e.Details[errdetail.ErrorID]
+		for line := range strings.Lines(log.String()) {
+			if id != "" && strings.Contains(line, id) && strings.Contains(line, "10.0.0.1") {
+				return
+			}
+		}
+		t.Errorf("%s: the log has nothing for %q:\n%s", what, id, log.String())
+	}
+	_, err = txn.Do(ctx, r.client, listStep(txn.CommandRead, "somebody"))
+	check("through the log", `list "somebody" is not in memory, and the database is away; try again later`, err)
+	found, err := p.Read(ctx, Read{Concern: "list", Keys: []string{"somebody"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	check("directly", "the database is away; try again later", found[0].Err)
+}
+
+// Two processors share the partitions; one goes away in the middle of the work
+// and the other takes over.
+func TestProcessorsShareAndTakeOver(t *testing.T) {
+	r := newRig(t, 4)
+	_, stop1 := r.start(0)
+	defer stop1()
+	p2, stop2 := r.start(0)
+	defer stop2()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	const keys = 24
+	for k := range keys {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint("instance-", k))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var g errgroup.Group
+	half := make(chan struct{}, 8)
+	for i := range 8 {
+		g.Go(func() error {
+			for j := range 40 {
+				if j == 20 {
+					half <- struct{}{}
+				}
+				b := txn.New()
+				txn.Add(b, listStep("Append", fmt.Sprint("instance-", (i+j)%keys)))
+				txn.Add(b, listStep("Append", fmt.Sprint("instance-", (i+3*j+1)%keys)))
+				if _, err := r.client.Run(ctx, b); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	for range 8 {
+		<-half
+	}
+	stop1()
+	if err := g.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	total := 0
+	for k := range keys {
+		l, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, fmt.Sprint("instance-", k)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		seen := map[string]bool{}
+		for _, id := range l.GetPaths() {
+			seen[id] = true
+		}
+		total += len(l.GetPaths())
+	}
+	if total != 2*8*40 {
+		t.Errorf("%d appends took effect, not %d", total, 2*8*40)
+	}
+	t.Logf("%+v", p2.Status())
+}
+
+// A partition that was restored is served, however busy the others are all the time.
+func TestProcessorTakesInPartitionsUnderLoad(t *testing.T) {
+	r := newRig(t, 2)
+	_, stop := r.start(0)
+	defer stop()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	keys := map[int32]string{}
+	for i := 0; len(keys) < 2; i++ {
+		key := fmt.Sprint("instance-", i)
+		_, partition, err := r.Route("list", key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		keys[partition] = key
+	}
+	for _, key := range keys {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, key)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	busy, idle := context.WithCancel(ctx)
+	var g errgroup.Group
+	for range 256 {
+		g.Go(func() error {
+			for busy.Err() == nil {
+				if _, err := txn.Do(ctx, r.client, listStep("Look", keys[0])); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	for range 5 {
+		r.pauses.Store((*PauseSet)(nil).With("list", 1))
+		if _, err := txn.Do(ctx, r.client, listStep("Look", keys[0])); err != nil {
+			t.Error(err)
+		}
+		r.pauses.Store(nil)
+		if _, err := txn.Do(ctx, r.client, listStep("Append", keys[1])); err != nil {
+			t.Error(err)
+		}
+	}
+	idle()
+	if err := g.Wait(); err != nil {
+		t.Error(err)
+	}
+}
+
+// A worker becomes another writer before others forget it, and nobody notices.
+func TestWriterIsReplaced(t *testing.T) {
+	r := newRig(t, 4)
+	var stops []func()
+	for range 2 {
+		cfg := r.config(0)
+		cfg.writerLife = time.Second // its number has seconds
+		p, err := New(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(context.Background())
+		done := make(chan error, 1)
+		go func() { done <- p.Run(ctx) }()
+		stops = append(stops, func() {
+			cancel()
+			if err := <-done; err != nil || p.Status().Lost > 0 {
+				t.Errorf("%v, %d commits lost", err, p.Status().Lost)
+			}
+		})
+	}
+	admin, err := kafka.NewAdmin(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	reader, err := kafka.NewReader(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	key := func(i int) string { return fmt.Sprint("k", i) }
+	for i := range 10 {
+		b := txn.New()
+		txn.Add(b, listStep(txn.CommandCreate, key(i)))
+		if _, err := r.client.Run(ctx, b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	claims := func() (n int) {
+		for i := range r.partitions {
+			tp := kafka.TopicPartition{Topic: r.prefix + ".list.journal", Partition: i}
+			if _, err := reader.ReadTo(ctx, tp, kafka.OffsetBeginning, func(rec kafka.Record) error {
+				if rec.Key[0] == 'c' {
+					n++
+				}
+				return nil
+			}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return n
+	}
+	for n, enough := 0, claims()+6; n%50 > 0 || claims() < enough; n++ {
+		b := txn.New()
+		txn.Add(b, listStep("Append", key(n%10)))
+		txn.Add(b, listStep("Append", key((n+1)%10)))
+		if _, err := r.client.Run(ctx, b); err != nil {
+			t.Fatalf("transaction %d: %v", n, err)
+		}
+	}
+	for _, stop := range stops {
+		stop()
+	}
+}

@@ -1,0 +1,312 @@
+package processor
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/changewire"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Move says from where to where a Concern moves.
+type Move struct {
+	Concern string
+	From    Topics
+	To      Topics
+	// Partitions of the new topics; FromPartitions of the old ones.
+	Partitions, FromPartitions int32
+	// MaxBytes bounds what is taken along, all of which is in memory. Default 256 MiB.
+	MaxBytes int64
+}
+
+// Mover makes the records that a Concern's new partitions begin with from what
+// its old ones have. It is pure, and used by one goroutine. Give it, for each old
+// partition, all state records, the storage records from the primary's watermark on, and the
+// process records from the committed offset on; nobody else may write to them but edges.
+type Mover struct {
+	move  Move
+	parts []movedPartition
+	// changes are the last storage records of the instances that the primary does
+	// not have yet, by key; order is that of their first one.
+	changes map[string]kafka.Record
+	order   []string
+	numbers []uint64 // of the last storage record, by new partition
+	bytes   int64
+}
+
+type movedPartition struct {
+	state   *restorer
+	changes kafka.Sequence
+	process []kafka.Record
+	// end is behind the last storage record that counts.
+	end int64
+}
+
+// NewMover returns a mover. watermarks has, for each old partition, the number of the last
+// storage record that the primary has, and the offset behind it.
+func NewMover(m Move, watermarks []kafka.Watermark) *Mover {
+	if m.MaxBytes == 0 {
+		m.MaxBytes = 256 << 20
+	}
+	mv := &Mover{move: m, changes: map[string]kafka.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
+	for i := range mv.parts {
+		tp := kafka.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next}
+		mv.parts[i].changes.Begin(watermarks[i].Number)
+	}
+	return mv
+}
+
+func (m *Mover) partition(key string) int32 {
+	return kafka.PartitionFor([]byte(key), m.move.Partitions)
+}
+
+// State takes a state record, in the order of its partition.
+func (m *Mover) State(r kafka.Record) error { return m.parts[r.Partition].state.stateRecord(r) }
+
+// Change takes a storage record, in the order of its partition, from the watermark on.
+func (m *Mover) Change(r kafka.Record) error {
+	p := &m.parts[r.Partition]
+	if !p.changes.Take(&r) {
+		return nil
+	}
+	p.end = r.Offset + 1
+	c, err := changewire.Unmarshal(r.Value)
+	if err != nil {
+		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	old, known := m.changes[c.GetKey()]
+	if !known {
+		m.order = append(m.order, c.GetKey())
+	}
+	m.changes[c.GetKey()] = kafka.Record{
+		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: r.Value,
+		Headers: append(r.Headers, kafka.Header{Key: kafka.Again}),
+	}
+	return m.grow(int64(len(r.Value) - len(old.Value)))
+}
+
+// Process takes a process record that was not worked on, in the order of its
+// partition.
+func (m *Mover) Process(r kafka.Record) error {
+	p := &m.parts[r.Partition]
+	p.process = append(p.process, r)
+	return m.grow(int64(len(r.Value)))
+}
+
+func (m *Mover) grow(n int64) error {
+	if m.bytes += n; m.bytes > m.move.MaxBytes {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"more than %d MiB of Concern %s wait for the primary storage target or for a processor, too much to move at once; try again once they have caught up",
+			m.move.MaxBytes>>20, m.move.Concern)
+	}
+	return nil
+}
+
+// StorageEnds returns, by old partition, the offset behind the last storage
+// record: what a target must have applied before it begins with the new generation.
+func (m *Mover) StorageEnds() []int64 {
+	ends := make([]int64, len(m.parts))
+	for i, p := range m.parts {
+		ends[i] = p.end
+	}
+	return ends
+}
+
+// checkpoint returns where a new partition begins, once Records has been called.
+func (m *Mover) checkpoint(partition int32) checkpoint {
+	return checkpoint{changes: m.numbers[partition]}
+}
+
+// Positions returns what the processors' group has to note of the new partitions. last has the
+// offsets of the last records that were written.
+func (m *Mover) Positions(last map[kafka.TopicPartition]int64) map[kafka.TopicPartition]kafka.Position {
+	out := map[kafka.TopicPartition]kafka.Position{}
+	for i := range m.move.Partitions {
+		end := func(topic string) int64 {
+			if at, written := last[kafka.TopicPartition{Topic: topic, Partition: i}]; written {
+				return at + 1
+			}
+			return 0
+		}
+		c := m.checkpoint(i)
+		c.stateEnd, c.storageEnd = end(m.move.To.State), end(m.move.To.Storage)
+		out[kafka.TopicPartition{Topic: m.move.To.Process, Partition: i}] = c.position()
+	}
+	return out
+}
+
+// Settled is where a process partition is that nobody works on.
+type Settled struct {
+	// Next is the offset of the next record; -1: it was never served.
+	Next int64
+	// StateEnd and StorageEnd are behind all that processors have written there.
+	StateEnd, StorageEnd int64
+}
+
+// Settle ends all work on the partitions of a group, of which the caller is the only member: what
+// their owners have committed is sent, if it may not have been. It notes that they are about to
+// move: a processor that takes one over looks first whether they have.
+func Settle(ctx context.Context, log kafka.Config, group *kafka.Group, topics map[string]Topics, partitions []kafka.TopicPartition) (map[kafka.TopicPartition]Settled, error) {
+	at, err := group.Committed(ctx, partitions)
+	if err != nil {
+		return nil, err
+	}
+	log = log.WithDefaults()
+	log.MaxMessageBytes = maxCommitBytes
+	producer, err := kafka.NewProducer(log)
+	if err != nil {
+		return nil, err
+	}
+	defer producer.Close()
+	out, notes := map[kafka.TopicPartition]Settled{}, map[kafka.TopicPartition]kafka.Position{}
+	type left struct {
+		*tail
+		last map[kafka.TopicPartition]int64
+	}
+	tails := map[tailAt]left{}
+	for _, tp := range partitions {
+		c, err := checkpointOf(at[tp])
+		if err != nil {
+			return nil, err
+		}
+		if c.next < 0 {
+			out[tp] = Settled{Next: -1}
+			continue
+		}
+		if c.writer != 0 {
+			key := tailAt{c.journal, c.writer, c.from}
+			l, known := tails[key]
+			if !known {
+				l.tail = newTail(c.writer)
+				if l.last, err = l.sendAgain(ctx, log, producer, c); err != nil {
+					return nil, err
+				}
+				tails[key] = l
+			}
+			c = c.follow(tp, l.tail).sent(l.last, kafka.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition},
+				kafka.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition})
+			c.writer, c.journal, c.from = 0, kafka.TopicPartition{}, 0
+		}
+		c.moving = true
+		notes[tp] = c.position()
+		out[tp] = Settled{c.next, c.stateEnd, c.storageEnd}
+	}
+	return out, group.Commit(notes)
+}
+
+// Moved counts what a Mover takes along.
+type Moved struct {
+	State, Changes, Process int
+}
+
+// Records returns what has to be written, in order, and how much that is.
+func (m *Mover) Records() ([]kafka.Record, Moved, error) {
+	var out []kafka.Record
+	var n Moved
+	seq, cut := uint64(0), uint64(0)
+	var waiting []*rkcyv1.Parked
+	var ghosts = map[*rkcyv1.Parked]string{}
+	put := func(partition int32, key string, record *rkcyv1.StateRecord) error {
+		value, err := proto.Marshal(record)
+		if err != nil {
+			return fmt.Errorf("state record: %w", err)
+		}
+		n.State++
+		out = append(out, kafka.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
+		return m.grow(int64(len(value)))
+	}
+	everywhere := func(key string, record *rkcyv1.StateRecord) (err error) {
+		for i := range m.move.Partitions {
+			err = errors.Join(err, put(i, key, record))
+		}
+		return err
+	}
+	for _, p := range m.parts {
+		live := p.state.p.state.live
+		for _, key := range sortedKeys(live) {
+			record := live[key]
+			var err error
+			switch k := record.GetKind().(type) {
+			case *rkcyv1.StateRecord_Hold:
+				err = put(m.partition(k.Hold.GetKey()), key, record)
+			case *rkcyv1.StateRecord_Parked:
+				waiting = append(waiting, k.Parked)
+				ghosts[k.Parked] = key
+			case *rkcyv1.StateRecord_Entry:
+				err = put(m.partition(protocol.HomeKey(k.Entry.GetKey())), key, record)
+			case *rkcyv1.StateRecord_Related:
+				err = put(m.partition(k.Related.GetParent()), key, record)
+			case *rkcyv1.StateRecord_Heard:
+				// Of use for what is not worked on yet, below.
+				p.state.p.senders[k.Heard.GetWriter()] = lastReceived{k.Heard.GetNumber(), -1}
+				if k.Heard.GetNumber() == 0 { // a single record, which may come again anywhere
+					err = everywhere(key, record)
+				}
+			case *rkcyv1.StateRecord_Cancel:
+				err = everywhere(key, record) // the transaction may come anywhere
+			case *rkcyv1.StateRecord_Cut:
+				cut = max(cut, k.Cut.GetNumber())
+			default:
+				err = fmt.Errorf("a state record of a kind that is not known here: %T", k)
+			}
+			if err != nil {
+				return nil, n, err
+			}
+		}
+	}
+	if cut > 0 {
+		if err := everywhere(stateCut, cutRecord(cut)); err != nil {
+			return nil, n, err
+		}
+	}
+	// All that waits for one instance comes from one old partition, so its order
+	// stays.
+	slices.SortStableFunc(waiting, func(a, b *rkcyv1.Parked) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
+	for _, w := range waiting {
+		seq++
+		key := ghosts[w]
+		w = proto.CloneOf(w)
+		w.Sequence = seq
+		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: w}}); err != nil {
+			return nil, n, err
+		}
+	}
+	for _, key := range m.order {
+		r := m.changes[key]
+		m.numbers[r.Partition]++
+		r.Number = m.numbers[r.Partition]
+		out = append(out, r)
+	}
+	n.Changes = len(m.order)
+	for i := range m.parts {
+		for _, r := range m.parts[i].process {
+			if !m.parts[i].state.p.accept(&r) {
+				continue
+			}
+			moved := rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions)
+			n.Process += len(moved)
+			out = append(out, moved...)
+		}
+		// What edges have given to a processor may come again, to the topic that is given up.
+		for _, writer := range slices.Sorted(maps.Keys(m.parts[i].state.p.senders)) {
+			if last := m.parts[i].state.p.senders[writer]; writerid.IsEdge(writer) && last.number > 0 {
+				if err := everywhere(heardKey(writer), heardRecord(writer, last.number)); err != nil {
+					return nil, n, err
+				}
+			}
+		}
+	}
+	return out, n, nil
+}

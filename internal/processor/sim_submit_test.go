@@ -1,0 +1,307 @@
+package processor
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// submit makes up a transaction, or repeats one, and appends its first record.
+func (s *sim) submit() {
+	x := &simTxn{submitted: s.clock, inputs: map[int]int{}, skips: map[int]simSkip{}}
+	for i := range x.id {
+		x.id[i] = byte(s.rng.Uint32())
+	}
+	if len(s.keyed) > 0 && s.rng.IntN(6) == 0 {
+		first := s.keyed[max(0, len(s.keyed)-1-s.rng.IntN(6))]
+		x.steps, x.inputs, x.skips, x.saga, x.reversed = first.steps, first.inputs, first.skips, first.saga, first.reversed
+		x.key, x.print = first.key, first.print
+		if s.rng.IntN(6) == 0 {
+			x.print += "'"
+		}
+	} else {
+		s.invent(x)
+	}
+	s.send(x)
+}
+
+// invent makes up what a transaction does.
+func (s *sim) invent(x *simTxn) {
+	x.saga = s.sagas && !s.plain && s.rng.IntN(3) == 0
+	if s.readers && s.rng.IntN(2) == 0 {
+		x.saga = s.rng.IntN(2) == 0
+		x.steps = []txn.Step{{Concern: simConcerns[s.rng.IntN(2)], Key: simKey(s.rng.IntN(s.keys)), Command: "Look", Access: rkcyv1.Access_ACCESS_READ}}
+		return
+	}
+	for i := range 1 + s.rng.IntN(4) {
+		step := txn.Step{Concern: simConcerns[s.rng.IntN(2)], Key: simKey(s.rng.IntN(s.keys)), Command: "Append"}
+		n := s.rng.IntN(100)
+		if x.saga && n >= 3 && n < 10 {
+			n = 0
+		}
+		switch {
+		case x.saga && s.rng.IntN(5) == 0:
+			step.Command = "Pay"
+		case n < 2:
+			step.Command = "Refuse"
+		case n < 3:
+			step.Command = "Panic"
+		case n < 30:
+			step.Command, step.Access = "Look", rkcyv1.Access_ACCESS_READ
+		case n < 35:
+			step.Command, step.Access = txn.CommandRead, rkcyv1.Access_ACCESS_READ
+		case n < 37 && !s.sagas:
+			step.Command = txn.CommandDelete
+		case n < 40 && !s.sagas:
+			step.Command = txn.CommandCreate
+		}
+		x.steps = append(x.steps, step)
+		if i == 0 {
+			continue
+		}
+		if step.Command == "Append" && s.rng.IntN(3) == 0 {
+			x.inputs[i] = s.rng.IntN(i)
+		}
+		if s.rng.IntN(8) == 0 {
+			x.skips[i] = simSkip{s.rng.IntN(i), s.rng.IntN(2) == 0}
+		}
+	}
+	// Any order of visits must do: undo the planner's sorting now and then.
+	x.reversed = len(x.inputs)+len(x.skips) == 0 && s.rng.IntN(2) == 0
+	if s.rng.IntN(5) == 0 && !s.plain {
+		x.key, x.print = fmt.Sprintf("key%d", len(s.keyed)), "a"
+	}
+	if x.saga && s.rng.IntN(6) == 0 {
+		s.reluctant[x.id] = errcode.FailedPrecondition
+		if s.rng.IntN(3) == 0 {
+			s.reluctant[x.id] = errcode.Unavailable
+		}
+	}
+}
+
+// send builds a transaction and appends its first record.
+func (s *sim) send(x *simTxn) {
+	b := txn.New()
+	if x.saga {
+		b = txn.Saga()
+	}
+	var handles []*txn.Handle[*list]
+	for i, step := range x.steps {
+		payload := &list{}
+		if step.Command == txn.CommandCreate {
+			payload = &list{Value: []byte(step.Key), Paths: []string{x.id.String()}}
+		}
+		typed := txn.NewStep(step.Concern, step.Key, step.Command, step.Access, payload, func() *list { return &list{} })
+		if x.saga && step.Access == rkcyv1.Access_ACCESS_WRITE {
+			typed = typed.CompensatedBy("Unappend")
+		}
+		if step.Command == "Pay" {
+			typed = typed.CompensatedBy("Refund").Outside(2 * time.Second)
+		}
+		handles = append(handles, txn.Add(b, typed))
+		if from, ok := x.inputs[i]; ok {
+			txn.Bind(b, handles[from], "", handles[i], "")
+		}
+		if skip, ok := x.skips[i]; ok {
+			op := "not set"
+			if skip.set {
+				op = "set"
+			}
+			txn.SkipWhen(b, handles[i], handles[skip.from], "paths", op, nil)
+		}
+	}
+	timeout := time.Duration(1+s.rng.IntN(3000)) * time.Millisecond
+	if s.rng.IntN(12) == 0 && !s.plain {
+		x.notBefore = s.now.Add(time.Duration(s.rng.Int64N(int64(timeout/time.Millisecond))) * time.Millisecond)
+		b.NotBefore(x.notBefore)
+	}
+	t, err := b.Build(x.id, s.now, s.now.Add(timeout), &rkcyv1.ReplyTo{Partition: 0})
+	if err != nil {
+		s.fail("%v", err)
+	}
+	if x.reversed {
+		slices.Reverse(t.Visits)
+	}
+	x.plan = t.GetVisits()
+	s.txns[x.id] = x
+	s.order = append(s.order, x)
+	first := &rkcyv1.Visit{Txn: t, Attempt: 1, Cut: s.knownCut}
+	concern, key := protocol.Instance(first)
+	if x.key != "" {
+		s.keyed = append(s.keyed, x)
+		first.Claim, concern, key = true, s.IdempotencyHome(), protocol.HomeKey(x.key)
+	}
+	topic, partition, _ := s.Route(concern, key)
+	if x.key != "" {
+		t.Idempotency = &rkcyv1.Idempotency{
+			Key: x.key, Fingerprint: []byte(x.print), Home: &rkcyv1.Participant{Topic: topic, Partition: partition},
+		}
+	}
+	s.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.Visits)
+	record := kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: s.marshal(
+		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}})}
+	if len(s.order)%4 == 0 {
+		record.Headers = []kafka.Header{kafka.Once(uint64(s.now.Unix())<<32 | 1<<31 | uint64(len(s.redriven)))} //nolint:gosec // positive
+		s.redriven = append(s.redriven, simRedriven{record, concern, key})
+	}
+	s.give(record)
+}
+
+// simLane is what the edge sends to one partition directly, one record at a time.
+type simLane struct {
+	writer, number uint64
+	waiting        *kafka.Record
+	// logged is the last record that got a serial. The Kafka client may append it again.
+	logged kafka.Record
+}
+
+// give sends a first record to the owner of its partition, or to who takes himself for it, or appends it
+// to the log.
+func (s *sim) give(record kafka.Record) {
+	tp := kafka.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+	l := s.lanes[tp]
+	if l == nil {
+		s.writers++
+		l = &simLane{writer: uint64(s.now.Unix())<<32 | s.writers<<1 | 1} //nolint:gosec // positive
+		s.lanes[tp] = l
+	}
+	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
+	if s.indirect || l.waiting != nil || len(record.Headers) > 0 || len(owners) == 0 || s.rng.IntN(3) == 0 {
+		if !s.table && len(record.Headers) == 0 && s.moving.retired[record.Topic] == "" {
+			record.Lane, record.Serial = l.writer|1<<30, l.logged.Serial+1
+			l.logged = record
+		}
+		s.append([]kafka.Record{record})
+		return
+	}
+	w := owners[s.rng.IntN(len(owners))]
+	l.number++
+	record.Writer, record.Number = l.writer, l.number
+	direct := record
+	direct.Offset = directOffset(record.Number)
+	l.waiting, w.direct = &record, append(w.direct, direct)
+	s.say("directly, as %x %d", l.writer, l.number)
+}
+
+// giveUp appends what an edge has no word of to the log, all of it or some.
+func (s *sim) giveUp(all bool) {
+	for _, tp := range slices.SortedFunc(maps.Keys(s.lanes), func(a, b kafka.TopicPartition) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	}) {
+		l := s.lanes[tp]
+		if l.logged.Serial != 0 && s.rng.IntN(100) == 0 {
+			s.append([]kafka.Record{l.logged})
+		}
+		if l.waiting != nil && (all || s.rng.IntN(10) == 0) {
+			s.append([]kafka.Record{*l.waiting})
+			l.waiting = nil
+		}
+	}
+}
+
+// heed tells the edge that what came directly with a batch is committed. It may not hear of it.
+func (s *sim) heed(b *batch) {
+	for _, x := range b.submitted {
+		l := s.lanes[kafka.TopicPartition{Topic: x.record.Topic, Partition: x.record.Partition}]
+		if l.waiting != nil && l.waiting.Number == x.record.Number && s.rng.IntN(5) > 0 {
+			l.waiting = nil
+		}
+	}
+}
+
+// simRedriven is a record that may be sent several times.
+type simRedriven struct {
+	kafka.Record
+	concern, key string
+}
+
+// redriveAgain sends such a record once more, to where it went or where it belongs now.
+func (s *sim) redriveAgain() {
+	if len(s.redriven) == 0 {
+		return
+	}
+	r := s.redriven[max(0, len(s.redriven)-1-s.clock%4)]
+	if s.clock%3 == 0 {
+		r.Topic, r.Partition, _ = s.Route(r.concern, r.key)
+	}
+	s.say("redriven again")
+	s.append([]kafka.Record{r.Record})
+}
+
+// interfere cancels one of the latest transactions, or asks for one to be
+// tried again.
+func (s *sim) interfere() {
+	if s.rng.IntN(3) == 0 {
+		s.askPosition()
+		return
+	}
+	if len(s.order) == 0 || s.plain {
+		return
+	}
+	if s.sagas && s.rng.IntN(20) == 0 {
+		s.now = s.now.Add(15 * time.Second) // pauses of compensations pass
+	}
+	x := s.order[max(0, len(s.order)-1-s.rng.IntN(8))]
+	if s.rng.IntN(4) == 0 {
+		s.tellAll(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: x.id[:]}}})
+		return
+	}
+	s.tellAll(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{
+		Cancel: &rkcyv1.Cancel{TxnId: x.id[:], ExpiresMs: s.now.Add(4 * time.Second).UnixMilli()},
+	}})
+}
+
+// tellAll appends a record to every process partition.
+func (s *sim) tellAll(r *rkcyv1.ProcessRecord) {
+	for _, c := range simConcerns {
+		for p := range s.count(c) {
+			s.append([]kafka.Record{{Topic: s.topic(c), Partition: p, Value: s.marshal(r)}})
+		}
+	}
+}
+
+// simAsk is a question for the position of a partition.
+type simAsk struct {
+	tp     kafka.TopicPartition
+	clock  int
+	answer *rkcyv1.Response
+}
+
+// askPosition tells one partition of a new cut. The others hear of it by what follows.
+func (s *sim) askPosition() {
+	c := simConcerns[s.rng.IntN(len(simConcerns))]
+	tp := kafka.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
+	s.asks = append(s.asks, simAsk{tp: tp, clock: s.clock})
+	cut := uint64(len(s.asks))
+	ask := &rkcyv1.AskPosition{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, Cut: cut}
+	s.give(kafka.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
+		Kind: &rkcyv1.ProcessRecord_AskPosition{AskPosition: ask},
+	})})
+}
+
+// checkPosition fails if an earlier position should have counted a change that is committed only now.
+func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
+	for i, ask := range s.asks {
+		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Number <= ask.answer.GetChanges() ||
+			ask.tp != (kafka.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
+			continue
+		}
+		id := txn.ID(c.GetTxnId())
+		if x := s.txns[id]; x.answers > 0 && x.answered < ask.clock {
+			s.fail("position %d lacks a change of %v, which was answered before", i+1, id)
+		}
+		if c.GetCut() <= uint64(i) && (!ask.answer.GetHeld() || s.heldOff) {
+			s.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
+		}
+	}
+}

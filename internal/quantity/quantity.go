@@ -1,0 +1,94 @@
+// Package quantity reads and writes the durations and sizes of a platform file, such as 7d and 64MiB.
+package quantity
+
+import (
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const Day = 24 * time.Hour
+
+// Forever is a duration without an end.
+const Forever time.Duration = math.MaxInt64
+
+// Duration returns a duration of a valid platform file; 0 if it is not set.
+func Duration(text string) time.Duration {
+	d, _ := ParseDuration(text)
+	return d
+}
+
+// Size returns a number of bytes of a valid platform file; 0 if it is not set.
+func Size(text string) int64 {
+	n, _ := ParseSize(text)
+	return n
+}
+
+// ParseDuration reads a duration as platform files write it.
+func ParseDuration(s string) (time.Duration, error) {
+	if s == "forever" {
+		return Forever, nil
+	}
+	if days, ok := strings.CutSuffix(s, "d"); ok {
+		n, err := strconv.ParseFloat(days, 64)
+		if err == nil && n >= 0 && n <= 36500 {
+			return time.Duration(n * float64(Day)), nil
+		}
+	} else if d, err := time.ParseDuration(s); err == nil && d >= 0 {
+		return d, nil
+	}
+	return 0, fmt.Errorf("%q is not a duration; write it like 500ms, 30s, 24h, 7d or forever", s)
+}
+
+// RetentionText returns a retention in ms, of which -1 is for ever, as it may stand in a
+// platform file.
+func RetentionText(ms int64) string {
+	d := time.Duration(ms) * time.Millisecond
+	switch {
+	case ms < 0:
+		return "forever"
+	case d > 0 && d%Day == 0:
+		return strconv.FormatInt(int64(d/Day), 10) + "d"
+	}
+	s := d.String()
+	for _, zero := range []string{"m0s", "h0m"} {
+		if strings.HasSuffix(s, zero) {
+			s = s[:len(s)-2]
+		}
+	}
+	return s
+}
+
+var sizeUnits = []struct {
+	suffix string
+	factor int64
+}{
+	{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40},
+	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1},
+}
+
+// ParseSize reads a number of bytes as platform files write it.
+func ParseSize(s string) (int64, error) {
+	number, factor := s, int64(1)
+	for _, u := range sizeUnits {
+		if rest, ok := strings.CutSuffix(s, u.suffix); ok {
+			number, factor = strings.TrimSpace(rest), u.factor
+			break
+		}
+	}
+	n, err := strconv.ParseInt(number, 10, 64)
+	if err != nil || n < 0 || n > math.MaxInt64/factor {
+		return 0, fmt.Errorf("%q is not a size; write it like 1048576, 512KiB, 1MiB or 2GiB", s)
+	}
+	return n * factor, nil
+}
+
+// RetentionMs returns a retention as Kafka has it: -1 is for ever.
+func RetentionMs(text string) int64 {
+	if d := Duration(text); d != Forever {
+		return d.Milliseconds()
+	}
+	return -1
+}

@@ -1,0 +1,206 @@
+package query
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/rocketcycle/rocketcycle/internal/changewire"
+	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// readerPool keeps the reader of one snapshot for the next: connecting costs more than reading.
+type readerPool struct {
+	mu     sync.Mutex
+	idle   *kafka.Reader
+	closed bool
+}
+
+func (p *readerPool) get(log kafka.Config) (*kafka.Reader, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.idle == nil {
+		return kafka.NewReader(log)
+	}
+	r := p.idle
+	p.idle = nil
+	return r, nil
+}
+
+// put takes a reader back. One that has failed is not used again.
+func (p *readerPool) put(r *kafka.Reader, failure error) {
+	p.mu.Lock()
+	keep := failure == nil && !p.closed && p.idle == nil
+	if keep {
+		p.idle = r
+	}
+	p.mu.Unlock()
+	if !keep {
+		r.Close()
+	}
+}
+
+func (p *readerPool) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.idle != nil {
+		p.idle.Close()
+	}
+	p.idle, p.closed = nil, true
+}
+
+// Read reads all tables.
+func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx) error) error {
+	if f.Target == nil {
+		return ErrNoDatabase()
+	}
+	config, _ := f.Published()
+	var names []string
+	for _, c := range config.GetConcerns() {
+		names = append(names, c.GetName())
+	}
+	switch seen {
+	case storage.Eventual:
+	case storage.Answered:
+		var g errgroup.Group
+		for _, name := range names {
+			g.Go(func() error { return f.Await(ctx, name, nil) })
+		}
+		if err := g.Wait(); err != nil {
+			return err
+		}
+	case storage.Snapshot:
+		router := topology.NewRouter(config)
+		partitions := partitionsOf(router, names...)
+		return f.Target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error) {
+			return f.tail(ctx, router, partitions, marks)
+		}, fn)
+	default:
+		return txn.Errorf(errcode.InvalidArgument, "there is no storage.Seen %d", seen)
+	}
+	return f.Target.Read(ctx, nil, nil, fn)
+}
+
+func ErrNoDatabase() error {
+	return txn.Errorf(errcode.Unimplemented, "this edge does not know the address of the primary storage target; write it into the platform file")
+}
+
+// tail returns the changes before a cut that a database lacks: it was read before the cut was made,
+// so it has nothing that lies behind.
+func (f *Database) tail(ctx context.Context, router *topology.Router, partitions []storage.Partition, marks watermarks) (map[string][]*rkcyv1.Change, error) {
+	if failpoint.Off(failpoint.SnapshotTail) {
+		return nil, nil
+	}
+	client, err := f.Client()
+	if err != nil {
+		return nil, err
+	}
+	cut, ends, err := makeCut(ctx, client, router, partitions)
+	if err != nil {
+		return nil, moved(err)
+	}
+	tails := map[kafka.TopicPartition]*storageTail{}
+	for p, end := range ends {
+		tp := kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}
+		tails[tp] = &storageTail{concern: p.Concern, read: marks[p], last: end.GetChanges()}
+	}
+	reader, err := f.readers.get(f.Log)
+	if err != nil {
+		return nil, err
+	}
+	changes, err := readTails(ctx, reader, tails, cut)
+	f.readers.put(reader, err)
+	return changes, err
+}
+
+// makeCut returns a new cut, and positions that count all changes before it.
+func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Router, partitions []storage.Partition) (uint64, positions, error) {
+	for {
+		cut := client.NewCut()
+		ends, err := ask(ctx, client, router, cut, partitions)
+		if err != nil {
+			return 0, nil, err
+		}
+		var held []storage.Partition
+		latest := cut
+		for p, end := range ends {
+			latest = max(latest, end.GetCut())
+			if end.GetHeld() {
+				held = append(held, p)
+			}
+		}
+		if latest > cut { // somebody else has made one meanwhile
+			continue
+		}
+		// All commit markers from before the cut are in the log by now. Only holds wait for them.
+		later, err := ask(ctx, client, router, 0, held)
+		maps.Copy(ends, later)
+		return cut, ends, err
+	}
+}
+
+func moved(err error) error {
+	if txn.CodeOf(err) == errcode.Aborted {
+		return txn.Errorf(errcode.Unavailable, "partitions are being changed; try again")
+	}
+	return err
+}
+
+// storageTail is the part of a storage partition that a snapshot needs.
+type storageTail struct {
+	concern string
+	read    kafka.Watermark
+	last    uint64 // number of its last change
+}
+
+// readTails returns the changes that lie before a cut, by Concern.
+func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
+	ctx, cancel := context.WithTimeout(ctx, protocol.DefaultTimeout)
+	defer cancel()
+	out := map[string][]*rkcyv1.Change{}
+	take := func(records []kafka.Record) error {
+		for _, r := range records {
+			t := tails[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+			t.read.Next = r.Next()
+			if r.Number != t.read.Number+1 || r.Number > t.last {
+				continue
+			}
+			t.read.Number = r.Number
+			c, err := changewire.Unmarshal(r.Value)
+			if err != nil {
+				return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+			}
+			if c.GetCut() < cut {
+				out[t.concern] = append(out[t.concern], c)
+			}
+		}
+		return nil
+	}
+	for ctx.Err() == nil {
+		from, until := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}
+		for tp, t := range tails {
+			if t.read.Number < t.last { // each change has a record; duplicates make it more
+				from[tp], until[tp] = t.read.Next, t.read.Next+int64(t.last-t.read.Number) //nolint:gosec // far below 2^63
+			}
+		}
+		if len(from) == 0 {
+			return out, nil
+		}
+		if err := reader.FollowMany(ctx, from, until, take); err != nil {
+			return nil, err
+		}
+	}
+	return nil, txn.Errorf(errcode.Unavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())
+}

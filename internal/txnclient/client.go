@@ -1,0 +1,475 @@
+// Package txnclient submits transactions and hands their responses to the callers. It is the txn.Runner
+// of an edge. It does not know Kafka: a Sender appends its records.
+package txnclient
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Config configures a Client.
+type Config struct {
+	Router txnplan.Router
+	Sender Sender
+	// ReplyPartition is the partition of the response topic that the owner of
+	// the client follows, and EdgeID what tells its answers from those of
+	// others on the same partition. Take EdgeID at random.
+	ReplyPartition int32
+	EdgeID         uint64
+	// MaxInFlight bounds the transactions that wait for their end; one more is
+	// refused with errcode.ResourceExhausted. Default 10,000.
+	MaxInFlight int
+	// MaxPerInstance bounds those of them that change the same instance, so that one which
+	// everybody wants leaves room for the others. Default: a quarter of MaxInFlight. At least 16.
+	MaxPerInstance int
+	// DefaultTimeout is how long a transaction may take whose context has no
+	// deadline, at most MaxTimeout. Default 30 s.
+	DefaultTimeout time.Duration
+	// MaxBytes is the largest serialized transaction. Default and limit:
+	// MaxRecordBytes / 2, which leaves room for results.
+	MaxBytes int
+	Logger   *slog.Logger
+	// Submitted, where set, is told the id of every transaction just before it is
+	// appended to the log, and Answered of every answer, also of those that nobody
+	// waits for any more. They must not block, or change what they get.
+	Submitted func(txn.ID)
+	Answered  func(*rkcyv1.Response)
+	// Memory, where set, remembers what became of idempotency keys.
+	Memory Memory
+	// Now is the clock. Default time.Now.
+	Now func() time.Time
+}
+
+// WithDefaults returns the configuration with zero values replaced.
+func (c Config) WithDefaults() Config {
+	if c.MaxInFlight == 0 {
+		c.MaxInFlight = 10_000
+	}
+	if c.MaxPerInstance >= 0 { // so few are no queue
+		c.MaxPerInstance = max(16, cmp.Or(c.MaxPerInstance, c.MaxInFlight/4))
+	}
+	if c.DefaultTimeout == 0 {
+		c.DefaultTimeout = protocol.DefaultTimeout
+	}
+	if c.MaxBytes == 0 {
+		c.MaxBytes = txnplan.MaxRecordBytes / 2
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	if c.Now == nil {
+		c.Now = time.Now
+	}
+	return c
+}
+
+// Validate reports every fault of the configuration.
+func (c Config) Validate() error {
+	var faults []error
+	if c.Router == nil {
+		faults = append(faults, errors.New("router is missing"))
+	}
+	if c.Sender == nil {
+		faults = append(faults, errors.New("sender is missing"))
+	}
+	if c.MaxInFlight < 0 || c.MaxPerInstance < 0 || c.DefaultTimeout < 0 {
+		faults = append(faults, errors.New("a limit is negative"))
+	}
+	if c.DefaultTimeout > txn.MaxTimeout {
+		faults = append(faults, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
+	}
+	if c.MaxBytes < 0 || c.MaxBytes > txnplan.MaxRecordBytes/2 {
+		faults = append(faults, fmt.Errorf("MaxBytes is %d; at most %d is allowed", c.MaxBytes, txnplan.MaxRecordBytes/2))
+	}
+	return errors.Join(faults...)
+}
+
+// Client submits transactions and hands their answers to those who wait. It
+// is safe for concurrent use. It starts no goroutine: its owner follows the
+// response partition and calls Deliver.
+type Client struct {
+	cfg Config
+
+	mu      sync.Mutex
+	waiting map[txn.ID]chan *rkcyv1.Response
+	wanted  map[instance]int // transactions that wait and change it
+	closed  bool
+	// cut is the last one that answers knew, which what is submitted then lies behind.
+	cut atomic.Uint64
+}
+
+// New returns a client.
+func New(cfg Config) (*Client, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("transaction client: %w", err)
+	}
+	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, wanted: map[instance]int{}}, nil
+}
+
+type instance struct{ concern, key string }
+
+// prepared is a transaction that is ready to be submitted.
+type prepared struct {
+	id    txn.ID
+	claim *rkcyv1.Idempotency // nil: it has no idempotency key
+	first firstRecord
+	// changes are the instances that it may change.
+	changes []instance
+}
+
+// prepare builds a transaction; waits says that the caller stays until its end.
+// Where the caller has no deadline, the context that it returns ends a little after
+// that of the transaction, so that the processor's answer to an expired transaction
+// arrives before the caller gives up.
+func (c *Client) prepare(ctx context.Context, b *txn.Builder, waits bool) (context.Context, context.CancelFunc, prepared, error) {
+	p, now := prepared{id: txn.NewID()}, c.cfg.Now()
+	timeout, delay := c.cfg.DefaultTimeout, time.Duration(0)
+	if waits {
+		delay = b.Delay(now)
+	}
+	cancel := context.CancelFunc(func() {})
+	if at, ok := ctx.Deadline(); !ok {
+		ctx, cancel = context.WithTimeout(ctx, delay+b.Lasts(timeout)+2*time.Second)
+	} else if timeout = time.Until(at); delay > 0 && timeout > 0 && timeout <= delay {
+		return ctx, cancel, p, txn.Errorf(errcode.InvalidArgument,
+			"the transaction starts in %v, but its end is waited for only for %v; submit it without waiting, or wait longer",
+			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
+	}
+	deadline := now.Add(timeout) // by the clock of the client
+	if ctx.Err() != nil {
+		return ctx, cancel, p, notSubmitted(ctx)
+	}
+	b.Router = c.cfg.Router
+	t, err := b.Build(p.id, now, deadline, &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID})
+	if err == nil {
+		t.Headers = txnctx.TraceHeaders(ctx)
+		txnctx.NoteRequest(ctx, t)
+		noteID(ctx, p.id)
+		p.first, err = c.firstRecord(ctx, t)
+		p.claim, p.changes = t.GetIdempotency(), changedBy(t)
+	}
+	return ctx, cancel, p, err
+}
+
+func changedBy(t *rkcyv1.Transaction) (list []instance) {
+	for _, v := range t.GetVisits() {
+		if slices.ContainsFunc(v.GetSteps(), func(i uint32) bool { return t.GetSteps()[i].GetAccess() != rkcyv1.Access_ACCESS_READ }) {
+			s := t.GetSteps()[v.GetSteps()[0]]
+			list = append(list, instance{s.GetConcern(), s.GetKey()})
+		}
+	}
+	return list
+}
+
+// send appends the first record.
+func (c *Client) send(ctx context.Context, p prepared) error {
+	r := p.first
+	if c.cfg.Submitted != nil {
+		c.cfg.Submitted(p.id)
+	}
+	if c.cfg.Memory != nil && p.claim != nil {
+		c.cfg.Memory.Claimed(p.id, p.claim)
+	}
+	if err := c.cfg.Sender.Send(ctx, r.topic, r.partition, []byte(r.key), r.value); err != nil {
+		if ctx.Err() != nil {
+			return unknownOutcome(ctx, p.id)
+		}
+		return txn.AsError(err).With(errdetail.TxnID, p.id.String())
+	}
+	tellSubmitted(ctx, p.id)
+	return nil
+}
+
+// Submit submits a transaction and does not wait for its end. It may take as long as
+// ctx leaves now, counted from its start. The result can be asked for by its id, for an
+// hour.
+func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
+	ctx, cancel, p, err := c.prepare(ctx, b, false)
+	defer cancel()
+	if err != nil {
+		return txn.ID{}, err
+	}
+	return p.id, c.send(ctx, p)
+}
+
+// Run submits a transaction and waits for its end. The time that ctx leaves bounds
+// the execution, too: processors abort the transaction when so much has passed since
+// its start. One that starts only after the deadline of ctx is refused. If ctx ends
+// first, the error has errcode.DeadlineExceeded (or errcode.Cancelled), the transaction id,
+// and says that the outcome is unknown.
+func (c *Client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
+	result, _, err := c.run(ctx, b, nil)
+	return result, err
+}
+
+// RunFor is Run for callers that wait for wait at most: the result is nil if the
+// transaction has not ended by then. It goes on, and its end can be asked for by
+// the id, for an hour. Without a wait it counts for no MaxInFlight.
+func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
+	if wait <= 0 && !txnctx.Explaining(ctx) {
+		id, err := c.Submit(ctx, b)
+		return nil, id, err
+	}
+	enough := time.NewTimer(wait)
+	defer enough.Stop()
+	return c.run(ctx, b, enough.C)
+}
+
+func (c *Client) run(ctx context.Context, b *txn.Builder, enough <-chan time.Time) (*txn.Result, txn.ID, error) {
+	if e := txnctx.ExplanationOf(ctx); e != nil {
+		if err := explain(e, b, c.cfg.Router); err != nil {
+			return nil, txn.ID{}, err
+		}
+		enough = nil
+	}
+	ctx, cancel, p, err := c.prepare(ctx, b, enough == nil)
+	defer cancel()
+	if err != nil {
+		return nil, txn.ID{}, err
+	}
+	if result := c.remembered(ctx, b, p); result != nil {
+		return result, result.ID, nil
+	}
+	id := p.id
+	answer, err := c.enter(p)
+	if err != nil {
+		return nil, txn.ID{}, err
+	}
+	defer c.leave(p)
+	if err := c.send(ctx, p); err != nil {
+		return nil, txn.ID{}, err
+	}
+	select {
+	case r := <-answer:
+		if r == nil {
+			return nil, id, txn.Errorf(errcode.Unavailable, "the edge stops; transaction %v may still take effect", id).
+				With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+		}
+		if r.GetError() != nil {
+			return nil, id, protocol.ErrorFromProto(r.GetError()).With(errdetail.TxnID, id.String())
+		}
+		if len(r.GetResults()) < b.Len() {
+			return nil, id, txn.Errorf(errcode.Internal, "the answer has %d results for %d steps; the transaction took effect", len(r.GetResults()), b.Len()).
+				With(errdetail.TxnID, id.String())
+		}
+		return resultOf(id, r), id, nil
+	case <-ctx.Done():
+		return nil, id, unknownOutcome(ctx, id)
+	case <-enough:
+		return nil, id, nil
+	}
+}
+
+func resultOf(id txn.ID, r *rkcyv1.Response) *txn.Result {
+	result := &txn.Result{ID: id, Attempts: int(r.GetAttempts()), Steps: r.GetResults()}
+	if raw := r.GetOriginalTxnId(); len(raw) == len(id) { // seldom
+		original := txn.ID(raw)
+		result.ID, result.Repeated = original, true
+	}
+	return result
+}
+
+// firstRecord is what puts a transaction into the log.
+type firstRecord struct {
+	topic     string
+	partition int32
+	key       string
+	value     []byte
+}
+
+// firstRecord makes the record that starts a transaction: its first visit, or
+// the claim of its idempotency key.
+func (c *Client) firstRecord(ctx context.Context, t *rkcyv1.Transaction) (r firstRecord, err error) {
+	v := &rkcyv1.Visit{Txn: t, Attempt: 1, Cut: c.cut.Load()}
+	if t.Idempotency, err = txnctx.ClaimOf(ctx, t); err != nil {
+		return r, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
+	}
+	concern, key := protocol.Instance(v)
+	if t.GetIdempotency() != nil {
+		v.Claim, concern, key = true, c.cfg.Router.IdempotencyHome(), protocol.HomeKey(t.GetIdempotency().GetKey())
+	}
+	r.key = key
+	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
+		return r, err
+	}
+	if v.GetClaim() {
+		t.Idempotency.Home = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
+	}
+	r.value, err = proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
+	if err != nil {
+		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
+	}
+	if len(r.value) > c.cfg.MaxBytes {
+		return r, txn.Errorf(errcode.InvalidArgument, "the transaction has %d bytes; at most %d are allowed", len(r.value), c.cfg.MaxBytes)
+	}
+	return r, nil
+}
+
+func notSubmitted(ctx context.Context) error {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return txn.Errorf(errcode.Cancelled, "the caller stopped waiting before the transaction was submitted")
+	}
+	return txn.Errorf(errcode.DeadlineExceeded, "the deadline passed before the transaction was submitted")
+}
+
+func unknownOutcome(ctx context.Context, id txn.ID) error {
+	code, what := errcode.DeadlineExceeded, "no answer before the deadline"
+	if errors.Is(ctx.Err(), context.Canceled) {
+		code, what = errcode.Cancelled, "the caller stopped waiting"
+	}
+	return txn.Errorf(code, "%s; transaction %v may have taken effect", what, id).
+		With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+}
+
+func (c *Client) enter(p prepared) (<-chan *rkcyv1.Response, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, txn.Errorf(errcode.Unavailable, "the edge stops; nothing was submitted")
+	}
+	if len(c.waiting) >= c.cfg.MaxInFlight {
+		return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions are in flight at this edge, its limit; try again later", c.cfg.MaxInFlight)
+	}
+	for _, i := range p.changes {
+		if n := c.wanted[i]; n >= c.cfg.MaxPerInstance {
+			return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions that change %s %q are in flight at this edge, its limit for one instance; nothing was submitted, try again later",
+				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
+		}
+	}
+	for _, i := range p.changes {
+		c.wanted[i]++
+	}
+	answer := make(chan *rkcyv1.Response, 1)
+	c.waiting[p.id] = answer
+	return answer, nil
+}
+
+func (c *Client) leave(p prepared) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.waiting, p.id)
+	for _, i := range p.changes {
+		if c.wanted[i]--; c.wanted[i] == 0 {
+			delete(c.wanted, i)
+		}
+	}
+}
+
+// InFlight returns the number of transactions that wait for their end.
+func (c *Client) InFlight() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.waiting)
+}
+
+// Deliver hands a record of the response topic to whoever waits for it.
+// Answers for other edges, and answers that nobody waits for any more, are
+// dropped. An error means that the record is not a Response.
+func (c *Client) Deliver(value []byte) error {
+	r := &rkcyv1.Response{}
+	if err := proto.Unmarshal(withoutTxn(value), r); err != nil {
+		return fmt.Errorf("response record: %w", err)
+	}
+	if r.GetEdge() != c.cfg.EdgeID {
+		return nil
+	}
+	id, err := protocol.IDFromBytes(r.GetTxnId())
+	if err != nil {
+		return fmt.Errorf("response record: %w", err)
+	}
+	r.Txn = nil // it is for the history
+	for known := c.cut.Load(); r.GetCut() > known && !c.cut.CompareAndSwap(known, r.GetCut()); known = c.cut.Load() {
+	}
+	if c.cfg.Answered != nil && r.GetPartition() == nil {
+		c.cfg.Answered(r)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if answer, ok := c.waiting[id]; ok {
+		select {
+		case answer <- r:
+		default: // answered already
+		}
+	}
+	return nil
+}
+
+// withoutTxn cuts the field txn off the end of a serialized response: decoding it costs more than all the rest.
+func withoutTxn(response []byte) []byte {
+	const txnField = 15
+	for rest := response; ; {
+		field, _, n := protowire.ConsumeField(rest)
+		switch {
+		case n < 0:
+			return response
+		case field == txnField && n == len(rest):
+			return response[:len(response)-n]
+		}
+		rest = rest[n:]
+	}
+}
+
+// Close makes every waiting Run return with an unknown outcome and refuses
+// new ones.
+func (c *Client) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+	for _, answer := range c.waiting {
+		select {
+		case answer <- nil:
+		default:
+		}
+	}
+}
+
+// Sender appends one record to the log and waits until the brokers have it.
+// It is implemented by internal/kafka. Safe for concurrent use.
+type Sender interface {
+	// Send returns nil once every in-sync replica has the record. An Error
+	// whose details do not say OutcomeUnknown means that it was not written.
+	Send(ctx context.Context, topic string, partition int32, key, value []byte) error
+}
+
+type submittedInContext struct{}
+
+// WithSubmitted makes a Client tell fn the id of each transaction that it submits
+// for ctx, as soon as it is in the log and before anybody waits for its end. fn
+// must not block.
+func WithSubmitted(ctx context.Context, fn func(txn.ID)) context.Context {
+	return context.WithValue(ctx, submittedInContext{}, fn)
+}
+
+func tellSubmitted(ctx context.Context, id txn.ID) {
+	if fn, ok := ctx.Value(submittedInContext{}).(func(txn.ID)); ok {
+		fn(id)
+	}
+}
+
+// noteID tells the span of ctx which transaction its request became.
+func noteID(ctx context.Context, id txn.ID) {
+	if span := trace.SpanFromContext(ctx); span.IsRecording() {
+		span.SetAttributes(attribute.String("txn.id", id.String()))
+	}
+}

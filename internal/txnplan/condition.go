@@ -1,0 +1,132 @@
+package txnplan
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Operators are those of SkipWhen.
+var Operators = map[string]rkcyv1.Condition_Operator{
+	"==": rkcyv1.Condition_OPERATOR_EQUAL, "!=": rkcyv1.Condition_OPERATOR_NOT_EQUAL,
+	"<": rkcyv1.Condition_OPERATOR_LESS, "<=": rkcyv1.Condition_OPERATOR_LESS_OR_EQUAL,
+	">": rkcyv1.Condition_OPERATOR_GREATER, ">=": rkcyv1.Condition_OPERATOR_GREATER_OR_EQUAL,
+	"set": rkcyv1.Condition_OPERATOR_SET, "not set": rkcyv1.Condition_OPERATOR_NOT_SET,
+}
+
+// Skips reports whether a step must not run, since all its conditions hold. An
+// error means that the transaction was built against other descriptors than
+// the processor has.
+func Skips(s *rkcyv1.Step, results []*rkcyv1.StepResult) (bool, error) {
+	for _, c := range s.GetSkipWhen() {
+		if int(c.GetFromStep()) >= len(results) || results[c.GetFromStep()] == nil {
+			return false, fmt.Errorf("condition on step %d, which has not run", c.GetFromStep())
+		}
+		mt, err := protoregistry.GlobalTypes.FindMessageByName(protoreflect.FullName(c.GetFromType()))
+		if err != nil {
+			return false, fmt.Errorf("type %s of a condition: %w", c.GetFromType(), err)
+		}
+		m := mt.New()
+		if err := proto.Unmarshal(results[c.GetFromStep()].GetValue(), m.Interface()); err != nil {
+			return false, fmt.Errorf("result of step %d: %w", c.GetFromStep(), err)
+		}
+		fd, err := FieldAt(m.Descriptor(), c.GetFromPath())
+		if err != nil {
+			return false, err
+		}
+		if fd == nil {
+			return false, fmt.Errorf("the path of a condition is empty")
+		}
+		holder := parentOf(m, c.GetFromPath())
+		var holds bool
+		switch c.GetOperator() {
+		case rkcyv1.Condition_OPERATOR_SET:
+			holds = holder.Has(fd)
+		case rkcyv1.Condition_OPERATOR_NOT_SET:
+			holds = !holder.Has(fd)
+		default:
+			if holds, err = Compare(fd, holder.Get(fd), c); err != nil {
+				return false, err
+			}
+		}
+		if !holds {
+			return false, nil
+		}
+	}
+	return len(s.GetSkipWhen()) > 0, nil
+}
+
+// Compare evaluates a condition on the value of a field.
+func Compare(fd protoreflect.FieldDescriptor, v protoreflect.Value, c *rkcyv1.Condition) (bool, error) {
+	switch c.GetOperator() {
+	case rkcyv1.Condition_OPERATOR_SET, rkcyv1.Condition_OPERATOR_NOT_SET:
+		return false, nil // of presence, not of value
+	case rkcyv1.Condition_OPERATOR_UNSPECIFIED:
+		return false, fmt.Errorf(`the condition on %s has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"`, fd.FullName())
+	default: // of value
+	}
+	if fd.IsList() || fd.IsMap() {
+		return false, fmt.Errorf(`%s is a list or map; only "set" and "not set" are possible`, fd.FullName())
+	}
+	order, err := orderOf(fd, v, c.GetValue())
+	if err != nil {
+		return false, fmt.Errorf("the condition on %s compares with %q: %w", fd.FullName(), c.GetValue(), err)
+	}
+	switch c.GetOperator() {
+	case rkcyv1.Condition_OPERATOR_EQUAL:
+		return order == 0, nil
+	case rkcyv1.Condition_OPERATOR_NOT_EQUAL:
+		return order != 0, nil
+	case rkcyv1.Condition_OPERATOR_LESS:
+		return order < 0, nil
+	case rkcyv1.Condition_OPERATOR_LESS_OR_EQUAL:
+		return order <= 0, nil
+	case rkcyv1.Condition_OPERATOR_GREATER:
+		return order > 0, nil
+	case rkcyv1.Condition_OPERATOR_GREATER_OR_EQUAL:
+		return order >= 0, nil
+	default:
+		return false, fmt.Errorf("operator %v is not known here", c.GetOperator())
+	}
+}
+
+func orderOf(fd protoreflect.FieldDescriptor, v protoreflect.Value, text string) (int, error) {
+	switch fd.Kind() {
+	case protoreflect.StringKind:
+		return cmp.Compare(v.String(), text), nil
+	case protoreflect.BoolKind:
+		want, err := strconv.ParseBool(text)
+		return cmp.Compare(number(v.Bool()), number(want)), err
+	case protoreflect.EnumKind:
+		want, err := strconv.ParseInt(text, 10, 32)
+		return cmp.Compare(int64(v.Enum()), want), err
+	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind,
+		protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind:
+		want, err := strconv.ParseInt(text, 10, 64)
+		return cmp.Compare(v.Int(), want), err
+	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
+		want, err := strconv.ParseUint(text, 10, 64)
+		return cmp.Compare(v.Uint(), want), err
+	case protoreflect.FloatKind: // 0.1 is another number as a double
+		want, err := strconv.ParseFloat(text, 32)
+		return cmp.Compare(v.Float(), want), err
+	case protoreflect.DoubleKind:
+		want, err := strconv.ParseFloat(text, 64)
+		return cmp.Compare(v.Float(), want), err
+	default:
+		return 0, fmt.Errorf("a field of kind %v has no order", fd.Kind())
+	}
+}
+
+func number(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,86 @@
+package txnplan
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// Limits of a transaction. They keep a mistake from becoming a record that
+// every hop has to carry.
+const (
+	// MaxSteps is the largest number of steps in a transaction.
+	MaxSteps = 16_384
+	// MaxKeyBytes is the longest key of an instance, in bytes.
+	MaxKeyBytes = 512
+	// MaxRecordBytes is the largest record that the platform writes: a
+	// transaction together with the results of the steps that have run.
+	MaxRecordBytes = 4 << 20
+)
+
+// CheckKey returns an error unless key can be the key of an instance: valid
+// UTF-8 without NUL, 1 to MaxKeyBytes bytes.
+func CheckKey(key string) error {
+	switch {
+	case key == "":
+		return errors.New("the key is empty")
+	case len(key) > MaxKeyBytes:
+		return fmt.Errorf("the key has %d bytes; at most %d are allowed", len(key), MaxKeyBytes)
+	case !utf8.ValidString(key):
+		return errors.New("the key is not valid UTF-8")
+	case strings.IndexByte(key, 0) >= 0:
+		return errors.New("the key contains a NUL character")
+	}
+	return nil
+}
+
+// CheckText returns an error if a text field of m contains a NUL character,
+// which PostgreSQL cannot store in text or jsonb. raw is m serialized: where it
+// has no zero byte the fields need not be looked at.
+func CheckText(m proto.Message, raw []byte) error {
+	if bytes.IndexByte(raw, 0) < 0 {
+		return nil
+	}
+	return checkText(m.ProtoReflect())
+}
+
+func checkText(m protoreflect.Message) (err error) {
+	check := func(fd protoreflect.FieldDescriptor, v protoreflect.Value) {
+		switch {
+		case err != nil:
+		case fd.Kind() == protoreflect.StringKind && strings.IndexByte(v.String(), 0) >= 0:
+			err = fmt.Errorf("field %s contains a NUL character", fd.Name())
+		case fd.Kind() == protoreflect.MessageKind:
+			err = checkText(v.Message())
+		}
+	}
+	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		switch {
+		case fd.IsMap():
+			v.Map().Range(func(k protoreflect.MapKey, mv protoreflect.Value) bool {
+				check(fd.MapKey(), k.Value())
+				check(fd.MapValue(), mv)
+				return err == nil
+			})
+		case fd.IsList():
+			for i := range v.List().Len() {
+				check(fd, v.List().Get(i))
+			}
+		default:
+			check(fd, v)
+		}
+		return err == nil
+	})
+	return err
+}
+
+// MaxIdempotencyKeyBytes is the longest idempotency key, in bytes.
+const MaxIdempotencyKeyBytes = 256
+
+// MaxPreconditionVersions is how many versions a Precondition may list.
+const MaxPreconditionVersions = 64

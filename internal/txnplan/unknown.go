@@ -1,0 +1,94 @@
+package txnplan
+
+import (
+	"sync"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// nestedFields has, by type of message, the fields that are messages again.
+var nestedFields sync.Map // protoreflect.MessageDescriptor to []protoreflect.FieldDescriptor
+
+func nestedOf(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
+	if known, ok := nestedFields.Load(d); ok {
+		return known.([]protoreflect.FieldDescriptor) //nolint:forcetypeassert // nothing else is in it
+	}
+	var fields []protoreflect.FieldDescriptor
+	for i := range d.Fields().Len() {
+		fd := d.Fields().Get(i)
+		if fd.IsMap() && fd.MapValue().Message() != nil || !fd.IsMap() && fd.Message() != nil {
+			fields = append(fields, fd)
+		}
+	}
+	nestedFields.Store(d, fields)
+	return fields
+}
+
+// eachMessage calls visit for m and all messages in it, until that returns false.
+func eachMessage(m protoreflect.Message, visit func(protoreflect.Message) bool) bool {
+	if !visit(m) {
+		return false
+	}
+	for _, fd := range nestedOf(m.Descriptor()) {
+		if !m.Has(fd) {
+			continue
+		}
+		goOn := true
+		switch v := m.Get(fd); {
+		case fd.IsList():
+			for i := 0; i < v.List().Len() && goOn; i++ {
+				goOn = eachMessage(v.List().Get(i).Message(), visit)
+			}
+		case fd.IsMap():
+			v.Map().Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
+				goOn = eachMessage(value.Message(), visit)
+				return goOn
+			})
+		default:
+			goOn = eachMessage(v.Message(), visit)
+		}
+		if !goOn {
+			return false
+		}
+	}
+	return true
+}
+
+// UnknownField returns the type and the number of a field in m that its type does not have;
+// nil if there is none. A newer program wrote it. What a type reserves was taken away on
+// purpose, and is not looked for. Safe for concurrent use.
+func UnknownField(m proto.Message) (in protoreflect.MessageDescriptor, number protowire.Number) {
+	eachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
+		for rest := m.GetUnknown(); len(rest) > 0; {
+			n, _, size := protowire.ConsumeField(rest)
+			if size < 0 {
+				break
+			}
+			if !m.Descriptor().ReservedRanges().Has(n) {
+				in, number = m.Descriptor(), n
+				return false
+			}
+			rest = rest[size:]
+		}
+		return true
+	})
+	return in, number
+}
+
+// WithoutUnknown returns m without any such field, also reserved ones. It is m itself if there
+// are none, else a copy.
+func WithoutUnknown(m proto.Message) proto.Message {
+	if eachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool { return len(m.GetUnknown()) == 0 }) {
+		return m
+	}
+	m = proto.Clone(m)
+	eachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
+		if len(m.GetUnknown()) > 0 {
+			m.SetUnknown(nil)
+		}
+		return true
+	})
+	return m
+}

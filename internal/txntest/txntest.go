@@ -1,0 +1,36 @@
+// Package txntest has steps and a router for the tests of the builder, the protocol and the client.
+package txntest
+
+import (
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func NewVisit() *rkcyv1.Visit { return &rkcyv1.Visit{} }
+
+// VisitStep has a nested message both as payload and as result.
+func VisitStep(key string) txn.TypedStep[*rkcyv1.Visit] {
+	return txn.NewStep("thing", key, "Do", rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{}, NewVisit)
+}
+
+func Build(b *txn.Builder) (*rkcyv1.Transaction, error) {
+	return b.Build(txn.NewID(), time.UnixMilli(1000), time.UnixMilli(2000), nil)
+}
+
+type OneTopic struct{}
+
+func (OneTopic) Route(concern, _ string) (string, int32, error) {
+	if concern != "thing" {
+		return "", 0, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
+	}
+	return "things", 1, nil
+}
+
+func (OneTopic) IdempotencyHome() string { return "thing" }
+
+func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {
+	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1}, func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
+}

@@ -1,0 +1,36 @@
+// Package embedded gives a program "run --embedded": it starts a Kafka-compatible broker and PostgreSQL
+// by itself, for development. A program that does not import this package does not contain them.
+//
+//	platform.Application{Name: "shop", Embedded: embedded.Servers{}}
+package embedded
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/rocketcycle/rocketcycle/internal/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+)
+
+// Servers is the value for Application.Embedded. The command line calls its methods.
+type Servers struct{}
+
+// StartBroker starts a broker in this process, with its log in dir. It listens on addr, or on a free port if
+// that is empty.
+func (Servers) StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error) {
+	broker, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: dir, Addr: addr, Logger: logger})
+	if err != nil {
+		return "", nil, err
+	}
+	return broker.Bootstrap(), func() error { broker.Close(); return nil }, nil
+}
+
+// StartDatabase starts PostgreSQL as a child process, with its data in dir. If PostgreSQL is not installed, it
+// is downloaded first; progress gets lines for the user.
+func (Servers) StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error) {
+	server, err := devpostgres.Start(ctx, devpostgres.Config{DataDir: dir, Elsewhere: "/var/lib/rocketcycle", Database: "rkcy", Logger: logger, Progress: progress})
+	if err != nil {
+		return "", nil, err
+	}
+	return server.DSN(), server.Stop, nil
+}

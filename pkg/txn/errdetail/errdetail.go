@@ -1,0 +1,59 @@
+// Package errdetail has the keys and values that the platform uses in the details of a txn.Error.
+//
+//	unsure := txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown
+package errdetail
+
+// Keys of Error.Details that the platform itself sets.
+const (
+	// TxnID is the transaction's id, as text.
+	TxnID = "txn_id"
+	// Outcome is OutcomeUnknown when nobody can say whether the
+	// transaction took effect.
+	Outcome = "outcome"
+	// OutcomeUnknown is the value of Outcome.
+	OutcomeUnknown = "unknown"
+	// Concern, Key and Command name the step that failed.
+	Concern = "concern"
+	Key     = "key"
+	Command = "command"
+	// Field names the field of the request that is at fault.
+	Field = "field"
+	// LimitBytes is the limit of a size that is exceeded, in bytes. With it
+	// errcode.ResourceExhausted does not go away by trying again.
+	LimitBytes = "limit_bytes"
+	// ErrorID is an id under which a log has the cause of an error, see Withhold.
+	ErrorID = "error_id"
+	// Constraint names the constraint that refused.
+	Constraint = "constraint"
+	// Precondition says what was required of an instance, and Version
+	// which version it has, 0 if it does not exist.
+	Precondition = "precondition"
+	Version      = "version"
+	// Saga is SagaCompensated or SagaStuck, Refusal why a
+	// compensation is refused.
+	Saga    = "saga"
+	Refusal = "refusal"
+	// Step is the number of the step, from 1, at which a saga failed.
+	Step = "step"
+	// Kept has the numbers of the steps, from 1, that a saga which failed has
+	// done and did not undo, since they need no compensation.
+	Kept = "kept"
+)
+
+// KeptEffects reports whether a transaction that ended with these details of an error has
+// left effects, so that running it again would have some of them twice.
+func KeptEffects(details map[string]string) bool {
+	return details[Saga] == SagaStuck || details[Kept] != ""
+}
+
+// Plan marks the error that stands for a plan.
+const Plan = "plan"
+
+// Values of Saga.
+const (
+	// SagaCompensated: what had been done was undone.
+	SagaCompensated = "compensated"
+	// SagaStuck: a compensation is refused again and again; somebody has to
+	// decide.
+	SagaStuck = "stuck"
+)

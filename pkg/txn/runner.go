@@ -1,0 +1,124 @@
+package txn
+
+import (
+	"context"
+	"fmt"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Runner runs transactions. It is what the handlers of an edge depend on.
+// Safe for concurrent use.
+type Runner interface {
+	// Run submits the transaction and waits for its end. Every error is, or
+	// wraps, an *Error.
+	Run(ctx context.Context, b *Builder) (*Result, error)
+}
+
+// MaxTimeout is the latest deadline of a transaction, counted from its start. After
+// it, nothing of the transaction can begin any more. A context that ends later is
+// refused.
+const MaxTimeout = 24 * time.Hour
+
+// WithExplain makes Run return the plan of a transaction instead of running
+// it, as an Error with errcode.Aborted whose detail errdetail.Plan is "explained".
+// Nothing is changed. Transactions that only read are run, since what a request does
+// next may depend on them: their plans come before that of the first one that writes.
+func WithExplain(ctx context.Context) context.Context {
+	return txnctx.WithExplanation(ctx)
+}
+
+// WithIdempotency makes the transactions that are run with the returned context
+// the work of one request: a repeat of the request, with the same key and the
+// same fingerprint, gets the results of the first one. fingerprint tells
+// requests apart; nil makes one of the transaction's steps. Repeats must run the
+// same transactions in the same order.
+func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
+	switch {
+	case key == "":
+		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is empty")
+	case len(key) > txnplan.MaxIdempotencyKeyBytes:
+		return nil, Errorf(errcode.InvalidArgument, "the idempotency key has %d bytes; at most %d are allowed", len(key), txnplan.MaxIdempotencyKeyBytes)
+	case !utf8.ValidString(key):
+		return nil, Errorf(errcode.InvalidArgument, "the idempotency key is not valid UTF-8")
+	}
+	return txnctx.WithKey(ctx, key, fingerprint), nil
+}
+
+// Result is what a committed transaction returned.
+type Result struct {
+	// ID is the transaction's id.
+	ID ID
+	// Attempts counts how often it had to start, 1 without conflicts.
+	Attempts int
+	// Repeated says that the request had been made before, with the same
+	// idempotency key; ID and results are those of the first.
+	Repeated bool
+	// Steps has the serialized results, in the order in which the steps were added. Handle.Result decodes one.
+	Steps []*rkcyv1.StepResult
+}
+
+// Raw returns the serialized result of step i.
+func (r *Result) Raw(i int) []byte { return r.Steps[i].GetValue() }
+
+// Version returns the version of the instance that step i saw or made.
+func (r *Result) Version(i int) uint64 { return r.Steps[i].GetVersion() }
+
+// Skipped reports whether the step did not run, since its conditions held.
+func (h *Handle[R]) Skipped(r *Result) bool {
+	return h.index < len(r.Steps) && r.Steps[h.index].GetSkipped()
+}
+
+// Result decodes what the step returned: an empty message for one that was
+// skipped.
+func (h *Handle[R]) Result(r *Result) (R, error) {
+	out := h.newResult()
+	if h.index >= len(r.Steps) {
+		return out, Errorf(errcode.Internal, "the answer has no result for step %d", h.index)
+	}
+	if err := proto.Unmarshal(r.Steps[h.index].GetValue(), out); err != nil {
+		return out, Errorf(errcode.Internal, "result of step %d: %w", h.index, err)
+	}
+	return out, nil
+}
+
+// Submit submits a transaction, and returns as soon as it is in the log. It may take as long as ctx
+// leaves now, counted from its start, which can be delayed by months (Builder.NotBefore). Its end
+// can be asked for, waited for and watched by the id. What a client requires of its request, such as
+// If-Match, does not count for it. A runner that is no edge's or Client's is refused with
+// errcode.Unimplemented.
+func Submit(ctx context.Context, runner Runner, b *Builder) (ID, error) {
+	for runner != nil {
+		if r, ok := runner.(interface {
+			RunFor(ctx context.Context, b *Builder, wait time.Duration) (*Result, ID, error)
+		}); ok {
+			_, id, err := r.RunFor(ctx, b, 0)
+			return id, err
+		}
+		inner, ok := runner.(interface{ Unwrap() Runner })
+		if !ok {
+			break
+		}
+		runner = inner.Unwrap()
+	}
+	return ID{}, Errorf(errcode.Unimplemented, "this runner waits for the end of each transaction")
+}
+
+// Do runs a transaction of one step and returns its result.
+func Do[R proto.Message](ctx context.Context, runner Runner, s TypedStep[R]) (R, error) {
+	b := New()
+	h := Add(b, s)
+	r, err := runner.Run(ctx, b)
+	if err != nil {
+		var none R
+		return none, fmt.Errorf("%s %s: %w", s.Concern, s.Command, err)
+	}
+	return h.Result(r)
+}
