@@ -40,12 +40,12 @@ func NewAdmin(cfg Config) (*Admin, error) {
 		"go.delivery.reports": false, "go.events.channel.size": 64, "go.produce.channel.size": 1,
 	}))
 	if err != nil {
-		return nil, fmt.Errorf("stream: admin: %w", err)
+		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
 	a, err := kafka.NewAdminClientFromProducer(p)
 	if err != nil {
 		p.Close()
-		return nil, fmt.Errorf("stream: admin: %w", err)
+		return nil, fmt.Errorf("kafka: admin: %w", err)
 	}
 	admin := &Admin{cfg: cfg, p: p, a: a, done: make(chan struct{})}
 	admin.wg.Go(func() {
@@ -107,7 +107,7 @@ func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, 
 	}
 	results, err := a.a.CreateTopics(ctx, want, kafka.SetAdminOperationTimeout(timeout(ctx)), kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return nil, fmt.Errorf("stream: create topics at %s: %w", a.cfg.Bootstrap, err)
+		return nil, fmt.Errorf("kafka: create topics at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var created []string
 	var faults []error
@@ -121,7 +121,7 @@ func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, 
 		}
 	}
 	if err := errors.Join(faults...); err != nil {
-		return created, fmt.Errorf("stream: create topics: %w", err)
+		return created, fmt.Errorf("kafka: create topics: %w", err)
 	}
 	return created, a.awaitTopics(ctx, specs)
 }
@@ -139,7 +139,7 @@ func (a *Admin) awaitTopics(ctx context.Context, specs []TopicSpec) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("stream: topic %s is not there yet: %w", missing[0].Name, ctx.Err())
+			return fmt.Errorf("kafka: topic %s is not there yet: %w", missing[0].Name, ctx.Err())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -183,7 +183,7 @@ func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, err
 		e, ok := errors.AsType[kafka.Error](err)
 		passing := ok && !e.IsFatal() && (e.Code() == kafka.ErrTransport || e.Code() == kafka.ErrTimedOut || e.Code() == kafka.ErrAllBrokersDown)
 		if !passing {
-			return nil, fmt.Errorf("stream: brokers at %s: %w", a.cfg.Bootstrap, err)
+			return nil, fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 		}
 		select {
 		case <-ctx.Done():
@@ -214,12 +214,12 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[TopicPartiti
 	}
 	results, err := a.a.DeleteRecords(ctx, tps, kafka.SetAdminRequestTimeout(leaderTimeout))
 	if err != nil {
-		return fmt.Errorf("stream: delete records at %s: %w", a.cfg.Bootstrap, err)
+		return fmt.Errorf("kafka: delete records at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var faults []error
 	for _, r := range results.DeleteRecordsResults {
 		if r.TopicPartition.Error != nil {
-			faults = append(faults, fmt.Errorf("stream: delete records of %v: %w", r.TopicPartition, denied(r.TopicPartition.Error)))
+			faults = append(faults, fmt.Errorf("kafka: delete records of %v: %w", r.TopicPartition, denied(r.TopicPartition.Error)))
 		}
 	}
 	return errors.Join(faults...)
@@ -261,13 +261,13 @@ func (a *Admin) locate(ctx context.Context, tps []TopicPartition) error {
 			meta, err := a.a.GetMetadata(&tp.Topic, false, int(min(timeout(ctx), time.Second).Milliseconds()))
 			if done = err == nil; done {
 				if e := meta.Topics[tp.Topic].Error; deniedCode(e.Code()) || e.Code() == kafka.ErrUnknownTopicOrPart {
-					return fmt.Errorf("stream: leaders of %s: %w", tp.Topic, denied(e))
+					return fmt.Errorf("kafka: leaders of %s: %w", tp.Topic, denied(e))
 				}
 				break
 			}
 			select {
 			case <-ctx.Done():
-				return fmt.Errorf("stream: leaders of %s at %s: %w", tp.Topic, a.cfg.Bootstrap, errors.Join(ctx.Err(), err))
+				return fmt.Errorf("kafka: leaders of %s at %s: %w", tp.Topic, a.cfg.Bootstrap, errors.Join(ctx.Err(), err))
 			case <-time.After(20 * time.Millisecond):
 			}
 		}
@@ -294,7 +294,7 @@ func (a *Admin) offsets(ctx context.Context, tps []TopicPartition, spec kafka.Of
 		if err == nil {
 			return out, nil
 		}
-		err = fmt.Errorf("stream: offsets at %s: %w", a.cfg.Bootstrap, err)
+		err = fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
 		// A leader that moves.
 		if e, ok := errors.AsType[kafka.Error](err); !ok || !leaderMoves(e) {
 			return nil, err

@@ -26,12 +26,12 @@ func (a *Admin) AlterTopics(ctx context.Context, settings map[string]map[string]
 	}
 	results, err := a.a.IncrementalAlterConfigs(ctx, ask, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return fmt.Errorf("stream: change topics at %s: %w", a.cfg.Bootstrap, err)
+		return fmt.Errorf("kafka: change topics at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var faults []error
 	for _, r := range results {
 		if r.Error.Code() != kafka.ErrNoError {
-			faults = append(faults, fmt.Errorf("stream: change topic %s: %w", r.Name, denied(r.Error)))
+			faults = append(faults, fmt.Errorf("kafka: change topic %s: %w", r.Name, denied(r.Error)))
 		}
 	}
 	return errors.Join(faults...)
@@ -53,12 +53,12 @@ func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 	}
 	results, err := a.a.DeleteTopics(ctx, topics, kafka.SetAdminOperationTimeout(timeout(ctx)), kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return fmt.Errorf("stream: delete topics at %s: %w", a.cfg.Bootstrap, err)
+		return fmt.Errorf("kafka: delete topics at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var faults []error
 	for _, r := range results {
 		if c := r.Error.Code(); c != kafka.ErrNoError && c != kafka.ErrUnknownTopicOrPart && c != kafka.ErrUnknownTopic {
-			faults = append(faults, fmt.Errorf("stream: delete topic %s: %w", r.Topic, r.Error))
+			faults = append(faults, fmt.Errorf("kafka: delete topic %s: %w", r.Topic, r.Error))
 		}
 	}
 	if err := errors.Join(faults...); err != nil {
@@ -74,7 +74,7 @@ func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("stream: deleted topics are still there: %w", ctx.Err())
+			return fmt.Errorf("kafka: deleted topics are still there: %w", ctx.Err())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -84,10 +84,10 @@ func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 func (a *Admin) Groups(ctx context.Context, prefix string) ([]string, error) {
 	result, err := a.a.ListConsumerGroups(ctx, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return nil, fmt.Errorf("stream: groups at %s: %w", a.cfg.Bootstrap, err)
+		return nil, fmt.Errorf("kafka: groups at %s: %w", a.cfg.Bootstrap, err)
 	}
 	if err := errors.Join(result.Errors...); err != nil {
-		return nil, fmt.Errorf("stream: groups at %s: %w", a.cfg.Bootstrap, err)
+		return nil, fmt.Errorf("kafka: groups at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var out []string
 	for _, g := range result.Valid {
@@ -109,12 +109,12 @@ func (a *Admin) DeleteGroups(ctx context.Context, groups []string) error {
 	defer cancel()
 	result, err := a.a.DeleteConsumerGroups(ctx, groups, kafka.SetAdminRequestTimeout(coordinatorTimeout))
 	if err != nil {
-		return fmt.Errorf("stream: delete groups at %s: %w", a.cfg.Bootstrap, err)
+		return fmt.Errorf("kafka: delete groups at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var faults []error
 	for _, r := range result.ConsumerGroupResults {
 		if c := r.Error.Code(); c != kafka.ErrNoError && c != kafka.ErrGroupIDNotFound {
-			faults = append(faults, fmt.Errorf("stream: delete group %s: %w", r.Group, r.Error))
+			faults = append(faults, fmt.Errorf("kafka: delete group %s: %w", r.Group, r.Error))
 		}
 	}
 	return errors.Join(faults...)
@@ -153,7 +153,7 @@ func (a *Admin) CreateACLs(ctx context.Context, acls []ACL) error {
 	for _, acl := range acls {
 		kind, operation := aclResources()[acl.Resource], aclOperations()[acl.Operation]
 		if kind == 0 || operation == 0 {
-			return fmt.Errorf("stream: %q on %q is no ACL", acl.Operation, acl.Resource)
+			return fmt.Errorf("kafka: %q on %q is no ACL", acl.Operation, acl.Resource)
 		}
 		pattern := kafka.ResourcePatternTypeLiteral
 		if acl.Prefix {
@@ -169,12 +169,12 @@ func (a *Admin) CreateACLs(ctx context.Context, acls []ACL) error {
 	}
 	results, err := a.a.CreateACLs(ctx, bindings, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return fmt.Errorf("stream: create ACLs at %s: %w", a.cfg.Bootstrap, err)
+		return fmt.Errorf("kafka: create ACLs at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var faults []error
 	for i, r := range results {
 		if r.Error.Code() != kafka.ErrNoError {
-			faults = append(faults, fmt.Errorf("stream: %s %s: %w", acls[i].Resource, acls[i].Name, denied(r.Error)))
+			faults = append(faults, fmt.Errorf("kafka: %s %s: %w", acls[i].Resource, acls[i].Name, denied(r.Error)))
 		}
 	}
 	return errors.Join(faults...)

@@ -35,7 +35,7 @@ func (a *Admin) DescribeGroups(ctx context.Context, groups []string) (map[string
 	for _, group := range groups {
 		info, err := a.describeGroup(ctx, group)
 		if err != nil {
-			return nil, fmt.Errorf("stream: group %s at %s: %w", group, a.cfg.Bootstrap, err)
+			return nil, fmt.Errorf("kafka: group %s at %s: %w", group, a.cfg.Bootstrap, err)
 		}
 		out[group] = info
 	}
@@ -133,12 +133,12 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 	}
 	results, err := a.a.DescribeConfigs(ctx, ask, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
-		return nil, fmt.Errorf("stream: settings of topics at %s: %w", a.cfg.Bootstrap, err)
+		return nil, fmt.Errorf("kafka: settings of topics at %s: %w", a.cfg.Bootstrap, err)
 	}
 	out := map[string]map[string]string{}
 	for _, r := range results {
 		if r.Error.Code() != kafka.ErrNoError {
-			return nil, fmt.Errorf("stream: settings of topic %s: %w", r.Name, r.Error)
+			return nil, fmt.Errorf("kafka: settings of topic %s: %w", r.Name, r.Error)
 		}
 		out[r.Name] = map[string]string{}
 		for name, e := range r.Config {
@@ -184,7 +184,7 @@ func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("stream: topic %s at %s: %w", topic, a.cfg.Bootstrap, err)
+		return "", fmt.Errorf("kafka: topic %s at %s: %w", topic, a.cfg.Bootstrap, err)
 	}
 	id := found.TopicDescriptions[0].TopicID
 	if id.GetMostSignificantBits() == 0 && id.GetLeastSignificantBits() == 0 {

@@ -27,7 +27,7 @@ type groupView struct {
 func newGroupView(cfg Config, group string) (*groupView, error) {
 	c, err := kafka.NewConsumer(cfg.consumer(kafka.ConfigMap{"group.id": group}))
 	if err != nil {
-		return nil, fmt.Errorf("stream: view of group %s: %w", group, err)
+		return nil, fmt.Errorf("kafka: view of group %s: %w", group, err)
 	}
 	g := &groupView{cfg: cfg, c: c}
 	return g, nil
@@ -114,7 +114,7 @@ func (a *Admin) GroupPositions(ctx context.Context, group string, tps []TopicPar
 	a.mu.Unlock()
 	out, err := g.positions(ctx, tps)
 	if err != nil {
-		return nil, fmt.Errorf("stream: offsets of group %s at %s: %w", group, a.cfg.Bootstrap, err)
+		return nil, fmt.Errorf("kafka: offsets of group %s at %s: %w", group, a.cfg.Bootstrap, err)
 	}
 	return out, nil
 }

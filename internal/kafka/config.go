@@ -58,7 +58,7 @@ func (c Config) Validate() error {
 	}
 	faults = append(faults, c.Security.Validate())
 	if err := errors.Join(faults...); err != nil {
-		return fmt.Errorf("stream: %w", err)
+		return fmt.Errorf("kafka: %w", err)
 	}
 	return nil
 }

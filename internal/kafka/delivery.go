@@ -46,7 +46,7 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
 			}
 		}
 		if err != nil {
-			d.fail(len(records)-i, fmt.Errorf("stream: write to %s[%d]: %w", records[i].Topic, records[i].Partition, err))
+			d.fail(len(records)-i, fmt.Errorf("kafka: write to %s[%d]: %w", records[i].Topic, records[i].Partition, err))
 			break
 		}
 	}
@@ -100,7 +100,7 @@ func (d *Delivery) arrived(m *kafka.Message) {
 		if err := m.TopicPartition.Error; err == nil {
 			d.last[tp] = max(d.last[tp], int64(m.TopicPartition.Offset))
 		} else if d.err == nil { // the others say the same
-			d.err = fmt.Errorf("stream: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
+			d.err = fmt.Errorf("kafka: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
 		}
 	}
 	if d.left--; d.left == 0 {
@@ -121,7 +121,7 @@ func (d *Delivery) Wait(ctx context.Context) (map[TopicPartition]int64, error) {
 	select {
 	case <-d.done:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("stream: delivery: %w", ctx.Err())
+		return nil, fmt.Errorf("kafka: delivery: %w", ctx.Err())
 	case <-d.closed:
 		select {
 		case <-d.done:

@@ -141,11 +141,11 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	settings = *cfg.consumer(settings)
 	c, err := kafka.NewConsumer(&settings)
 	if err != nil {
-		return nil, fmt.Errorf("stream: group %s: %w", g.Group, err)
+		return nil, fmt.Errorf("kafka: group %s: %w", g.Group, err)
 	}
 	group := &Group{cfg: cfg, c: c, settings: settings, group: g, listener: listener}
 	if err := c.SubscribeTopics(g.Topics, group.rebalance); err != nil {
-		return nil, errors.Join(fmt.Errorf("stream: group %s: %w", g.Group, err), group.Close())
+		return nil, errors.Join(fmt.Errorf("kafka: group %s: %w", g.Group, err), group.Close())
 	}
 	return group, nil
 }
@@ -275,10 +275,10 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 			size += len(e.Key) + len(e.Value)
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
-				return records, fmt.Errorf("stream: group member: %w", denied(e))
+				return records, fmt.Errorf("kafka: group member: %w", denied(e))
 			}
 			if e.Code() == kafka.ErrInvalidSessionTimeout {
-				return records, txn.Errorf(errcode.InvalidArgument, "stream: the brokers do not allow a session time-out of %v; what they do is between their group.min.session.timeout.ms and group.max.session.timeout.ms, 6 s and 30 min by default", g.group.SessionTimeout)
+				return records, txn.Errorf(errcode.InvalidArgument, "kafka: the brokers do not allow a session time-out of %v; what they do is between their group.min.session.timeout.ms and group.max.session.timeout.ms, 6 s and 30 min by default", g.group.SessionTimeout)
 			}
 			if e.Code() == kafka.ErrInconsistentGroupProtocol {
 				if err := g.differs(); err != nil {
@@ -301,7 +301,7 @@ type Position struct {
 func (g *Group) Committed(ctx context.Context, tps []TopicPartition) (map[TopicPartition]Position, error) {
 	for {
 		if err := g.enter(); err != nil {
-			return nil, fmt.Errorf("stream: committed offsets: %w", err)
+			return nil, fmt.Errorf("kafka: committed offsets: %w", err)
 		}
 		got, err := g.c.Committed(theirPartitions(tps), int(min(timeout(ctx), time.Second).Milliseconds()))
 		g.exit()
@@ -314,7 +314,7 @@ func (g *Group) Committed(ctx context.Context, tps []TopicPartition) (map[TopicP
 		g.cfg.Logger.Debug("committed offsets are not known yet", "error", err)
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("stream: committed offsets at %s: %w", g.cfg.Bootstrap, errors.Join(ctx.Err(), err))
+			return nil, fmt.Errorf("kafka: committed offsets at %s: %w", g.cfg.Bootstrap, errors.Join(ctx.Err(), err))
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
@@ -336,7 +336,7 @@ func (g *Group) Start(tp TopicPartition, offset int64) error {
 		e, ok := errors.AsType[kafka.Error](err)
 		young := ok && (e.Code() == kafka.ErrState || e.Code() == kafka.ErrPrevInProgress)
 		if !young || time.Now().After(deadline) {
-			return fmt.Errorf("stream: seek %s[%d]: %w", tp.Topic, tp.Partition, err)
+			return fmt.Errorf("kafka: seek %s[%d]: %w", tp.Topic, tp.Partition, err)
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -348,7 +348,7 @@ func (g *Group) Pause(tps ...TopicPartition) error {
 		return nil
 	}
 	if err := g.c.Pause(theirPartitions(tps)); err != nil {
-		return fmt.Errorf("stream: pause: %w", err)
+		return fmt.Errorf("kafka: pause: %w", err)
 	}
 	return nil
 }
@@ -359,7 +359,7 @@ func (g *Group) Resume(tps ...TopicPartition) error {
 		return nil
 	}
 	if err := g.c.Resume(theirPartitions(tps)); err != nil {
-		return fmt.Errorf("stream: resume: %w", err)
+		return fmt.Errorf("kafka: resume: %w", err)
 	}
 	g.resumed.Store(true)
 	return nil
@@ -400,7 +400,7 @@ func (g *Group) Commit(at map[TopicPartition]Position) error {
 	tps := offsetsOf(at)
 	err := g.enter()
 	if err != nil {
-		return fmt.Errorf("stream: commit offsets: %w", err)
+		return fmt.Errorf("kafka: commit offsets: %w", err)
 	}
 	done := make(chan error, 1)
 	go func() { // while the brokers are away, the library does not come back from this
@@ -415,7 +415,7 @@ func (g *Group) Commit(at map[TopicPartition]Position) error {
 		err = errors.New("the coordinator does not answer")
 	}
 	if err != nil {
-		return fmt.Errorf("stream: commit offsets: %w", err)
+		return fmt.Errorf("kafka: commit offsets: %w", err)
 	}
 	return nil
 }
@@ -463,7 +463,7 @@ func (g *Group) Close() error {
 	err := g.leave()
 	g.endCalls()
 	if err != nil {
-		return fmt.Errorf("stream: leave group: %w", err)
+		return fmt.Errorf("kafka: leave group: %w", err)
 	}
 	return nil
 }

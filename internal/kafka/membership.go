@@ -74,5 +74,5 @@ func (g *Group) differs() error {
 	if time.Since(g.refused) < 2*g.group.SessionTimeout {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "stream: group %s: its members give out partitions in another way, eagerly or cooperatively; all of them must be started with the same setting", g.group.Group)
+	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: its members give out partitions in another way, eagerly or cooperatively; all of them must be started with the same setting", g.group.Group)
 }

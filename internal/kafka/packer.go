@@ -16,7 +16,7 @@ import (
 type Owner func(ctx context.Context, r Record) error
 
 // ErrNotTaken is of an Owner that has not taken a record, and will not.
-var ErrNotTaken = errors.New("stream: the record belongs into the log")
+var ErrNotTaken = errors.New("kafka: the record belongs into the log")
 
 const (
 	// ownerRecords is how many records an owner gets at once. More share their cost in the log.

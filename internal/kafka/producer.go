@@ -57,7 +57,7 @@ func newIdempotent(cfg Config) (*idempotent, error) {
 		"go.delivery.report.fields": "none", // else each record is copied back
 	}))
 	if err != nil {
-		return nil, fmt.Errorf("stream: producer: %w", err)
+		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
 	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{})}
 	i.wg.Go(i.events)

@@ -50,7 +50,7 @@ func (r *Reader) open() error {
 	}
 	a, err := kafka.NewAdminClientFromConsumer(c)
 	if err != nil {
-		return errors.Join(fmt.Errorf("stream: reader: %w", err), c.Close())
+		return errors.Join(fmt.Errorf("kafka: reader: %w", err), c.Close())
 	}
 	r.c, r.admin = c, &Admin{cfg: r.cfg, a: a}
 	return nil
@@ -77,7 +77,7 @@ func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
 	more["group.id"] = "rocketcycle.reader" // the library wants one; nothing is committed
 	c, err := kafka.NewConsumer(r.cfg.consumer(more))
 	if err != nil {
-		return nil, fmt.Errorf("stream: reader: %w", err)
+		return nil, fmt.Errorf("kafka: reader: %w", err)
 	}
 	return c, nil
 }
@@ -123,7 +123,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 	var trouble error    // the last, which tells more than a context that ended
 	for {
 		if err := ctx.Err(); err != nil {
-			return 0, fmt.Errorf("stream: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, trouble))
+			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, trouble))
 		}
 		switch e := r.c.Poll(100).(type) {
 		case *kafka.Message:
@@ -146,7 +146,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 			}
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
-				return 0, fmt.Errorf("stream: read %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
+				return 0, fmt.Errorf("kafka: read %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
 			}
 			trouble = e
 			r.cfg.Logger.Debug("reader", "error", e)
@@ -167,7 +167,7 @@ func assign(c *kafka.Consumer, tp TopicPartition, from int64) error {
 	at := theirPartitions([]TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
 	if err := c.Assign(at); err != nil {
-		return fmt.Errorf("stream: assign %s[%d]: %w", tp.Topic, tp.Partition, err)
+		return fmt.Errorf("kafka: assign %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	return nil
 }
@@ -204,7 +204,7 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 			}
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
-				return fmt.Errorf("stream: follow %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
+				return fmt.Errorf("kafka: follow %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
 			}
 			r.cfg.Logger.Debug("reader", "error", e)
 		}

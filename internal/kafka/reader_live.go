@@ -70,7 +70,7 @@ func (r *Reader) readMany(ctx context.Context, from, until map[TopicPartition]in
 		}
 	}
 	if err := g.c.Assign(tps); err != nil {
-		return fmt.Errorf("stream: assign %d partitions: %w", len(tps), err)
+		return fmt.Errorf("kafka: assign %d partitions: %w", len(tps), err)
 	}
 	for ctx.Err() == nil && !g.done() {
 		batch, err := g.batch(gather)
@@ -110,7 +110,7 @@ func (g *reading) batch(gather time.Duration) (batch []Record, err error) {
 			g.reached(TopicPartition{*e.Topic, e.Partition}, int64(e.Offset))
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
-				return batch, fmt.Errorf("stream: follow: %w", denied(e))
+				return batch, fmt.Errorf("kafka: follow: %w", denied(e))
 			}
 			g.r.cfg.Logger.Debug("reader", "error", e)
 		default:

@@ -37,7 +37,7 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 		"partitioner": "murmur2_random", "go.delivery.reports": false,
 	}))
 	if err != nil {
-		return nil, fmt.Errorf("stream: transactions: %w", err)
+		return nil, fmt.Errorf("kafka: transactions: %w", err)
 	}
 	t := &Transactor{p: p, done: make(chan struct{})}
 	t.wg.Go(func() {
@@ -52,7 +52,7 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 	})
 	if err := p.InitTransactions(ctx); err != nil {
 		t.Close()
-		return nil, fmt.Errorf("stream: transactions: %w", denied(err))
+		return nil, fmt.Errorf("kafka: transactions: %w", denied(err))
 	}
 	return t, nil
 }
@@ -60,11 +60,11 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 // Commit appends records, to partitions by their keys, and commits positions of a member's partitions.
 func (t *Transactor) Commit(ctx context.Context, records []Record, g *Group, at map[TopicPartition]Position) error {
 	if err := t.p.BeginTransaction(); err != nil {
-		return fmt.Errorf("stream: transaction: %w", err)
+		return fmt.Errorf("kafka: transaction: %w", err)
 	}
 	err := t.commit(ctx, records, g, at)
 	if err != nil {
-		return fmt.Errorf("stream: transaction: %w", errors.Join(denied(err), t.p.AbortTransaction(ctx)))
+		return fmt.Errorf("kafka: transaction: %w", errors.Join(denied(err), t.p.AbortTransaction(ctx)))
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ type Journal struct {
 
 // ErrLost says that a journal has another writer now, or that it is not known whether a record
 // is in it. Its former writer drops all that it has in memory, and begins anew.
-var ErrLost = errors.New("stream: the journal belongs to another writer, or a record may be missing")
+var ErrLost = errors.New("kafka: the journal belongs to another writer, or a record may be missing")
 
 // Kinds of journal records: the first byte of their key, which the writer follows.
 const (
@@ -65,7 +65,7 @@ func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.To
 	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.New(time.Now(), 0)}
 	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
 	if err != nil {
-		return nil, fmt.Errorf("stream: claim journal %s[%d]: %w", tp.Topic, tp.Partition, err)
+		return nil, fmt.Errorf("kafka: claim journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	j.next.Store(at + 1)
 	return j, nil
@@ -157,7 +157,7 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.Top
 	// does not lead any more gets none acknowledged.
 	sealed, err := appendOne(ctx, p, tp, journalKey(journalSeal, writer), nil)
 	if err != nil {
-		return fmt.Errorf("stream: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
+		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	_, err = r.ReadUntil(ctx, tp, max(next, from), sealed+1, read)
 	return err

@@ -15,6 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+//nolint:gosec // the password of no server
 const Good = `
 name: rpg # what it is called
 environment: test

@@ -27,5 +27,5 @@
 // is not a pure function, and fails the test.
 //
 // Brokers, partitions, databases and what goes wrong with them are not here: see
-// package platformtest. The package imports pkg/concern and pkg/txn.
+// package platformtest.
 package concerntest
