@@ -149,7 +149,7 @@ func rules() map[string]func(p pkg) []string {
 		},
 		"internal/kafka imports only txn and proto": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if p.name() == "internal/kafka" && !isModel(used) && !withinAny(used, "internal/kafka", "internal/failpoint") {
+				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/txnplan", "internal/txnctx", "internal/kafka", "internal/failpoint") {
 					wrong = append(wrong, used)
 				}
 			}
@@ -272,8 +272,8 @@ func TestRulesBite(t *testing.T) {
 			}
 		}
 	}
-	if len(rules()) != 11 {
-		t.Errorf("%d rules, and 11 are tried here", len(rules()))
+	if len(rules()) != 12 {
+		t.Errorf("%d rules, and 12 are tried here", len(rules()))
 	}
 }
 

@@ -244,7 +244,11 @@ func (c *committer) send(round []*sending) (map[kafka.TopicPartition]int64, erro
 	c.answers.mu.Unlock()
 	lists := make([][]kafka.Record, 0, 3*len(round))
 	for _, s := range round {
-		lists = append(lists, s.batch.changes, s.batch.saved, s.copies)
+		lists = append(lists, s.batch.changes, s.batch.saved)
+	}
+	// One topic after the other: a consumer fetches all its partitions again for as long as records trickle in.
+	for _, s := range round {
+		lists = append(lists, s.copies)
 	}
 	rest := c.bulk.Deliver(c.ctx, lists...)
 	for _, d := range answers {

@@ -278,6 +278,9 @@ func (p *partition) told(parent, key string) {
 // redeliver tells parents that are at hand by now what they were not told.
 func (e *engine) redeliver() {
 	for _, p := range e.order {
+		if len(p.undelivered) == 0 {
+			continue // sorting allocates, even for nothing
+		}
 		for _, parent := range slices.Sorted(maps.Keys(p.undelivered)) {
 			if p.instances[parent] == nil {
 				continue
@@ -295,6 +298,9 @@ func (e *engine) redeliver() {
 func (e *engine) undeliveredParents() []instanceRef {
 	var refs []instanceRef
 	for _, p := range e.order {
+		if len(p.undelivered) == 0 {
+			continue // sorting allocates, even for nothing
+		}
 		for _, parent := range slices.Sorted(maps.Keys(p.undelivered)) {
 			if p.instances[parent] == nil {
 				refs = append(refs, instanceRef{p, parent})

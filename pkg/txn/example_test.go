@@ -100,3 +100,28 @@ func ExampleErrorf() {
 	// Output:
 	// FAILED_PRECONDITION: the purse holds 3, not 5 (field=amount)
 }
+
+// A saga must know how to undo each step that writes.
+func ExampleSaga() {
+	b := txn.Saga()
+	txn.Add(b, move("north").CompensatedBy("MoveBack"))
+	txn.Add(b, move("south"))
+	_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Second), nil)
+	fmt.Println(err)
+	// Output:
+	// INVALID_ARGUMENT: step 1 (place Move): a saga cannot undo it: name a compensation in the option of Move, use CompensatedBy, or say WithoutCompensation
+}
+
+// South moves only if north is in one of the first three partitions. Build checks paths and operators.
+func ExampleSkipWhen() {
+	for _, op := range []string{">=", "=>"} {
+		b := txn.New()
+		north := txn.Add(b, read("north"))
+		txn.SkipWhen(b, txn.Add(b, move("south")), north, "partition", op, 3)
+		_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Second), nil)
+		fmt.Println(err)
+	}
+	// Output:
+	// <nil>
+	// INVALID_ARGUMENT: skip step 1: the condition on rkcy.v1.Participant.partition has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"
+}

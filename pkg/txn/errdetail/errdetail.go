@@ -1,6 +1,3 @@
-// Package errdetail has the keys and values that the platform uses in the details of a txn.Error.
-//
-//	unsure := txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown
 package errdetail
 
 // Keys of Error.Details that the platform itself sets.
