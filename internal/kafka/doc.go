@@ -1,7 +1,7 @@
 // Package kafka is the only place that knows librdkafka. It offers what the
-// platform needs of Kafka: an idempotent Producer, a Journal that one writer at a
-// time appends to, a consumer Group whose partitions start paused, a Reader that
-// reads a partition to its true end, and an Admin. There are no Kafka transactions.
+// platform needs of Kafka: an idempotent Producer, a consumer Group whose partitions start
+// paused, a Reader that reads a partition to its true end, and an Admin. Workers commit with
+// package journal, not with Kafka transactions.
 //
 //	records, err := group.Poll(ctx, 1000, 50*time.Millisecond)
 //	...

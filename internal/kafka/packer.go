@@ -11,7 +11,7 @@ import (
 )
 
 // Owner takes a record without the log, where somebody who reads the partition does. Once it returns nil
-// the record has its effect, and the log gets a copy. An error that is not ErrNotTaken says that it may
+// the record has its effect, and the log gets a copy of its visits. An error that is not ErrNotTaken says that it may
 // have been taken or not.
 type Owner func(ctx context.Context, r Record) error
 

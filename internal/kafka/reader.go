@@ -19,10 +19,10 @@ const (
 // Reader reads partitions outside of any group. It is used by one goroutine.
 type Reader struct {
 	cfg Config
-	// c is for ReadTo, with which admin shares its connections.
+	// c is for reads with an end; admin shares its connections.
 	c     *kafka.Consumer
 	admin *Admin
-	// follower is for Follow, made when it is needed.
+	// follower is for reads without one, made when it is needed.
 	follower *kafka.Consumer
 }
 
@@ -59,6 +59,8 @@ func (r *Reader) open() error {
 // openFollower returns the client for reads without an end.
 func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 	if r.follower == nil {
+		r.Close() // the other client would be idle from now on
+		r.c, r.admin = nil, nil
 		r.follower, err = r.consumer(kafka.ConfigMap{})
 	}
 	return r.follower, err

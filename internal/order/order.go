@@ -59,6 +59,10 @@ func (o *Once) Take(r *kafka.Record) bool {
 	return true
 }
 
+// maxRuns bounds the gaps that are kept open for a writer. Some never close: not all that an edge gives to an
+// owner is copied to the log.
+const maxRuns = 1024
+
 // add reports whether a number is new.
 func (n *numbers) add(number uint64) bool {
 	i := len(n.runs) // the first run behind the number
@@ -80,6 +84,10 @@ func (n *numbers) add(number uint64) bool {
 		n.runs[i].first = number
 	default:
 		n.runs = slices.Insert(n.runs, i, run{number, number})
+	}
+	if len(n.runs) > maxRuns {
+		n.runs[1].first = n.runs[0].first
+		n.runs = n.runs[1:]
 	}
 	return true
 }

@@ -123,3 +123,14 @@ func TestState(t *testing.T) {
 		})
 	}
 }
+
+func TestOnceForgetsOldGaps(t *testing.T) {
+	var o order.Once
+	take := func(n uint64) bool { return o.Take(&kafka.Record{Offset: int64(n), Number: n}) }
+	for n := uint64(2); n <= 10_000; n += 2 {
+		take(n)
+	}
+	if repeat, old, recent := take(2), take(3), take(9_001); repeat || old || !recent {
+		t.Errorf("taken: a repeat %v, an old gap %v, a recent gap %v", repeat, old, recent)
+	}
+}

@@ -163,7 +163,7 @@ func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.Proce
 func (e *engine) marshal(m proto.Message) []byte {
 	raw, err := proto.Marshal(m)
 	if err != nil {
-		panic(fmt.Sprintf("concern: cannot serialize a %T: %v", m, err))
+		panic(fmt.Sprintf("processor: cannot serialize a %T: %v", m, err))
 	}
 	return raw
 }

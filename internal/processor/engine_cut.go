@@ -36,5 +36,5 @@ func (p *partition) noteCut(cut uint64) {
 func (e *engine) position(p *partition, ask *rkcyv1.AskPosition) {
 	before := e.cut
 	e.cutAt(ask.GetCut())
-	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, Cut: before, Held: len(p.holds) > 0}, nil)
+	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, Cut: before, Settled: len(p.holds) == 0}, nil)
 }

@@ -130,7 +130,7 @@ func withTxn(response []byte, t *rkcyv1.Transaction) []byte {
 	out = protowire.AppendVarint(protowire.AppendTag(out, field, protowire.BytesType), uint64(size)) //nolint:gosec // not negative
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(out, t)
 	if err != nil {
-		panic(fmt.Sprintf("concern: cannot serialize a transaction: %v", err)) // it was decoded
+		panic(fmt.Sprintf("processor: cannot serialize a transaction: %v", err)) // it was decoded
 	}
 	return out
 }

@@ -300,7 +300,7 @@ func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
 		if x := s.txns[id]; x.answers > 0 && x.answered < ask.clock {
 			s.fail("position %d lacks a change of %v, which was answered before", i+1, id)
 		}
-		if c.GetCut() <= uint64(i) && (!ask.answer.GetHeld() || s.heldOff) {
+		if c.GetCut() <= uint64(i) && (ask.answer.GetSettled() || s.heldOff) {
 			s.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
 		}
 	}

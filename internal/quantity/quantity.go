@@ -9,6 +9,7 @@ import (
 	"time"
 )
 
+// Day is the unit d.
 const Day = 24 * time.Hour
 
 // Forever is a duration without an end.

@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// catchUpTimeout is how long a read waits for the database, and freshPause how long between two looks.
+	// catchUpTimeout is how long a read waits for the database, and pollInterval how long between two looks.
 	catchUpTimeout = 10 * time.Second
 	pollInterval   = 10 * time.Millisecond
 	// knownTxns is how many transactions are remembered that the database has.

@@ -93,6 +93,7 @@ func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres
 	return f.Target.Read(ctx, nil, nil, fn)
 }
 
+// ErrNoDatabase is the error of a query without a Target.
 func ErrNoDatabase() error {
 	return txn.Errorf(errcode.Unimplemented, "this edge does not know the address of the primary storage target; write it into the platform file")
 }
@@ -137,7 +138,7 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 		latest := cut
 		for p, end := range ends {
 			latest = max(latest, end.GetCut())
-			if end.GetHeld() {
+			if !end.GetSettled() {
 				held = append(held, p)
 			}
 		}
@@ -200,6 +201,9 @@ func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicP
 		}
 		if err := reader.FollowMany(ctx, from, until, take); err != nil {
 			return nil, err
+		}
+		for tp, end := range until { // also past records that were deleted
+			tails[tp].read.Next = max(tails[tp].read.Next, end)
 		}
 	}
 	return nil, txn.Errorf(errcode.Unavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())

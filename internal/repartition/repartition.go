@@ -89,6 +89,7 @@ func (r *Change) Assigned(tps []kafka.TopicPartition) {
 // Revoked implements kafka.Listener.
 func (r *Change) Revoked([]kafka.TopicPartition, bool) { clear(r.owned) }
 
+// Run opens, applies and closes the change.
 func (r *Change) Run(ctx context.Context) (*Result, error) {
 	if err := r.Open(ctx); err != nil {
 		return nil, err
@@ -108,6 +109,7 @@ func (r *Change) Open(ctx context.Context) (err error) {
 	return err
 }
 
+// Close ends the connections of Open.
 func (r *Change) Close() {
 	r.producer.Close()
 	r.admin.Close()

@@ -112,6 +112,7 @@ func (n Names) PlatformTopic() string { return n.topic(ReservedConcern, KindPlat
 // ConfigTopic returns the topic of the instances of config Concerns.
 func (n Names) ConfigTopic() string { return n.topic(ReservedConcern, KindConfig) }
 
+// Prefix is how all topics and groups of the platform begin, without the dot.
 func (n Names) Prefix() string { return "rkcy." + n.Platform + "." + n.Environment }
 
 // ProcessGroup returns the consumer group of the processors.

@@ -26,6 +26,7 @@ func WithRequest(ctx context.Context, method, caller string) context.Context {
 	return context.WithValue(ctx, requestInContext{}, asked{method, caller})
 }
 
+// NoteRequest writes the method and the caller of WithRequest into a transaction.
 func NoteRequest(ctx context.Context, t *rkcyv1.Transaction) {
 	if r, ok := ctx.Value(requestInContext{}).(asked); ok {
 		t.Request, t.Caller = r.method, r.caller

@@ -112,6 +112,7 @@ func mutableParentOf(m protoreflect.Message, path string) protoreflect.Message {
 	return m
 }
 
+// SameType reports whether one field can be copied to another. A nil field stands for its whole message.
 func SameType(
 	srcMsg protoreflect.MessageDescriptor, src protoreflect.FieldDescriptor,
 	dstMsg protoreflect.MessageDescriptor, dst protoreflect.FieldDescriptor,
@@ -155,6 +156,7 @@ func sameScalar(a, b protoreflect.FieldDescriptor) bool {
 	return true
 }
 
+// DescribeField names a field for an error message, or the message if fd is nil.
 func DescribeField(md protoreflect.MessageDescriptor, fd protoreflect.FieldDescriptor) string {
 	switch {
 	case md == nil:

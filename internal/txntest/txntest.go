@@ -9,6 +9,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// NewVisit returns an empty result.
 func NewVisit() *rkcyv1.Visit { return &rkcyv1.Visit{} }
 
 // VisitStep has a nested message both as payload and as result.
@@ -16,10 +17,12 @@ func VisitStep(key string) txn.TypedStep[*rkcyv1.Visit] {
 	return txn.NewStep("thing", key, "Do", rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{}, NewVisit)
 }
 
+// Build builds a transaction with fixed times.
 func Build(b *txn.Builder) (*rkcyv1.Transaction, error) {
 	return b.Build(txn.NewID(), time.UnixMilli(1000), time.UnixMilli(2000), nil)
 }
 
+// OneTopic is a router for the Concern "thing".
 type OneTopic struct{}
 
 func (OneTopic) Route(concern, _ string) (string, int32, error) {
@@ -31,6 +34,7 @@ func (OneTopic) Route(concern, _ string) (string, int32, error) {
 
 func (OneTopic) IdempotencyHome() string { return "thing" }
 
+// Thing returns a step that writes.
 func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {
 	return txn.NewStep("thing", key, command, rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{Attempt: 1}, func() *rkcyv1.Visit { return &rkcyv1.Visit{} })
 }

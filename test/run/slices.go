@@ -67,7 +67,7 @@ var lessGC = []string{"GOGC=400"}
 // all is everything, in parts of some minutes. Continuous integration runs one of
 // them each time.
 var all = []slice{
-	{"race-core", "transactions, Concerns, storage and streams, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/kafka/...")},
+	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
 	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},

@@ -144,7 +144,7 @@ func (t *track) undo(e *entry, down int) (out []*edgev1.TransactionEvent) {
 func (t *track) step(i int, r *rkcyv1.StepResult) *edgev1.EventStep {
 	s := t.steps[i]
 	out := &edgev1.EventStep{
-		Index: uint32(i), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), //nolint:gosec // < txn.MaxSteps
+		Index: uint32(i), Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), //nolint:gosec // < txnplan.MaxSteps
 		Version: r.GetVersion(), Skipped: r.GetSkipped(),
 	}
 	if name := t.resultType(s.GetConcern(), s.GetCommand()); r != nil && t.results && name != "" && !r.GetSkipped() {

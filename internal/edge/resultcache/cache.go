@@ -51,6 +51,7 @@ type endedAt struct {
 	time time.Time
 }
 
+// New returns a cache that keeps up to most bytes in memory.
 func New(now func() time.Time, most int64) *Cache {
 	return &Cache{
 		now: now, most: most, ended: map[txn.ID][]byte{}, running: newBounded[txn.ID, struct{}](resultsRunning),

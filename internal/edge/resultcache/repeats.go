@@ -60,11 +60,11 @@ const (
 	repeatAge = 12 * time.Hour
 )
 
-// repeats has which transactions took effect for the idempotency keys that this
+// Repeats has which transactions took effect for the idempotency keys that this
 // node's edge has submitted: a repeat is answered with what the first one got,
 // without the log. It is a short cut; the home of a key decides about what is not
 // here. Its methods are safe for concurrent use.
-type repeats struct {
+type Repeats struct {
 	results  *Cache
 	answered func() // is told of a repeat that the log is spared
 
@@ -90,17 +90,18 @@ type repeat struct {
 	at          time.Time
 }
 
-var _ txnclient.Memory = (*repeats)(nil)
+var _ txnclient.Memory = (*Repeats)(nil)
 
-func NewRepeats(r *Cache, answered func()) *repeats {
-	return &repeats{
+// NewRepeats returns an index of r by idempotency key. It calls answered for each hit.
+func NewRepeats(r *Cache, answered func()) *Repeats {
+	return &Repeats{
 		results: r, answered: answered,
 		running: newBounded[txn.ID, claimed](repeatsKept), ended: newBounded[string, repeat](repeatsKept),
 	}
 }
 
 // Of names the platform that keys in the store have to be of.
-func (r *repeats) Of(platform string) {
+func (r *Repeats) Of(platform string) {
 	sum := sha256.Sum256([]byte(platform))
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,7 +109,7 @@ func (r *repeats) Of(platform string) {
 }
 
 // Claimed implements txnclient.Memory.
-func (r *repeats) Claimed(id txn.ID, claim *rkcyv1.Idempotency) {
+func (r *Repeats) Claimed(id txn.ID, claim *rkcyv1.Idempotency) {
 	at := r.results.now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,7 +117,7 @@ func (r *repeats) Claimed(id txn.ID, claim *rkcyv1.Idempotency) {
 }
 
 // Took notes a response, which results have already.
-func (r *repeats) Took(response *rkcyv1.Response) {
+func (r *Repeats) Took(response *rkcyv1.Response) {
 	id, err := protocol.IDFromBytes(response.GetTxnId())
 	if err != nil {
 		return
@@ -136,10 +137,10 @@ func (r *repeats) Took(response *rkcyv1.Response) {
 	}
 }
 
-func (r *repeats) stored(key string) []byte { return append(bytes.Clone(r.platform), key...) }
+func (r *Repeats) stored(key string) []byte { return append(bytes.Clone(r.platform), key...) }
 
 // Repeated implements txnclient.Memory.
-func (r *repeats) Repeated(claim *rkcyv1.Idempotency) *rkcyv1.Response {
+func (r *Repeats) Repeated(claim *rkcyv1.Idempotency) *rkcyv1.Response {
 	found, ok := r.find(claim.GetKey())
 	if !ok || !bytes.Equal(found.fingerprint, claim.GetFingerprint()) || r.results.now().Sub(found.at) > repeatAge {
 		return nil
@@ -152,7 +153,7 @@ func (r *repeats) Repeated(claim *rkcyv1.Idempotency) *rkcyv1.Response {
 	return response
 }
 
-func (r *repeats) find(key string) (found repeat, ok bool) {
+func (r *Repeats) find(key string) (found repeat, ok bool) {
 	r.mu.Lock()
 	found, ok = r.ended.get(key)
 	at := r.stored(key)

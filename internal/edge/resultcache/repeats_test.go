@@ -22,7 +22,7 @@ func TestWhatIsRemembered(t *testing.T) {
 	r := New(func() time.Time { return time.Now().Add(ahead) }, 1<<20)
 	r.store.Store(kept)
 	spared := 0
-	fresh := func(platform string) *repeats {
+	fresh := func(platform string) *Repeats {
 		m := NewRepeats(r, func() { spared++ })
 		if platform != "" {
 			m.Of(platform)

@@ -25,6 +25,7 @@ func (c StoreConfig) store() store.Config {
 	return store.Config{Dir: c.Dir, MaxBytes: c.MaxBytes, MaxAge: c.MaxAge}
 }
 
+// Check reports the faults of the configuration.
 func (c StoreConfig) Check() error {
 	if c.MemoryBytes < 0 {
 		return fmt.Errorf("store: %d bytes in memory", c.MemoryBytes)
@@ -79,6 +80,7 @@ func (r *Cache) kept(id txn.ID) *rkcyv1.Response {
 	return responseOf(raw, id)
 }
 
+// Stats returns the figures of the store on disk, zero without one.
 func (r *Cache) Stats() store.Stats {
 	if s := r.store.Load(); s != nil {
 		return s.Stats()

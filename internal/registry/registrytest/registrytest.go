@@ -15,6 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
+// Good is a valid platform file with many settings.
+//
 //nolint:gosec // the password of no server
 const Good = `
 name: rpg # what it is called
@@ -54,6 +56,7 @@ processor:
   assignment: cooperative
 `
 
+// Broker starts a cluster of n brokers that ends with the test.
 func Broker(t *testing.T, n int) kafka.Config {
 	t.Helper()
 	c, err := kfake.NewCluster(kfake.NumBrokers(n))
@@ -64,6 +67,7 @@ func Broker(t *testing.T, n int) kafka.Config {
 	return kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
 }
 
+// Parse reads a platform file that must be valid.
 func Parse(t *testing.T, text string) platformfile.Config {
 	t.Helper()
 	c, err := platformfile.Parse([]byte(text), "test.yaml")
@@ -73,8 +77,10 @@ func Parse(t *testing.T, text string) platformfile.Config {
 	return c
 }
 
+// Small is a platform file with one Concern.
 const Small = "name: rpg\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
 
+// Update applies a platform file.
 func Update(t *testing.T, log kafka.Config, text string) (*rollout.Update, *rkcyv1.PlatformVersion) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -3257,8 +3257,8 @@ type Response struct {
 	Changes   uint64       `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
 	// The last cut that the worker knew; of an AskPosition, before that came.
 	Cut uint64 `protobuf:"varint,9,opt,name=cut,proto3" json:"cut,omitempty"`
-	// Of an AskPosition: transactions hold instances of the partition, so more changes from before the cut may follow.
-	Held bool `protobuf:"varint,10,opt,name=held,proto3" json:"held,omitempty"`
+	// Of an AskPosition: the partition has no holds, so no more changes from before the cut can follow.
+	Settled bool `protobuf:"varint,10,opt,name=settled,proto3" json:"settled,omitempty"`
 	// The Transaction, serialized, for the history of ended ones. Only the record in the
 	// topic has it, not what an edge is told directly.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
@@ -3361,9 +3361,9 @@ func (x *Response) GetCut() uint64 {
 	return 0
 }
 
-func (x *Response) GetHeld() bool {
+func (x *Response) GetSettled() bool {
 	if x != nil {
-		return x.Held
+		return x.Settled
 	}
 	return false
 }
@@ -3940,7 +3940,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cutB\x06\n" +
 	"\x04kind\"\x1d\n" +
 	"\x03Cut\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"\xef\x02\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\"\xf5\x02\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -3950,9 +3950,9 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0foriginal_txn_id\x18\x06 \x01(\fR\roriginalTxnId\x122\n" +
 	"\tpartition\x18\a \x01(\v2\x14.rkcy.v1.ParticipantR\tpartition\x12\x18\n" +
 	"\achanges\x18\b \x01(\x04R\achanges\x12\x10\n" +
-	"\x03cut\x18\t \x01(\x04R\x03cut\x12\x12\n" +
-	"\x04held\x18\n" +
-	" \x01(\bR\x04held\x12\x10\n" +
+	"\x03cut\x18\t \x01(\x04R\x03cut\x12\x18\n" +
+	"\asettled\x18\n" +
+	" \x01(\bR\asettled\x12\x10\n" +
 	"\x03txn\x18\x0f \x01(\fR\x03txn\x12\x19\n" +
 	"\bended_ms\x18\x10 \x01(\x03R\aendedMs\"\xfe\x02\n" +
 	"\vQuarantined\x12\x14\n" +
