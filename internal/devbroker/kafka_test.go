@@ -118,9 +118,10 @@ func TestKafkaKeepsDataOverKillAndRestart(t *testing.T) {
 	}
 
 	mustNot(t, k.Close())
-	mustNot(t, k.Close())                   // again does no harm
-	k, err = devbroker.StartKafka(ctx, cfg) // other ports
+	mustNot(t, k.Close())                        // again does no harm
+	again, err := devbroker.StartKafka(ctx, cfg) // other ports
 	mustNot(t, err)
+	k = again
 	defer func() { mustNot(t, k.Close()) }()
 	if got := strings.Join(read(ctx, t, k.Bootstrap(), "kept"), " "); got != "one two" {
 		t.Errorf("read %q", got)

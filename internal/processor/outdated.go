@@ -45,6 +45,9 @@ func (w *worker) follow(ctx context.Context) {
 		if err == nil {
 			mark = now
 			w.mu.Lock()
+			if w.foreign == nil {
+				w.foreign = map[string][]string{}
+			}
 			for name, some := range keys {
 				w.foreign[name] = append(w.foreign[name], some...)
 			}
@@ -65,10 +68,7 @@ func (w *worker) follow(ctx context.Context) {
 func (w *worker) takeChanged() {
 	w.mu.Lock()
 	keys, all := w.foreign, w.foreignAll
-	if len(keys) > 0 {
-		w.foreign = map[string][]string{}
-	}
-	w.foreignAll = false
+	w.foreign, w.foreignAll = nil, false
 	w.mu.Unlock()
 	for _, p := range w.engine.order {
 		if all && p.concern.commands.def.Keep != nil {

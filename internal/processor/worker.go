@@ -121,7 +121,7 @@ func newWorker(p *Processor, index int) *worker {
 		p: p, cfg: p.cfg, index: index,
 		restoring: map[kafka.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
 		watermarks: map[kafka.TopicPartition]uint64{}, notes: map[kafka.TopicPartition]kafka.Position{},
-		released: map[kafka.TopicPartition]kafka.Position{}, foreign: map[string][]string{},
+		released: map[kafka.TopicPartition]kafka.Position{},
 		assigned: make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan *submission, 256),
 		called: make(chan *called, 256), calls: map[kafka.TopicPartition]callScope{},
 	}
