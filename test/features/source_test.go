@@ -46,9 +46,9 @@ func TestSource(t *testing.T) {
 	if _, err := o.Pause(t.Context(), characters); err != nil {
 		t.Fatal(err)
 	}
-	for range 400 {
-		pay("c1", 1)
-		pay("c2", 2)
+	for i := range 400 { // records with the same key are used one after another, so there are several keys
+		p.Send("bank.wages", fmt.Sprint("a", i%10), []byte(`{"id": "c1", "currency": {"gold": 1}}`))
+		p.Send("bank.wages", fmt.Sprint("b", i%10), []byte(`{"id": "c2", "currency": {"gold": 2}}`))
 	}
 	if _, err := o.Resume(t.Context(), characters); err != nil {
 		t.Fatal(err)

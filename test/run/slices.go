@@ -142,6 +142,9 @@ func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
 		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
+	if s.name == "race-programs" { // its tests compile programs and start brokers, which starve among six packages
+		return 1, 3
+	}
 	return 2, 3
 }
 
