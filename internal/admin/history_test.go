@@ -55,3 +55,26 @@ func TestFeedWithin(t *testing.T) {
 		}
 	}
 }
+
+// The lag of a target counts changes, however many share an offset.
+func TestLagOfPacks(t *testing.T) {
+	l := newLab(t)
+	written := 0
+	for _, changes := range []int{30, 3*countLimit + 30} {
+		var records []kafka.Record
+		for ; written < changes; written++ {
+			records = append(records, kafka.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Number: uint64(written + 1)})
+		}
+		if _, err := l.producer.Deliver(t.Context(), kafka.PackChanges(records)).Wait(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		status, err := l.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+		lag := int64(0)
+		for _, s := range status.GetStorage() {
+			lag += s.GetLag()
+		}
+		if err != nil || lag != int64(changes) {
+			t.Errorf("%d changes: a lag of %d, %v", changes, lag, err)
+		}
+	}
+}

@@ -152,6 +152,9 @@ type positions struct {
 	// counted is how many records a group has before it, where there are
 	// not too many to count.
 	counted map[string]map[kafka.TopicPartition]int64
+	// numbers has the last change that a target or a consumer has, newest the last one in the log.
+	numbers map[string]map[kafka.TopicPartition]uint64
+	newest  map[kafka.TopicPartition]uint64
 }
 
 // measure asks for all of it in as few requests as it can be: each takes a round
@@ -192,15 +195,16 @@ func (l *looker) measure(ctx context.Context) error {
 	}
 	all = append(all, of[names.ProcessGroup()]...)
 	l.at.committed, l.at.faults = map[string]map[kafka.TopicPartition]int64{}, map[string][]string{}
+	l.at.numbers, l.at.newest = map[string]map[kafka.TopicPartition]uint64{}, map[kafka.TopicPartition]uint64{}
 	var err error
 	if l.at.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
 		return unavailable(err)
 	}
 	for group, tps := range of {
-		if !consumers[group] {
-			l.at.committed[group], err = l.admin.GroupOffsets(ctx, group, tps)
+		if isConsumer, readsChanges := consumers[group]; readsChanges {
+			err = l.askReader(ctx, group, tps, isConsumer)
 		} else {
-			err = l.askConsumer(ctx, group, tps)
+			l.at.committed[group], err = l.admin.GroupOffsets(ctx, group, tps)
 		}
 		if err != nil {
 			return unavailable(err)
@@ -219,16 +223,22 @@ func (l *looker) measure(ctx context.Context) error {
 	return l.count(ctx)
 }
 
-// askConsumer finds out how far a consumer has read, and what it has not dealt with.
-func (l *looker) askConsumer(ctx context.Context, group string, tps []kafka.TopicPartition) error {
+// askReader finds out how far a target or a consumer has read, and what a consumer has not dealt with.
+func (l *looker) askReader(ctx context.Context, group string, tps []kafka.TopicPartition, isConsumer bool) error {
 	at, err := l.admin.GroupPositions(ctx, group, tps)
 	if err != nil {
 		return err
 	}
-	l.at.committed[group] = map[kafka.TopicPartition]int64{}
+	l.at.committed[group], l.at.numbers[group] = map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]uint64{}
 	for _, tp := range tps {
-		note, _ := consumer.ParseNote(at[tp].Note)
+		note := consumer.Note{Number: at[tp].Watermark().Number}
+		if isConsumer {
+			note, _ = consumer.ParseNote(at[tp].Note)
+		}
 		l.at.committed[group][tp] = max(at[tp].Offset, note.Next)
+		if at[tp].Note != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes
+			l.at.numbers[group][tp] = note.Number
+		}
 		if fault := note.Fault(); fault != "" {
 			l.at.faults[group] = append(l.at.faults[group], fault)
 		}
@@ -289,9 +299,12 @@ func partitionsOf(topic string, n int32) []kafka.TopicPartition {
 }
 
 // lag returns how many records a group has before it, or, if there
-// are too many to count, how many offsets.
+// are too many to count, an estimate: by the numbers of changes, else by offsets.
 func (l *looker) lag(group string, tp kafka.TopicPartition) (n int64, exact bool) {
 	if n := l.at.end[tp] - l.position(group, tp); n > countLimit {
+		if has, known := l.at.numbers[group][tp]; known {
+			n = max(n, int64(l.at.newest[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
+		}
 		return n, false
 	}
 	return l.at.counted[group][tp], true
@@ -311,6 +324,9 @@ func (l *looker) count(ctx context.Context) error {
 		l.at.counted[group] = map[kafka.TopicPartition]int64{}
 		for tp := range tps {
 			at, end := l.position(group, tp), l.at.end[tp]
+			if end-at > countLimit && l.at.numbers[group] != nil {
+				at = end - 1 // for its number
+			}
 			if at >= end || end-at > countLimit {
 				continue
 			}
@@ -327,6 +343,7 @@ func (l *looker) count(ctx context.Context) error {
 	err := l.reader.FollowMany(ctx, from, until, func(batch []kafka.Record) error {
 		for _, r := range batch {
 			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			l.at.newest[tp] = max(l.at.newest[tp], r.Number)
 			for _, group := range asking[tp] {
 				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] {
 					l.at.counted[group][tp]++

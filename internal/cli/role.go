@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
@@ -55,7 +55,7 @@ func (f *roleFlags) add(cmd *cobra.Command, app node.Application) {
 }
 
 func (f *roleFlags) addSession(cmd *cobra.Command) {
-	cmd.Flags().DurationVar(&f.run.session, "session-timeout", kafka.DefaultSessionTimeout, "after how long without a sign of life others take over the partitions of a process")
+	cmd.Flags().DurationVar(&f.run.session, "session-timeout", defaults.SessionTimeout, "after how long without a sign of life others take over the partitions of a process")
 }
 
 func (f *roleFlags) addConcerns(cmd *cobra.Command, app node.Application) {

@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/heap"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/quantity"
@@ -121,7 +121,7 @@ addresses. The first interrupt finishes accepted requests, the second one stops 
 	_ = cmd.RegisterFlagCompletionFunc("runner", cobra.FixedCompletions([]string{runnerRoutine, runnerProcess}, cobra.ShellCompDirectiveNoFileComp))
 	flags.StringVar(&f.readyFile, "ready-file", "", "when everything is running, write all addresses to this file as JSON")
 	flags.StringVar(&f.seedFile, "seed-file", "", "send the requests in this file at the start, one JSON object per line:\n{\"rpc\":\"CreatePlayer\",\"request\":{…}}. Existing instances are not changed")
-	flags.DurationVar(&f.session, "session-timeout", kafka.DefaultSessionTimeout, "after how long without a sign of life others take over the partitions of a process")
+	flags.DurationVar(&f.session, "session-timeout", defaults.SessionTimeout, "after how long without a sign of life others take over the partitions of a process")
 	return cmd
 }
 

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"google.golang.org/protobuf/compiler/protogen"
 )
 
 // derived prints what follows from a change of an instance: what parents are
@@ -24,7 +26,7 @@ func (p *goPrinter) derived() {
 			if n := strconv.Itoa(int(r.field.Desc.Number())); !slices.Contains(numbers, n) {
 				numbers = append(numbers, n)
 			}
-			p.P("Same: func(a, b ", p.message, ") bool { return ", handlerPackage.Ident("Same"), "(a, b, ", strings.Join(numbers, ", "), ") },")
+			p.P("Fields: []", protogen.GoImportPath("google.golang.org/protobuf/encoding/protowire").Ident("Number"), "{", strings.Join(numbers, ", "), "},")
 			p.P("},")
 		}
 		p.P("},")

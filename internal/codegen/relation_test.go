@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/plain"
 	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/relation"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/concern/handler"
 )
 
 func TestRelations(t *testing.T) {
@@ -43,8 +44,7 @@ func TestRelations(t *testing.T) {
 		if key := r.ParentKey(c.child); key != c.key {
 			t.Errorf("%s: the parent of %v is %q, want %q", c.field, c.child, key, c.key)
 		}
-		orphan := c.child.ProtoReflect().New().Interface()
-		if !r.Same(c.child, proto.Clone(c.child)) || r.Same(c.child, orphan) || r.Same(orphan, c.child) {
+		if part := handler.Copy(c.child, r.Fields...); r.ParentKey(part) != c.key || !proto.Equal(r.Copy(part), c.seen) {
 			t.Errorf("%s: what the parent sees of %v is not compared", c.field, c.child)
 		}
 		if seen := r.Copy(c.child); !proto.Equal(seen, c.seen) {

@@ -283,7 +283,7 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 		return 0, Note{}, err
 	}
 	known := written[tp].Watermark()
-	if known.Next <= offset { // what lies between is read and passed over
+	if known.Next < offset { // what lies between is read and passed over
 		return known.Next, Note{Number: known.Number, Next: offset}, nil
 	}
 	// From where the number is known it is followed back.
@@ -294,7 +294,15 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 		return 0, Note{}, err
 	}
 	defer reader.Close()
-	_, err = reader.ReadUntil(ctx, tp, offset, known.Next, func(r kafka.Record) error {
+	ends, err := admin.EndOffsets(ctx, []kafka.TopicPartition{tp})
+	if err != nil {
+		return 0, Note{}, err
+	}
+	// The watermark may lie within the pack at its offset.
+	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r kafka.Record) error {
+		if r.Next() > known.Next {
+			return nil
+		}
 		if n := len(runs) - 1; n >= 0 && runs[n].last+1 == r.Number {
 			runs[n].last++
 		} else {

@@ -27,6 +27,7 @@ type feed struct {
 	topic    string
 	admin    *kafka.Admin
 	producer *kafka.Producer
+	packs    bool
 
 	mu   sync.Mutex
 	got  []string
@@ -68,6 +69,9 @@ func (f *feed) write(changes ...string) {
 			r.Headers = []kafka.Header{{Key: kafka.Again}}
 		}
 		batch = append(batch, r)
+	}
+	if f.packs {
+		batch = kafka.PackChanges(batch)
 	}
 	if _, err := f.producer.Deliver(f.Context(), batch).Wait(f.Context()); err != nil {
 		f.Fatal(err)
@@ -188,7 +192,6 @@ func TestOneFails(t *testing.T) {
 func TestNew(t *testing.T) {
 	f := newFeed(t)
 	f.write("a 1", "a 2", "a 1", "a 2", "a 3 copied")
-	tp := kafka.TopicPartition{Topic: f.topic}
 	time.Sleep(2 * time.Millisecond) // timestamps have ms
 	later := f.config("later")
 	later.All, later.Since = false, time.Now()
@@ -201,17 +204,7 @@ func TestNew(t *testing.T) {
 	f.gets("a 1", "a 2", "b 4")
 	stop()
 	// The database has everything.
-	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.await("the database is noted", func() bool {
-		_, _ = group.Poll(t.Context(), 1, 10*time.Millisecond)
-		return group.Commit(map[kafka.TopicPartition]kafka.Position{tp: kafka.Watermark{Next: 7, Number: 4}.Position()}) == nil
-	})
-	if err := group.Close(); err != nil {
-		t.Fatal(err)
-	}
+	f.written(kafka.Watermark{Next: 7, Number: 4})
 	later.Group += ".2"
 	if err := consumer.Keep(t.Context(), later); err != nil {
 		t.Fatal(err)
@@ -278,4 +271,44 @@ func TestNote(t *testing.T) {
 	if _, err := consumer.ParseNote("7"); err == nil {
 		t.Error("the note of a database is taken for that of a consumer")
 	}
+}
+
+// written notes how far the primary target is.
+func (f *feed) written(at kafka.Watermark) {
+	f.Helper()
+	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.await("the database is noted", func() bool {
+		_, _ = group.Poll(f.Context(), 1, 10*time.Millisecond)
+		return group.Commit(map[kafka.TopicPartition]kafka.Position{{Topic: f.topic}: at.Position()}) == nil
+	})
+	if err := group.Close(); err != nil {
+		f.Fatal(err)
+	}
+}
+
+// Of changes that share an offset, only those that were not dealt with come again.
+func TestPacks(t *testing.T) {
+	f := newFeed(t)
+	f.packs = true
+	f.write("a 1", "b 2", "c 3", "a 4", "b 5", "c 6")
+	f.set("b", "no such address")
+	_, stop := f.run(f.config("mails"))
+	f.gets("a 1", "a 4", "c 3", "c 6")
+	stop()
+	f.set("b", "")
+	time.Sleep(2 * time.Millisecond) // timestamps have ms
+	later := f.config("later")
+	later.All = false
+	f.write("a 7", "b 8", "c 9")
+	_, stop = f.run(f.config("mails"))
+	f.gets("b 2", "b 5", "a 7", "b 8", "c 9")
+	stop()
+	// A new consumer gets all of its first pack, though the database has only a part.
+	f.written(kafka.Watermark{Next: 2, Number: 8})
+	_, stop = f.run(later)
+	f.gets("a 7", "b 8", "c 9")
+	stop()
 }

@@ -12,14 +12,14 @@ import (
 // Note is what a consumer commits with its position, which is the offset of the first change
 // that it has not dealt with. Status and metrics show it, too.
 type Note struct {
-	// Number is that of the change before the position.
+	// Number is that of the change before that one, which may have the same offset.
 	Number uint64 `json:"n"`
 	// Next is behind all that was read, if there are open changes; all others before it were
 	// dealt with.
 	Next int64 `json:"next,omitempty"`
-	// Open has the distances between the offsets of open changes, as varints.
+	// Open has the distances between the numbers of open changes, from Number on, as varints.
 	Open []byte `json:"open,omitempty"`
-	last int64
+	last uint64
 	// Failing is how many instances fail. Key, ID and Error are those of the first.
 	Failing int    `json:"failing,omitempty"`
 	Key     string `json:"key,omitempty"`
@@ -74,21 +74,21 @@ func (n Note) Fault() string {
 	return n.Error
 }
 
-// add adds an open change, by its distance from the position.
-func (n *Note) add(distance int64) {
-	n.Open = binary.AppendUvarint(n.Open, uint64(distance-n.last)) //nolint:gosec // they ascend
-	n.last = distance
+// add adds the next open change.
+func (n *Note) add(number uint64) {
+	n.Open = binary.AppendUvarint(n.Open, number-max(n.last, n.Number))
+	n.last = number
 }
 
-// offsets returns those of open changes.
-func (n Note) offsets(position int64) (out []int64) {
-	for rest := n.Open; len(rest) > 0; {
+// numbers returns those of open changes.
+func (n Note) numbers() (out []uint64) {
+	for number, rest := n.Number, n.Open; len(rest) > 0; {
 		distance, size := binary.Uvarint(rest)
 		if size <= 0 {
 			break
 		}
-		position, rest = position+int64(distance), rest[size:] //nolint:gosec // of offsets
-		out = append(out, position)
+		number, rest = number+distance, rest[size:]
+		out = append(out, number)
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/changewire"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -41,6 +42,7 @@ type partition struct {
 type change struct {
 	*rkcyv1.Change
 	offset int64
+	number uint64 // the same as before if the record has none
 	before uint64 // number of the change before it
 	came   time.Time
 	size   int
@@ -98,7 +100,9 @@ func (p *partition) take(r kafka.Record) {
 	if !p.cursor.take(&r) {
 		return
 	}
-	if c.Change, c.fault = changewire.Unmarshal(r.Value); c.fault != nil {
+	c.number = p.number
+	// A copy, since it may stay open for long, and would keep its whole pack.
+	if c.Change, c.fault = wire.Change(bytes.Clone(r.Value)); c.fault != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {
 		return // what a parent knows of its children
@@ -204,7 +208,7 @@ func (p *partition) look() (offset int64, n Note, oldest time.Time) {
 		if i == 0 {
 			offset, n.Number, n.Next, oldest = c.offset, c.before, p.read, c.came
 		}
-		n.add(c.offset - offset)
+		n.add(c.number)
 		if c.failed == "" {
 			continue
 		}
@@ -220,16 +224,16 @@ type cursor struct {
 	order  kafka.Sequence
 	read   int64  // offset of the next record
 	number uint64 // of the last change that was read
-	// Before until, only the offsets in left were not dealt with when it was read before.
+	// Before until, only the numbers in left were not dealt with when it was read before.
 	until int64
-	left  map[int64]bool
+	left  map[uint64]bool
 }
 
 func newCursor(offset int64, at Note) cursor {
-	c := cursor{read: offset, number: at.Number, until: at.Next, left: map[int64]bool{}}
+	c := cursor{read: offset, number: at.Number, until: at.Next, left: map[uint64]bool{}}
 	c.order.Begin(at.Number)
-	for _, o := range at.offsets(offset) {
-		c.left[o] = true
+	for _, n := range at.numbers() {
+		c.left[n] = true
 	}
 	return c
 }
@@ -239,7 +243,7 @@ func (c *cursor) take(r *kafka.Record) bool {
 	if r.Offset < c.read {
 		return false
 	}
-	c.read = r.Offset + 1
+	c.read = r.Next()
 	if !c.order.Take(r) {
 		return false
 	}
@@ -248,5 +252,5 @@ func (c *cursor) take(r *kafka.Record) bool {
 	}
 	// A copy is in a former generation of the topic, too.
 	copied := slices.ContainsFunc(r.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
-	return !copied && (r.Offset >= c.until || c.left[r.Offset])
+	return !copied && (r.Offset >= c.until || c.left[c.number])
 }

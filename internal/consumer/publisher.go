@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/changewire"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -123,7 +123,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		if part == nil || !part.take(r) {
 			continue
 		}
-		c, err := changewire.Unmarshal(r.Value)
+		c, err := wire.Change(r.Value)
 		if err != nil {
 			return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 		}

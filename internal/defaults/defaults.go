@@ -26,3 +26,7 @@ const (
 	BatchMax    = 1000
 	LoadTimeout = 2 * time.Second
 )
+
+// SessionTimeout is how long a member of a group may be silent before others take
+// over its partitions, where nobody says so.
+const SessionTimeout = 6 * time.Second

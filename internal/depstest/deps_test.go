@@ -113,7 +113,7 @@ func side(name string) string {
 
 // isModel reports whether a package only describes transactions and Concerns. Those need no server, and no cgo.
 func isModel(name string) bool {
-	return name == "pkg/concern" || withinAny(name, "proto", "pkg/txn", "internal/txnplan", "internal/txnctx", "internal/protocol", "internal/txnclient")
+	return name == "pkg/concern" || withinAny(name, "proto", "pkg/txn", "internal/txnplan", "internal/wire", "internal/txnctx", "internal/protocol", "internal/txnclient")
 }
 
 // rules return what is wrong with a package, or nothing.
@@ -149,7 +149,7 @@ func rules() map[string]func(p pkg) []string {
 		},
 		"internal/kafka imports only txn and proto": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/txnplan", "internal/txnctx", "internal/kafka", "internal/failpoint") {
+				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/txnplan", "internal/wire", "internal/txnctx", "internal/kafka", "internal/failpoint", "internal/defaults") {
 					wrong = append(wrong, used)
 				}
 			}

@@ -110,7 +110,7 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 		return err
 	}
 	for until := time.Now().Add(linger); time.Now().Before(until) && len(r.list) < most && r.bytes < mostBytes && ctx.Err() == nil; {
-		records, err := group.Poll(ctx, most, time.Until(until))
+		records, err := group.Poll(ctx, blockEntries, time.Until(until))
 		if err != nil {
 			return err
 		}
@@ -136,7 +136,8 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	for partition, s := range read {
 		r.read[partition] = span{s.next, s.next}
 	}
-	r.list, r.bytes = nil, 0
+	clear(r.list)
+	r.list, r.bytes = r.list[:0], 0
 	// The table says where to go on; by these offsets records are deleted, and people see how far it is.
 	if err := group.CommitOffsets(offsets); err != nil {
 		r.cfg.Logger.Debug("the offsets of the history are not committed", "error", err)

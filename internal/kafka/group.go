@@ -12,6 +12,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -26,10 +27,6 @@ type Listener interface {
 	// already; it can be wrong either way, so let the brokers decide.
 	Revoked(tps []TopicPartition, lost bool)
 }
-
-// DefaultSessionTimeout is how long a member of a group may be silent before others take
-// over its partitions, where nobody says so.
-const DefaultSessionTimeout = 6 * time.Second
 
 // GroupConfig configures a member of a consumer group.
 type GroupConfig struct {
@@ -119,7 +116,7 @@ func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 		return nil, err
 	}
 	if g.SessionTimeout == 0 {
-		g.SessionTimeout = DefaultSessionTimeout
+		g.SessionTimeout = defaults.SessionTimeout
 	}
 	strategy := "roundrobin"
 	if g.Cooperative {

@@ -1,8 +1,11 @@
 package kafka
 
 import (
+	"bytes"
 	"errors"
+	"hash/maphash"
 	"slices"
+	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -22,6 +25,8 @@ const (
 	// alone.
 	packRecords = 512
 	packBytes   = 256 << 10
+	// packedChanges bounds a pack of changes. More would save little, and readers limit their work by offsets.
+	packedChanges = 32
 )
 
 // Field numbers of rkcy.v1.Pack, PackedRecord and PackedHeader.
@@ -30,6 +35,8 @@ const (
 	fieldKey     = protowire.Number(1)
 	fieldValue   = protowire.Number(2)
 	fieldHeaders = protowire.Number(3)
+	fieldNumber  = protowire.Number(4)
+	fieldTime    = protowire.Number(5)
 )
 
 func packable(key, value []byte) bool { return value != nil && len(key)+len(value) <= packBytes/2 }
@@ -48,21 +55,27 @@ func (l *packLoad) add(key, value []byte) bool {
 }
 
 // appendPacked adds a record to the value of a pack.
-func appendPacked(pack, key, value []byte, headers []Header) []byte {
-	size := sizePacked(key, value, headers)
-	pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldRecords, protowire.BytesType), uint64(size)) //nolint:gosec // positive
-	pack = appendBytes(appendBytes(pack, fieldKey, key), fieldValue, value)
-	for _, h := range headers {
+func appendPacked(pack []byte, r *Record) []byte {
+	pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldRecords, protowire.BytesType), uint64(sizePacked(r))) //nolint:gosec // positive
+	pack = appendBytes(appendBytes(pack, fieldKey, r.Key), fieldValue, r.Value)
+	for _, h := range r.Headers {
 		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // positive
 		pack = appendBytes(appendBytes(pack, fieldKey, []byte(h.Key)), fieldValue, h.Value)
+	}
+	if r.Number != 0 {
+		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldNumber, protowire.VarintType), r.Number)
+		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldTime, protowire.VarintType), uint64(r.dated)) //nolint:gosec // the same bits
 	}
 	return pack
 }
 
-func sizePacked(key, value []byte, headers []Header) int {
-	size := sizeBytes(fieldKey, len(key)) + sizeBytes(fieldValue, len(value))
-	for _, h := range headers {
+func sizePacked(r *Record) int {
+	size := sizeBytes(fieldKey, len(r.Key)) + sizeBytes(fieldValue, len(r.Value))
+	for _, h := range r.Headers {
 		size += sizeBytes(fieldHeaders, sizeHeader(h))
+	}
+	if r.Number != 0 {
+		size += 2 + protowire.SizeVarint(r.Number) + protowire.SizeVarint(uint64(r.dated)) //nolint:gosec // the same bits
 	}
 	return size
 }
@@ -81,14 +94,20 @@ func appendBytes(to []byte, field protowire.Number, value []byte) []byte {
 
 var errNotAPack = errors.New("not a pack")
 
-// fields gives fn the fields of a message, all of which are bytes.
+// fields gives fn the fields of a message. All are bytes, but for fieldNumber and fieldTime, whose varints it gets.
 func fields(raw []byte, fn func(field protowire.Number, value []byte) error) error {
 	for len(raw) > 0 {
 		field, kind, n := protowire.ConsumeTag(raw)
-		if n < 0 || kind != protowire.BytesType {
-			return errNotAPack
+		var value []byte
+		m, numeric := -1, field == fieldNumber || field == fieldTime
+		switch {
+		case n < 0:
+		case kind == protowire.BytesType && !numeric:
+			value, m = protowire.ConsumeBytes(raw[n:])
+		case kind == protowire.VarintType && numeric:
+			_, m = protowire.ConsumeVarint(raw[n:])
+			value = raw[n:]
 		}
-		value, m := protowire.ConsumeBytes(raw[n:])
 		if m < 0 {
 			return errNotAPack
 		}
@@ -102,7 +121,9 @@ func fields(raw []byte, fn func(field protowire.Number, value []byte) error) err
 
 // unpack adds the records in a pack, which share its bytes.
 func unpack(to []Record, pack Record) ([]Record, error) {
-	before := len(to)
+	before, n := len(to), 0
+	_ = fields(pack.Value, func(protowire.Number, []byte) error { n++; return nil }) // damage shows below
+	to = slices.Grow(to, min(n, packRecords))
 	err := fields(pack.Value, func(field protowire.Number, value []byte) error {
 		if field != fieldRecords {
 			return nil // of a later version
@@ -138,6 +159,12 @@ func (r *Record) unpackField(field protowire.Number, value []byte) error {
 		r.Key = value
 	case fieldValue:
 		r.Value = value
+	case fieldNumber:
+		r.Number, _ = protowire.ConsumeVarint(value)
+	case fieldTime:
+		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
+			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the same bits
+		}
 	case fieldHeaders:
 		var h Header
 		err := fields(value, func(field protowire.Number, value []byte) error {
@@ -145,7 +172,7 @@ func (r *Record) unpackField(field protowire.Number, value []byte) error {
 			case fieldKey:
 				h.Key = string(value)
 			case fieldValue:
-				h.Value = value
+				h.Value = bytes.Clone(value) // a trace may outlive the pack
 			}
 			return nil
 		})
@@ -194,7 +221,7 @@ func Pack(records []Record) []Record {
 			open[tp] = p
 		}
 		of[i] = p
-		p.size += sizeBytes(fieldRecords, sizePacked(r.Key, r.Value, r.Headers))
+		p.size += sizeBytes(fieldRecords, sizePacked(r))
 	}
 	out := records[:0]
 	for i, r := range records {
@@ -203,14 +230,41 @@ func Pack(records []Record) []Record {
 			out = append(out, r)
 			continue
 		}
-		key, value, headers := r.Key, r.Value, r.Headers
 		if p.value == nil {
 			p.value, p.at = make([]byte, 0, p.size), len(out)
-			r.Key, r.Headers = []byte(packKey), nil
 			out = append(out, r)
+			out[p.at].Key, out[p.at].Headers = []byte(packKey), nil
 		}
-		p.value = appendPacked(p.value, key, value, headers)
+		p.value = appendPacked(p.value, &r)
 		out[p.at].Value = p.value
+	}
+	return out
+}
+
+// PackChanges returns the records of storage topics, those of a partition together and in packs. Each keeps its
+// number and time. No pack has a key twice, so an offset and a key name one change.
+func PackChanges(lists ...[]Record) (out []Record) {
+	keys, seed := map[uint64]bool{}, maphash.MakeSeed()
+	for rest := byPartition(lists); len(rest) > 0; {
+		first, load, size := rest[0], packLoad{}, 0
+		clear(keys)
+		for _, r := range rest[:min(len(rest), packedChanges)] {
+			key := maphash.Bytes(seed, r.Key)
+			if r.Partition != first.Partition || r.Topic != first.Topic || keys[key] || !packable(r.Key, r.Value) || !load.add(r.Key, r.Value) {
+				break
+			}
+			keys[key], size = true, size+sizeBytes(fieldRecords, sizePacked(r))
+		}
+		if load.records < 2 {
+			out, rest = append(out, *first), rest[1:]
+			continue
+		}
+		// With the time of its last change, a search by time misses none.
+		pack := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(packKey), Value: make([]byte, 0, size), dated: rest[load.records-1].dated}
+		for _, r := range rest[:load.records] {
+			pack.Value = appendPacked(pack.Value, r)
+		}
+		out, rest = append(out, pack), rest[load.records:]
 	}
 	return out
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -29,7 +30,7 @@ func TestPack(t *testing.T) {
 	var raw []byte
 	want := &rkcyv1.Pack{}
 	for _, r := range in {
-		raw = appendPacked(raw, r.Key, r.Value, r.Headers)
+		raw = appendPacked(raw, &r)
 		one := &rkcyv1.PackedRecord{Key: r.Key, Value: r.Value}
 		for _, h := range r.Headers {
 			one.Headers = append(one.Headers, &rkcyv1.PackedHeader{Key: h.Key, Value: h.Value})
@@ -121,8 +122,8 @@ func TestPacked(t *testing.T) {
 // Whatever a pack has in it, nothing panics, and what is read reads the same again.
 func FuzzUnpack(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(appendPacked(nil, []byte("k"), []byte("v"), []Header{{"h", []byte("x")}}))
-	f.Add(appendPacked(appendPacked(nil, nil, nil, nil), []byte("k"), bytes.Repeat([]byte("v"), 200), nil))
+	f.Add(appendPacked(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Number: 300, dated: 5}))
+	f.Add(appendPacked(appendPacked(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		first := Record{Topic: "a"}
 		out, err := unpack([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
@@ -137,11 +138,47 @@ func FuzzUnpack(f *testing.F) {
 		}
 		var again []byte
 		for _, r := range out[1:] {
-			again = appendPacked(again, r.Key, r.Value, r.Headers)
+			again = appendPacked(again, &r)
 		}
 		got, err := unpack(nil, Record{Topic: "t", Offset: 7, Value: again})
 		if err != nil || !sameRecords(got, out[1:]) {
 			t.Errorf("%v, then %v, %v", out[1:], got, err)
 		}
 	})
+}
+
+// Changes keep their order, numbers and times, and other programs can read them as the protocol says.
+func TestPackChanges(t *testing.T) {
+	var in []Record
+	for i, key := range strings.Fields("a b c a a LARGE d e") {
+		r := Record{Topic: "t", Key: []byte(key), Value: []byte("v"), Number: uint64(i + 1), dated: int64(101 + i)}
+		if key == "LARGE" {
+			r.Value = make([]byte, packBytes)
+		}
+		in = append(in, r)
+	}
+	var other []Record
+	for i := range packedChanges + 2 {
+		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Number: uint64(i + 1), dated: int64(101 + i)})
+	}
+	var sizes []int
+	want := slices.Concat(in, other)
+	for _, r := range PackChanges(in[:2], other, in[2:]) {
+		r.Time = time.UnixMilli(r.dated)
+		list, pack := r.Unpack(), &rkcyv1.Pack{}
+		for i, got := range list {
+			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Number != w.Number || got.Time.UnixMilli() != w.dated || got.Time.After(r.Time) {
+				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Number, got.Time.UnixMilli(), w.Key)
+			}
+		}
+		if len(list) > 1 {
+			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetNumber() != want[1].Number || pack.GetRecords()[1].GetTimeMs() != want[1].dated {
+				t.Errorf("protobuf reads %v, %v", pack, err)
+			}
+		}
+		sizes, want = append(sizes, len(list)), want[len(list):]
+	}
+	if !slices.Equal(sizes, []int{3, 1, 1, 1, 2, packedChanges, 2}) {
+		t.Errorf("records of %v changes", sizes)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,8 +20,6 @@ type Owner func(ctx context.Context, r Record) error
 var ErrNotTaken = errors.New("kafka: the record belongs into the log")
 
 const (
-	// ownerRecords is how many records an owner gets at once. More share their cost in the log.
-	ownerRecords = 32
 	// ownerPause is how long the log is used after an owner has not answered.
 	ownerPause = time.Second
 	// laneLife is how long a lane writes under one number. Who reads it forgets that much later.
@@ -47,7 +46,8 @@ type Packer struct {
 // lane is what is sent to one partition, a record at a time.
 type lane struct {
 	busy    bool
-	waiting []*letter
+	waiting []*parcel
+	size    int // of the last one
 	// writer and number are those of the last record that an owner was asked to take.
 	writer, number uint64
 	paused         time.Time // until when no owner is asked
@@ -55,9 +55,29 @@ type lane struct {
 	id, serial uint64
 }
 
-type letter struct {
+// parcel is a record that waits for its lane: one request, or a pack of several.
+type parcel struct {
 	Record
-	report chan error
+	load packLoad
+	done chan struct{}
+	err  error
+}
+
+// add puts a request into the last parcel, or into a new one if that is full, and returns it.
+func (l *lane) add(r *Record) *parcel {
+	if n := len(l.waiting); n > 0 && l.waiting[n-1].load.add(r.Key, r.Value) {
+		w := l.waiting[n-1]
+		if w.load.records == 2 {
+			w.Value = appendPacked(make([]byte, 0, min(l.size+l.size/4, packBytes)), &w.Record)
+			w.Key, w.Headers = []byte(packKey), nil
+		}
+		w.Value = appendPacked(w.Value, r)
+		return w
+	}
+	w := &parcel{Record: *r, done: make(chan struct{})}
+	w.load.add(r.Key, r.Value)
+	l.waiting = append(l.waiting, w)
+	return w
 }
 
 // NewPacker returns a Packer. It does not fail while the brokers are away. Records go to owner first,
@@ -83,16 +103,15 @@ func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, v
 		l = &lane{}
 		p.lanes[tp] = l
 	}
-	w := &letter{r, make(chan error, 1)}
-	l.waiting = append(l.waiting, w)
+	w := l.add(&r)
 	if !l.busy {
 		l.busy = true
 		p.wg.Go(func() { p.drain(l) })
 	}
 	p.mu.Unlock()
 	select {
-	case err := <-w.report:
-		return err
+	case <-w.done:
+		return w.err
 	case <-ctx.Done():
 		return sendError(ctx, topic, ctx.Err())
 	}
@@ -104,31 +123,23 @@ func (p *Packer) drain(l *lane) {
 	runtime.Gosched()
 	for {
 		p.mu.Lock()
-		letters := l.take()
-		l.busy = len(letters) > 0
-		p.mu.Unlock()
-		if len(letters) == 0 {
+		if l.busy = len(l.waiting) > 0; !l.busy {
+			p.mu.Unlock()
 			return
 		}
-		r := letters[0].Record
-		if len(letters) > 1 {
-			r.Key, r.Value, r.Headers = []byte(packKey), nil, nil
-			for _, w := range letters {
-				r.Value = appendPacked(r.Value, w.Key, w.Value, w.Headers)
-			}
-		}
-		err := p.send(l, r, len(letters))
-		for _, w := range letters {
-			w.report <- err
-		}
+		w := l.waiting[0]
+		l.waiting, l.size = slices.Delete(l.waiting, 0, 1), len(w.Value)
+		p.mu.Unlock()
+		w.err = p.send(l, w.Record)
+		close(w.done)
 	}
 }
 
-// send gives a record, in which n share one, to its owner, or appends it. If nobody knows whether the
+// send gives a record to its owner, or appends it. If nobody knows whether the
 // owner has taken it, the log gets it with the same number, and whoever reads it drops what comes again.
-func (p *Packer) send(l *lane, r Record, n int) error {
+func (p *Packer) send(l *lane, r Record) error {
 	ctx := context.Background() // for SendTimeout at most
-	if p.owner != nil && n <= ownerRecords && len(r.Value) <= packBytes && time.Now().After(l.paused) {
+	if p.owner != nil && len(r.Value) <= packBytes && time.Now().After(l.paused) {
 		if time.Since(writerid.Time(l.writer)) > laneLife {
 			l.writer, l.number = writerid.New(time.Now(), 1), 0
 		}
@@ -159,18 +170,6 @@ func (l *lane) stamp(r Record) Record {
 	l.serial++
 	r.Writer, r.Number, r.Lane, r.Serial = 0, 0, l.id, l.serial
 	return r
-}
-
-// take returns as many letters as may share a record.
-func (l *lane) take() []*letter {
-	n := 0
-	for load := (packLoad{}); n < len(l.waiting) && load.add(l.waiting[n].Key, l.waiting[n].Value); n++ {
-	}
-	letters := l.waiting[:n:n]
-	if l.waiting = l.waiting[n:]; len(l.waiting) == 0 {
-		l.waiting = nil
-	}
-	return letters
 }
 
 // Close waits up to 5 s for what is under way, and gives up the rest.

@@ -59,8 +59,7 @@ func (r *Reader) open() error {
 // openFollower returns the client for reads without an end.
 func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 	if r.follower == nil {
-		r.Close() // the other client would be idle from now on
-		r.c, r.admin = nil, nil
+		r.closeBounded() // it would be idle from now on
 		r.follower, err = r.consumer(kafka.ConfigMap{})
 	}
 	return r.follower, err
@@ -216,15 +215,24 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 
 // Close ends the reader.
 func (r *Reader) Close() {
+	r.closeBounded()
+	r.closeClient(r.follower)
+}
+
+// closeBounded closes the client for reads with an end.
+func (r *Reader) closeBounded() {
 	if r.admin != nil {
 		r.admin.a.Close()
 	}
-	for _, c := range []*kafka.Consumer{r.c, r.follower} {
-		if c == nil {
-			continue
-		}
-		if err := c.Close(); err != nil {
-			r.cfg.Logger.Debug("reader did not close cleanly", "error", err)
-		}
+	r.closeClient(r.c)
+	r.c, r.admin = nil, nil
+}
+
+func (r *Reader) closeClient(c *kafka.Consumer) {
+	if c == nil {
+		return
+	}
+	if err := c.Close(); err != nil {
+		r.cfg.Logger.Debug("reader did not close cleanly", "error", err)
 	}
 }

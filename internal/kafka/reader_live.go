@@ -30,10 +30,12 @@ func (c Config) Live(ctx context.Context, from, until map[TopicPartition]int64, 
 	return r.readMany(ctx, from, until, 0, fn)
 }
 
-// FollowMany is Live for whoever has time: it gathers records for a moment before it gives
-// them on.
+// FollowMany is Live with the clients of r. Without until, it gathers records for a moment before it gives them on.
 func (r *Reader) FollowMany(ctx context.Context, from, until map[TopicPartition]int64, fn func([]Record) error) error {
-	return r.readMany(ctx, from, until, manyWait, fn)
+	if until != nil {
+		return r.readMany(ctx, from, until, 0, fn)
+	}
+	return r.readMany(ctx, from, nil, manyWait, fn)
 }
 
 // reading is a read of several partitions by one consumer.

@@ -147,9 +147,9 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 	return problems, nil
 }
 
-// maxFeed is how many records of a partition of the change feed are read for one answer:
+// maxFeed is how many offsets of a partition of the change feed, each with up to 32 changes, are read for one answer:
 // pages ask again and again. The command line reads all.
-const maxFeed = 200_000
+const maxFeed = 50_000
 
 // startAdmin makes the services of operators answer.
 func (n *Node) startAdmin(router *topology.Router) {

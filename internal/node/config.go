@@ -10,6 +10,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/platformfile"
@@ -74,7 +75,7 @@ type Config struct {
 // WithDefaults returns the configuration with zero values replaced.
 func (c Config) WithDefaults() Config {
 	if c.SessionTimeout == 0 {
-		c.SessionTimeout = kafka.DefaultSessionTimeout
+		c.SessionTimeout = defaults.SessionTimeout
 	}
 	if c.StartTimeout == 0 {
 		c.StartTimeout = 15 * time.Second
@@ -99,7 +100,7 @@ func (c Config) Validate() error {
 	faults := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
 	faults = append(faults, c.Cluster.check(), c.Store.Check())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
-		faults = append(faults, fmt.Errorf("a session timeout of %v is not possible; it is more than 0 and an hour at most, and %v is usual", c.SessionTimeout, kafka.DefaultSessionTimeout))
+		faults = append(faults, fmt.Errorf("a session timeout of %v is not possible; it is more than 0 and an hour at most, and %v is usual", c.SessionTimeout, defaults.SessionTimeout))
 	}
 	if c.Roles == (Roles{}) {
 		faults = append(faults, errors.New("no role to run"))

@@ -2,9 +2,10 @@ package node
 
 import (
 	"context"
-	"errors"
+	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -19,6 +20,8 @@ const submitWait = time.Second
 type submits struct {
 	node   *Node
 	client *txnclient.Client
+	// others is nil without a tunnel.
+	others *tunnel.Submitter
 }
 
 // take implements kafka.Owner.
@@ -26,8 +29,8 @@ func (s *submits) take(ctx context.Context, r kafka.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, submitWait)
 	defer cancel()
 	if p := s.node.processors.get(); p != nil {
-		answers, err := p.Submit(ctx, s.node.presence.edge, r)
-		if !errors.Is(err, kafka.ErrNotTaken) {
+		answers, refused, err := p.Submit(ctx, s.node.presence.edge, r)
+		if err != nil || !refused[0] {
 			for _, a := range answers {
 				s.deliver(a)
 			}
@@ -35,14 +38,14 @@ func (s *submits) take(ctx context.Context, r kafka.Record) error {
 		}
 	}
 	g := s.node.gossip
-	if g == nil || g.client == nil {
+	if s.others == nil {
 		return kafka.ErrNotTaken
 	}
 	owner, _, ok := g.cluster.Owner(r.Topic, r.Partition)
 	if !ok || owner.Tunnel == "" || owner.ID == g.cluster.Self().ID {
 		return kafka.ErrNotTaken
 	}
-	refused, err := g.client.Submit(ctx, owner.ID, SubmitRequest(s.node.presence.edge, r), s.deliver)
+	refused, err := s.others.Submit(owner.ID, TunnelRecord(r))
 	if refused {
 		return kafka.ErrNotTaken
 	}
@@ -55,11 +58,9 @@ func (s *submits) deliver(answer []byte) {
 	}
 }
 
-// SubmitRequest returns what another node is asked to take a record with.
-func SubmitRequest(edge uint64, r kafka.Record) *edgev1.TunnelSubmitRequest {
-	in := &edgev1.TunnelSubmitRequest{
-		Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Number, Edge: edge,
-	}
+// TunnelRecord returns a record as another node is asked to take it.
+func TunnelRecord(r kafka.Record) *edgev1.TunnelRecord {
+	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Number}
 	for _, h := range r.Headers {
 		in.Headers = append(in.Headers, &rkcyv1.PackedHeader{Key: h.Key, Value: h.Value})
 	}
@@ -67,20 +68,19 @@ func SubmitRequest(edge uint64, r kafka.Record) *edgev1.TunnelSubmitRequest {
 }
 
 // Submit implements tunnel.Handler: for this node's processor.
-func (a asked) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused bool, err error) {
+func (a asked) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error) {
 	p := a.node.processors.get()
-	if p == nil || in.GetNumber() == 0 {
-		return nil, true, nil
+	if p == nil {
+		return nil, slices.Repeat([]bool{true}, len(in.GetRecords())), nil
 	}
-	r := kafka.Record{
-		Topic: in.GetTopic(), Partition: in.GetPartition(), Key: in.GetKey(), Value: in.GetValue(), Writer: in.GetWriter(), Number: in.GetNumber(),
+	records := make([]kafka.Record, len(in.GetRecords()))
+	for i, r := range in.GetRecords() {
+		records[i] = kafka.Record{
+			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Number: r.GetNumber(),
+		}
+		for _, h := range r.GetHeaders() {
+			records[i].Headers = append(records[i].Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
+		}
 	}
-	for _, h := range in.GetHeaders() {
-		r.Headers = append(r.Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
-	}
-	answers, err = p.Submit(ctx, in.GetEdge(), r)
-	if errors.Is(err, kafka.ErrNotTaken) {
-		return nil, true, nil
-	}
-	return answers, false, err
+	return p.Submit(ctx, in.GetEdge(), records...)
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/query"
@@ -94,6 +95,9 @@ func keepalive(k *platformv1.Keepalive) edge.KeepaliveConfig {
 func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, parts *sync.WaitGroup) error {
 	slot := int32(n.presence.edge % uint64(router.Config().GetEdgeSlots())) //nolint:gosec // below the number of slots
 	direct := &submits{node: n}
+	if g := n.gossip; g != nil && g.client != nil {
+		direct.others = &tunnel.Submitter{Client: g.client, Edge: n.presence.edge, Wait: submitWait, Deliver: direct.deliver}
+	}
 	producer, err := kafka.NewPacker(n.cfg.log(), direct.take)
 	if err != nil {
 		return fmt.Errorf("edge: %w", err)

@@ -23,11 +23,16 @@ const (
 // A request to a broker costs as much as dozens of records, and is for one partition only. So under steady load, what no
 // caller waits for is sent in rounds: one per roundTime, plus roundTimeEach for each partition in it, up to roundTimeMax.
 // A worker that was idle saves up to roundCredit of that time, and sends at once while it lasts.
+//
+// Large batches mean that callers queue up. Then the CPU is better spent on them: the pause is as long again for
+// every busyBatch answers in a batch. A checkpoint, or roundBytes, ends any pause.
 const (
 	roundTime     = 20 * time.Millisecond
 	roundTimeEach = time.Millisecond
 	roundTimeMax  = 200 * time.Millisecond
 	roundCredit   = time.Second
+	roundBytes    = 16 << 20
+	busyBatch     = 24
 )
 
 // committer writes the batches of a worker to its journal, one after another, and sends what
@@ -191,20 +196,48 @@ func (c *committer) sendAnswers() {
 	q.sent, q.unsent = append(q.sent, c.fast.Deliver(c.ctx, q.unsent)), nil
 }
 
+// gather returns the batches of the next round: all that are answered until a time, and at least one.
+// It returns nil if the committer ends.
+func (c *committer) gather(until time.Time) (round []*sending) {
+	var due <-chan time.Time
+	var bytes int64
+	for over := false; !over || len(c.arriving) > 0; {
+		select {
+		case s := <-c.arriving:
+			round, bytes = append(round, s), bytes+s.bytes
+			// A checkpoint ends its round: it names the offsets that its own records got.
+			if len(s.batch.positions) > 0 || bytes >= roundBytes {
+				return round
+			}
+			if due == nil {
+				due = time.After(time.Until(until))
+			}
+		case <-due:
+			over = true
+		case <-c.ctx.Done():
+			return nil
+		}
+	}
+	return round
+}
+
+// roundPause returns how long the next round waits after one that went to a number of partitions.
+func roundPause(round []*sending, partitions int) time.Duration {
+	answers := 0
+	for _, s := range round {
+		answers += len(s.batch.replies)
+	}
+	pause := min(roundTime+time.Duration(partitions)*roundTimeEach, roundTimeMax)
+	return min(pause+pause*time.Duration(answers)/time.Duration(len(round)*busyBatch), checkpointInterval)
+}
+
 // collect sends the remaining effects in rounds, and notes what has arrived.
 func (c *committer) collect() {
 	var next time.Time // of the next round
 	for {
-		var round []*sending
-		select {
-		case s := <-c.arriving:
-			round = append(round, s)
-		case <-c.ctx.Done():
+		round := c.gather(next)
+		if round == nil {
 			return
-		}
-		// A checkpoint ends its round: it names the offsets that its own records got.
-		for len(c.arriving) > 0 && len(round[len(round)-1].batch.positions) == 0 {
-			round = append(round, <-c.arriving)
 		}
 		last, err := c.send(round)
 		if err != nil {
@@ -222,15 +255,8 @@ func (c *committer) collect() {
 		c.mu.Unlock()
 		c.tell()
 
-		if time.Since(next) > roundCredit {
-			next = time.Now().Add(-roundCredit)
-		}
-		next = next.Add(min(roundTime+time.Duration(len(last))*roundTimeEach, roundTimeMax))
-		select {
-		case <-time.After(time.Until(next)):
-		case <-c.ctx.Done():
-			return
-		}
+		credit := min(max(time.Since(next), 0), roundCredit)
+		next = time.Now().Add(roundPause(round, len(last)) - credit)
 	}
 }
 
@@ -244,7 +270,11 @@ func (c *committer) send(round []*sending) (map[kafka.TopicPartition]int64, erro
 	c.answers.mu.Unlock()
 	lists := make([][]kafka.Record, 0, 3*len(round))
 	for _, s := range round {
-		lists = append(lists, s.batch.changes, s.batch.saved)
+		lists = append(lists, s.batch.changes)
+	}
+	lists = append(lists[:0], kafka.PackChanges(lists...))
+	for _, s := range round {
+		lists = append(lists, s.batch.saved)
 	}
 	// One topic after the other: a consumer fetches all its partitions again for as long as records trickle in.
 	for _, s := range round {

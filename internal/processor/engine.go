@@ -8,11 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -93,6 +92,7 @@ type engine struct {
 	wantedByTimers []instanceRef
 	ahead          []instanceRef // instances of visits that follow, likewise
 	measured       measured
+	input          *input     // that is worked on, or nil
 	from           *partition // by whose log came what is worked on; nil: it waited here
 	config         *concern.ConfigSet
 	// orders name the edges whose submissions are refused.
@@ -188,6 +188,7 @@ type input struct {
 	part   *partition
 	record kafka.Record
 	visit  *rkcyv1.Visit
+	txn    []byte // that of visit as it came; may be nil
 	marker *rkcyv1.Marker
 	// other is one of the records that are seldom: outcome, cancel, retry,
 	// related.
@@ -209,14 +210,14 @@ func (e *engine) decode(r kafka.Record) *input {
 	if in.repeated {
 		return in
 	}
-	pr := &rkcyv1.ProcessRecord{}
-	if err := proto.Unmarshal(r.Value, pr); err != nil {
+	pr, raw, err := wire.ProcessRecord(r.Value)
+	if err != nil {
 		in.fault = fmt.Errorf("not a process record: %w", err)
 		return in
 	}
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
-		in.visit = k.Visit
+		in.visit, in.txn = k.Visit, raw
 		if err := checkWire(k.Visit.GetTxn()); err != nil {
 			in.fault = err
 			if !begins(k.Visit) {
@@ -364,7 +365,7 @@ func (e *engine) process(in *input) {
 		return
 	}
 	p.touched = true
-	e.cause, e.from = causeOf(in), p
+	e.cause, e.from, e.input = causeOf(in), p, in
 	if !e.cfg.cutsOff {
 		e.cutAt(max(in.visit.GetCut(), in.marker.GetCut()))
 	}
@@ -389,6 +390,7 @@ func (e *engine) process(in *input) {
 		}
 	}
 	e.drain()
+	e.input = nil
 }
 
 func (e *engine) processOther(p *partition, r *rkcyv1.ProcessRecord) {

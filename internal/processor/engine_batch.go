@@ -82,6 +82,10 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 		clear(e.sent)
 	}
 	b := &batch{number: e.building, effects: e.out}
+	// Growing these lists anew for each batch would cost more than a copy does.
+	b.changes, b.answers = slices.Clone(e.out.changes), slices.Clone(kafka.Pack(e.out.answers))
+	clear(e.out.changes)
+	clear(e.out.answers)
 	f := flight{number: e.building}
 	for _, p := range e.order {
 		if p.isTouched() {
@@ -108,10 +112,9 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 		e.sent[to]++
 		m.Writer, m.Number = writer, e.sent[to]
 	}
-	b.answers = kafka.Pack(b.answers)
 	clear(e.failed)
 	e.cache.forgetAbsent()
-	e.out, e.outBytes = effects{}, 0
+	e.out, e.outBytes = effects{changes: e.out.changes[:0], answers: e.out.answers[:0]}, 0
 	e.flights = append(e.flights, f)
 	e.building++
 	return b
@@ -160,8 +163,11 @@ func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.Proce
 
 // marshal serializes a message that the engine made itself. Its strings were
 // decoded from valid messages, so it cannot fail.
-func (e *engine) marshal(m proto.Message) []byte {
-	raw, err := proto.Marshal(m)
+func (e *engine) marshal(m proto.Message) []byte { return e.marshalWithRoom(m, 0) }
+
+// marshalWithRoom leaves capacity for so many more bytes.
+func (e *engine) marshalWithRoom(m proto.Message, room int) []byte {
+	raw, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(make([]byte, 0, proto.Size(m)+room), m)
 	if err != nil {
 		panic(fmt.Sprintf("processor: cannot serialize a %T: %v", m, err))
 	}

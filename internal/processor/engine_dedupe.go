@@ -97,6 +97,11 @@ func (p *partition) repeats(r *kafka.Record) bool {
 	return r.Number != 0 && known && r.Number <= last.number && r.Offset != last.offset && !failpoint.Off(failpoint.MessageNumbers)
 }
 
+func (e *engine) repeats(r *kafka.Record) bool {
+	p := e.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+	return p != nil && p.concern.retired == nil && p.repeats(r)
+}
+
 func (p *partition) remember(r *kafka.Record, writer uint64, last lastReceived) {
 	if _, known := p.senders[writer]; !known {
 		p.forgetWriters(r.Time.Add(-writerMemory))

@@ -21,9 +21,6 @@ import (
 func (s *commandSet) relate(key string, before, after proto.Message) ([]*rkcyv1.Related, error) {
 	var out []*rkcyv1.Related
 	for _, r := range s.def.Relations {
-		if before != nil && after != nil && r.Same != nil && r.Same(before, after) {
-			continue
-		}
 		old, was, err := copyForParent(r, before)
 		if err != nil {
 			return nil, err

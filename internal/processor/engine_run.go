@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -52,14 +53,11 @@ func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 		}
 		return out, nil
 	}
-	before, err := set.decode(base, key)
+	instance, err := set.decode(base, key)
 	if err != nil {
 		return out, err
 	}
-	instance := before
-	if before != nil && set.derives() {
-		instance = proto.Clone(before)
-	}
+	var serialized []byte // the instance, if the last step that ran has returned it
 	steps := protocol.StepsOf(v)
 	for _, i := range steps {
 		s := protocol.StepAt(v, i)
@@ -96,11 +94,14 @@ func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 		if protocol.Undoing(v) {
 			continue // compensations that follow may want the results
 		}
-		value, err := proto.Marshal(result)
+		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(result)
 		if err != nil {
 			return out, stepError(txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.name, err), s)
 		}
 		out.results[i] = &rkcyv1.StepResult{Value: value, Version: base.GetVersion()}
+		if serialized = nil; result == instance {
+			serialized = value
+		}
 	}
 	if !out.wrote {
 		return out, nil
@@ -108,31 +109,50 @@ func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 	if n := sizeOfEvents(out.events); n > maxEventBytes {
 		return out, errTooLarge("list of published events", n, maxEventBytes)
 	}
-	last := protocol.StepAt(v, steps[len(steps)-1])
-	if set.def.Keep != nil {
-		if err := set.def.Keep(instance, before); err != nil {
-			return out, stepError(err, last)
-		}
-	}
-	if !protocol.Undoing(v) && hasUnknown(instance) { // what a saga took away may come back
-		// Decoded anew, since handlers may have changed the one before.
-		if stored, _ := set.decode(base, key); !hasUnknown(stored) {
-			return out, stepError(txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", set.def.Name, key), last)
-		}
-	}
-	if out.after, failure = set.encode(instance, key); failure != nil {
-		return out, stepError(failure, last)
-	}
-	if set.derives() {
-		if out.added, failure = set.constrain(key, before, instance); failure != nil {
-			return out, stepError(failure, last)
-		}
-		var err error
-		if out.related, err = set.relate(key, before, instance); err != nil {
-			return out, stepError(txn.Errorf(errcode.Internal, "relations of %s %q: %w", set.def.Name, key, err), last)
-		}
+	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v)); err != nil {
+		return out, stepError(err, protocol.StepAt(v, steps[len(steps)-1]))
 	}
 	return out, nil
+}
+
+// conclude checks the instance that a visit has made of base, and adds it to out with what follows from the change.
+// serialized, unless it is nil, has the instance already.
+func (s *commandSet) conclude(out *ran, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool) error {
+	var decoded proto.Message
+	before := func() proto.Message { // most changes do not need it
+		if decoded == nil {
+			decoded, _ = s.decode(base, key) // it was decoded before
+		}
+		return decoded
+	}
+	if s.def.Keep != nil {
+		if err := s.def.Keep(instance, before()); err != nil {
+			return err
+		}
+		serialized = nil
+	}
+	var failure *txn.Error
+	if out.after, failure = s.encode(instance, key, serialized); failure != nil {
+		return failure
+	}
+	// What a saga took away may come back.
+	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
+		return txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", s.def.Name, key)
+	}
+	if len(s.def.Unique)+len(s.def.References) > 0 {
+		if out.added, failure = s.constrain(key, before(), instance); failure != nil {
+			return failure
+		}
+	}
+	if slices.ContainsFunc(s.def.Relations, func(r concern.Relation) bool {
+		return base.GetVersion() == 0 || instance == nil || r.Fields == nil || !wire.Same(base.GetValue(), out.after, r.Fields)
+	}) {
+		var err error
+		if out.related, err = s.relate(key, before(), instance); err != nil {
+			return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.def.Name, key, err)
+		}
+	}
+	return nil
 }
 
 // context returns what the handlers of a visit may know.
@@ -179,9 +199,10 @@ func (e *engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
 	}
 	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
 	copy(results, v.GetResults())
+	none := &rkcyv1.StepResult{} // a step that runs gets one of its own
 	for i, r := range results {
 		if r == nil {
-			results[i] = &rkcyv1.StepResult{}
+			results[i] = none
 		}
 	}
 	return results
@@ -215,12 +236,6 @@ func reads(v *rkcyv1.Visit) bool {
 	return true
 }
 
-// derives reports whether a change of an instance has to be compared with what was before, since it
-// may cause others.
-func (s *commandSet) derives() bool {
-	return len(s.def.Relations) > 0 || len(s.def.Unique) > 0 || len(s.def.References) > 0 || s.def.Keep != nil
-}
-
 // decode returns the message of an instance, nil if it does not exist.
 func (s *commandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
 	if base.GetVersion() == 0 {
@@ -237,15 +252,18 @@ func (s *commandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *
 // record has room for several, and for what surrounds them.
 const maxInstanceBytes = txnplan.MaxRecordBytes / 4
 
-// encode checks and serializes an instance; nil if it is not to exist.
-func (s *commandSet) encode(instance proto.Message, key string) ([]byte, *txn.Error) {
+// encode checks an instance and serializes it, unless after has it already. It returns nil if it is not to exist.
+func (s *commandSet) encode(instance proto.Message, key string, after []byte) ([]byte, *txn.Error) {
 	if instance == nil {
 		return nil, nil
 	}
 	if k := s.def.KeyOf(instance); k != key {
 		return nil, txn.Errorf(errcode.Internal, "a handler changed the key of %s %q to %q", s.def.Name, key, k)
 	}
-	after, err := proto.MarshalOptions{Deterministic: true}.Marshal(instance)
+	var err error
+	if after == nil {
+		after, err = proto.MarshalOptions{Deterministic: true}.Marshal(instance)
+	}
 	switch {
 	case err != nil:
 		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be serialized: %w", s.def.Name, key, err)

@@ -1,14 +1,11 @@
 package processor
 
 import (
-	"fmt"
 	"slices"
-
-	"google.golang.org/protobuf/encoding/protowire"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -111,28 +108,23 @@ func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 	if r.GetPartition() == nil {
 		r.Cut = e.cut
 	}
-	value := e.marshal(r)
+	var raw []byte
+	switch in := e.input; {
+	case t == nil || !e.cfg.history:
+	case in != nil && in.txn != nil && in.visit.GetTxn() == t:
+		raw = in.txn
+	default:
+		raw = e.marshal(t)
+	}
+	value := e.marshalWithRoom(r, len(raw)+around)
 	logged := value
-	if t != nil && e.cfg.history {
-		logged = withTxn(value, t)
+	if raw != nil {
+		logged = wire.AppendTxn(value, raw)
 	}
 	a := e.record(e.cfg.responseTopic, to.GetPartition(), r.GetTxnId(), logged)
 	a.Packs = true
 	e.out.answers = append(e.out.answers, a)
-	e.out.replies = append(e.out.replies, reply{to.GetEdge(), value})
-}
-
-// withTxn returns a serialized response with the field txn behind the others.
-func withTxn(response []byte, t *rkcyv1.Transaction) []byte {
-	const field, around = 15, 8
-	size := proto.Size(t)
-	out := append(make([]byte, 0, len(response)+size+around), response...)
-	out = protowire.AppendVarint(protowire.AppendTag(out, field, protowire.BytesType), uint64(size)) //nolint:gosec // not negative
-	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(out, t)
-	if err != nil {
-		panic(fmt.Sprintf("processor: cannot serialize a transaction: %v", err)) // it was decoded
-	}
-	return out
+	e.out.replies = append(e.out.replies, reply{to.GetEdge(), slices.Clip(value)})
 }
 
 // tellHome tells the partition that has the idempotency key how a transaction

@@ -388,14 +388,19 @@ func sizeOfAdded(steps []*rkcyv1.Step) (n int) {
 // from the limit: thousands of visits to instances of this worker would take long if
 // each looked at the steps of all.
 func (e *engine) sizeOfNext(v, next *rkcyv1.Visit) int {
-	n := 0
-	if e.measured.visit == v && e.measured.bytes > 0 && v.GetTxn() == next.GetTxn() && !protocol.Undoing(next) {
-		n = e.measured.bytes + around
+	n, known := 0, 0
+	if e.measured.visit == v {
+		known = e.measured.bytes
+	} else if in := e.input; in != nil && in.visit == v {
+		known = len(in.record.Value) + around*len(v.GetTxn().GetSteps()) // each step gets a place for its result
+	}
+	if known > 0 && v.GetTxn() == next.GetTxn() && !protocol.Undoing(next) && len(next.GetRelated()) >= len(v.GetRelated()) {
+		n = known + around
 		for _, i := range protocol.StepsOf(v) {
-			n += proto.Size(next.GetResults()[i]) + around
+			n += len(next.GetResults()[i].GetValue()) + 2*around
 		}
 		for _, at := range next.GetParticipants()[len(v.GetParticipants()):] {
-			n += proto.Size(at) + around
+			n += len(at.GetTopic()) + 2*around
 		}
 		for _, r := range next.GetRelated()[len(v.GetRelated()):] {
 			n += proto.Size(r) + around
@@ -460,7 +465,7 @@ func (e *engine) forward(v *rkcyv1.Visit) {
 		e.lost(v, txn.AsError(err).With(errdetail.Concern, concern))
 		return
 	}
-	p := e.parts[tpOf(&rkcyv1.Participant{Topic: topic, Partition: partition})]
+	p := e.parts[kafka.TopicPartition{Topic: topic, Partition: partition}]
 	if p != nil && e.isCached(p, v, protocol.PlanIndex(v)) && (!e.parents[concern] || e.from == p && txnplan.IsLarge(v.GetTxn())) && !e.isFull() && !e.wouldBeStale(p, v, key) {
 		e.stats.LocalVisits++
 		next := localVisit{part: p, visit: v, from: e.from}

@@ -102,6 +102,19 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 	}
 }
 
+// A checkpoint does not wait for the pause between rounds, nor do batches that are large together.
+func TestRoundEndsEarly(t *testing.T) {
+	for _, last := range []*sending{{batch: &batch{positions: []batchPart{{}}}}, {batch: &batch{}, bytes: roundBytes}} {
+		c := &committer{ctx: t.Context(), arriving: make(chan *sending, 3)}
+		for _, s := range []*sending{{batch: &batch{}}, last, {batch: &batch{}}} {
+			c.arriving <- s
+		}
+		if round := c.gather(time.Now().Add(time.Hour)); len(round) != 2 {
+			t.Errorf("a round of %d batches", len(round))
+		}
+	}
+}
+
 // Batches share rounds. All the same each partition gets its records in order, also answers of which some can
 // wait and others cannot, and each checkpoint learns the offset of its own state records.
 func TestRoundsKeepOrder(t *testing.T) {

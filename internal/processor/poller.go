@@ -18,10 +18,13 @@ type poller struct {
 	// Of the worker: busy until it has taken what it has asked for; stale if that is of no use.
 	busy, stale bool
 	ended       bool
+	// behind: the last poll was full, so the log may have more.
+	behind bool
 }
 
 type polled struct {
 	records []kafka.Record
+	more    bool
 	err     error
 }
 
@@ -30,9 +33,14 @@ func newPoller(w *worker) *poller {
 }
 
 func (p *poller) run(ctx context.Context) {
+	wait := pollWait
 	for maximum := range p.asked {
-		records, err := p.group.Poll(ctx, maximum, pollWait)
-		p.given <- polled{records, err}
+		records, err := p.group.Poll(ctx, maximum, wait)
+		more := len(records) >= maximum
+		if wait = pollWait; more {
+			wait = 0 // submissions wait for the next poll
+		}
+		p.given <- polled{records, more, err}
 	}
 }
 
@@ -44,7 +52,7 @@ func (p *poller) ask(maximum int) {
 
 // take returns the records that count.
 func (p *poller) take(got polled) ([]kafka.Record, error) {
-	p.busy = false
+	p.busy, p.behind = false, got.more
 	if p.stale {
 		return nil, got.err
 	}

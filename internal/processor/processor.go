@@ -147,7 +147,7 @@ func (c Config) WithDefaults() Config {
 		c.WatermarkInterval = 500 * time.Millisecond
 	}
 	if c.SessionTimeout == 0 {
-		c.SessionTimeout = kafka.DefaultSessionTimeout
+		c.SessionTimeout = defaults.SessionTimeout
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -45,8 +45,8 @@ func (r *rig) submit(ctx context.Context, record kafka.Record) error {
 		return err
 	}
 	for p := range r.processors.Range {
-		var answers [][]byte
-		if answers, err = p.(*Processor).Submit(ctx, rigEdge, record); errors.Is(err, kafka.ErrNotTaken) {
+		answers, refused, err := p.(*Processor).Submit(ctx, rigEdge, record)
+		if err == nil && refused[0] {
 			continue
 		}
 		if n%4 == 1 {

@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -10,10 +11,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/changewire"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -82,7 +83,7 @@ func (m *Mover) Change(r kafka.Record) error {
 		return nil
 	}
 	p.end = r.Offset + 1
-	c, err := changewire.Unmarshal(r.Value)
+	c, err := wire.Change(r.Value)
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 	}
@@ -91,7 +92,7 @@ func (m *Mover) Change(r kafka.Record) error {
 		m.order = append(m.order, c.GetKey())
 	}
 	m.changes[c.GetKey()] = kafka.Record{
-		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: r.Value,
+		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // not its whole pack
 		Headers: append(r.Headers, kafka.Header{Key: kafka.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))

@@ -94,7 +94,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 // dispatch puts the effects of a batch on their way.
 func (s *sim) dispatch(w *simWorker, b *batch) {
 	last := map[kafka.TopicPartition]int64{}
-	for _, r := range slices.Concat(b.saved, b.changes, b.copies()) {
+	for _, r := range slices.Concat(b.saved, kafka.PackChanges(b.changes), b.copies()) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
 	}
 	for _, r := range b.messages {

@@ -631,7 +631,7 @@ func (s *sim) persist(all bool) {
 					s.fail("%s: version %d follows %d", at, got, before)
 				}
 				s.database[at] = change.GetAfter()
-				s.watermarks[tp] = kafka.Watermark{Next: r.Offset + 1, Number: r.Number}
+				s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Number}
 			}
 			for _, w := range s.workers {
 				if !last {

@@ -2,6 +2,7 @@ package processor
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 type submission struct {
 	edge   uint64
 	record kafka.Record
+	worker *worker
 	done   chan submitted
 	// asksOnly: it has only questions for the position, which nobody looks for in the log.
 	asksOnly bool
@@ -34,31 +36,53 @@ type reply struct {
 
 func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answers, err} }
 
-// Submit takes a record of first visits without the log: one that kafka.Packer has numbered. Once
-// it returns nil the record is committed, and answers has what there is to tell the edge by then.
-// Else the record belongs into the log; with its number, unless the error is kafka.ErrNotTaken, since
-// it may have been taken. Safe for concurrent use.
-func (p *Processor) Submit(ctx context.Context, edge uint64, r kafka.Record) (answers [][]byte, err error) {
-	at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-	if at == nil || p.served[r.Topic].retired != nil || p.parents[p.served[r.Topic].commands.def.Name] {
-		return nil, kafka.ErrNotTaken
+// Submit takes records of first visits without the log: ones that kafka.Packer has numbered. Once
+// it returns nil each record is committed or refused, and answers has what there is to tell the edge by then.
+// A refused record belongs in the log. After an error all do, with their numbers, since
+// they may have been taken. Safe for concurrent use.
+func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Record) (answers [][]byte, refused []bool, err error) {
+	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
+	for i, r := range records {
+		at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+		if at == nil || r.Number == 0 || p.served[r.Topic].retired != nil || p.parents[p.served[r.Topic].commands.def.Name] {
+			continue
+		}
+		r.Offset, r.Time = directOffset(r.Number), p.cfg.Now()
+		r.Date(time.Now())
+		all[i] = submission{edge: edge, record: r, worker: at.worker, done: make(chan submitted, 1)}
+		byWorker[at.worker] = append(byWorker[at.worker], &all[i])
 	}
-	r.Offset, r.Time = directOffset(r.Number), p.cfg.Now()
-	r.Date(time.Now())
-	s := &submission{edge: edge, record: r, done: make(chan submitted, 1)}
-	select {
-	case at.worker.submissions <- s:
-	case <-ctx.Done():
-		return nil, kafka.ErrNotTaken
+	for w, list := range byWorker {
+		select {
+		case w.submissions <- list:
+		case <-ctx.Done():
+			delete(byWorker, w)
+		}
 	}
+	refused = make([]bool, len(records))
+	for i := range all {
+		out := submitted{err: kafka.ErrNotTaken}
+		if byWorker[all[i].worker] != nil {
+			out = all[i].wait(ctx)
+		}
+		if refused[i] = errors.Is(out.err, kafka.ErrNotTaken); out.err != nil && !refused[i] {
+			return nil, nil, out.err
+		}
+		answers = append(answers, out.answers...)
+	}
+	return answers, refused, nil
+}
+
+func (s *submission) wait(ctx context.Context) submitted {
+	why := "does not answer"
 	select {
 	case out := <-s.done:
-		return out.answers, out.err
+		return out
 	case <-ctx.Done():
-		return nil, txn.Errorf(errcode.Unavailable, "%s[%d]: the owner does not answer", r.Topic, r.Partition)
-	case <-at.worker.base.Done():
-		return nil, txn.Errorf(errcode.Unavailable, "%s[%d]: the owner ends", r.Topic, r.Partition)
+	case <-s.worker.base.Done():
+		why = "ends"
 	}
+	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.record.Topic, s.record.Partition, why)}
 }
 
 // directOffset stands in the place of an offset, which tells the records of one submission from others.
@@ -90,6 +114,19 @@ func (e *engine) hop(in *input) {
 	m := e.record(in.record.Topic, in.record.Partition, in.record.Key, in.record.Value)
 	m.Headers, m.Packs = in.record.Headers, true
 	e.out.messages = append(e.out.messages, m)
+}
+
+// submittedBytes is how much of what waits is taken in at once: some hundred requests.
+const submittedBytes = 128 << 10
+
+// moreSubmitted adds submissions that are waiting.
+func (w *worker) moreSubmitted(all []*submission) []*submission {
+	for i, size := 0, 0; i < len(all); i++ {
+		if size += len(all[i].record.Value); i == len(all)-1 && size < submittedBytes && len(w.submissions) > 0 {
+			all = append(all, <-w.submissions...)
+		}
+	}
+	return all
 }
 
 // decodeSubmitted adds what was submitted to the inputs. The last input of a submission has it.

@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,12 +19,16 @@ const slowHandlerAfter = 10 * time.Second
 type runningHandler struct {
 	ctx     concern.Context
 	command string
+	// number counts the calls; 0: none runs.
+	number uint64
 }
 
 // watchdog reports handlers that do not come back. The worker's goroutine calls
 // begin and end, another one watch.
 type watchdog struct {
-	running atomic.Pointer[runningHandler]
+	mu      sync.Mutex
+	running runningHandler
+	calls   uint64
 	// blocked says that the one that runs is late.
 	blocked atomic.Bool
 }
@@ -31,13 +36,18 @@ type watchdog struct {
 // begin is called before a handler runs, end behind it. Both do nothing on nil.
 func (d *watchdog) begin(ctx concern.Context, command string) {
 	if d != nil {
-		d.running.Store(&runningHandler{ctx, command})
+		d.mu.Lock()
+		d.calls++
+		d.running = runningHandler{ctx, command, d.calls}
+		d.mu.Unlock()
 	}
 }
 
 func (d *watchdog) end() {
 	if d != nil {
-		d.running.Store(nil)
+		d.mu.Lock()
+		d.running.number = 0
+		d.mu.Unlock()
 	}
 }
 
@@ -45,7 +55,7 @@ func (d *watchdog) end() {
 func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience time.Duration) {
 	tick := time.NewTicker(patience / 10)
 	defer tick.Stop()
-	var seen *runningHandler
+	var seen runningHandler
 	var since time.Time
 	for {
 		var now time.Time
@@ -54,15 +64,17 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience time
 			return
 		case now = <-tick.C:
 		}
-		at := d.running.Load()
-		if at != seen {
-			if seen != nil && d.blocked.Swap(false) {
+		d.mu.Lock()
+		at := d.running
+		d.mu.Unlock()
+		if at.number != seen.number {
+			if d.blocked.Swap(false) {
 				logger.Warn("a handler has come back", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
 			}
 			seen, since = at, now
 			continue
 		}
-		if at != nil && now.Sub(since) >= patience && !d.blocked.Swap(true) {
+		if at.number != 0 && now.Sub(since) >= patience && !d.blocked.Swap(true) {
 			logger.Error("a handler does not come back; its worker's partitions stand still until it does or the process is killed",
 				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
 		}

@@ -75,7 +75,7 @@ type worker struct {
 	// inputs are records that wait for the next batch, since this one is full.
 	inputs []*input
 	// submissions come from edges, taken are those in the batch being built.
-	submissions chan *submission
+	submissions chan []*submission
 	taken       []*submission
 	// called gets the outcomes of calls of other services, answers are those that wait for the next batch. calls
 	// has the scopes of the partitions that have some, calling counts them.
@@ -122,7 +122,7 @@ func newWorker(p *Processor, index int) *worker {
 		restoring: map[kafka.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
 		watermarks: map[kafka.TopicPartition]uint64{}, notes: map[kafka.TopicPartition]kafka.Position{},
 		released: map[kafka.TopicPartition]kafka.Position{},
-		assigned: make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan *submission, 256),
+		assigned: make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
 		called: make(chan *called, 256), calls: map[kafka.TopicPartition]callScope{},
 	}
 	w.poller, w.recorder = newPoller(w), newStepRecorder(p.telemetry)
@@ -244,13 +244,12 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	if full {
 		submissions, called = nil, nil
 	}
+	if w.poller.behind { // transactions that are under way go before new ones
+		submissions = nil
+	}
 	select {
-	case s := <-submissions:
-		all := []*submission{s}
-		for len(submissions) > 0 {
-			all = append(all, <-submissions)
-		}
-		w.process(nil, all)
+	case first := <-submissions:
+		w.process(nil, w.moreSubmitted(first))
 	case r := <-called:
 		w.answers = append(w.answers, r)
 		for len(called) > 0 {
@@ -291,8 +290,11 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 	w.takeWatermarks()
 	w.takeChanged()
 	w.takeOffers()
-	inputs := make([]*input, 0, len(records))
+	var inputs []*input
 	for _, r := range records {
+		if r.Next() == r.Offset && w.engine.repeats(&r) {
+			continue // most are copies of what came directly; the last of a pack stands for all
+		}
 		if in := w.engine.decode(r); in != nil {
 			inputs = append(inputs, in)
 			w.builtBytes += len(r.Value)
@@ -339,6 +341,8 @@ type commitResult struct {
 // Nothing is in flight.
 func (w *worker) startCommit(checkpoint bool) {
 	w.engine.expire()
+	built := w.built
+	w.built, w.builtBytes = 0, 0 // also if nothing is to be committed: else duplicates would keep the next batch full
 	c := w.committer.Load()
 	if c == nil { // no partition was taken over yet
 		w.refuse(nil)
@@ -346,7 +350,8 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.engine.committed()
 		return
 	}
-	checkpoint = checkpoint && (w.dirty || w.built > 0 || w.engine.isTouched())
+	w.dirty = w.dirty || built > 0
+	checkpoint = checkpoint && (w.dirty || w.engine.isTouched())
 	b := w.engine.finish(c.journal.Writer(), checkpoint)
 	b.submitted, w.taken = w.taken, nil
 	if b.isEmpty() && !checkpoint {
@@ -359,8 +364,8 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.checked = time.Now()
 	}
 	done := make(chan commitResult, 1)
-	r := commitResult{records: w.built, calls: b.calls}
-	w.built, w.builtBytes, w.flight = 0, 0, done
+	r := commitResult{records: built, calls: b.calls}
+	w.flight = done
 	told, began := w.recorder.take(), time.Now()
 	w.wg.Add(1)
 	go func() {

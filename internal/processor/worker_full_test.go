@@ -1,6 +1,10 @@
 package processor
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
 
 // A batch takes in so many records, and so many bytes.
 func TestBatchIsFull(t *testing.T) {
@@ -13,5 +17,36 @@ func TestBatchIsFull(t *testing.T) {
 		if w.isFull() != c.full {
 			t.Errorf("%d records of %d bytes: full is %v", c.records, c.bytes, w.isFull())
 		}
+	}
+}
+
+// Duplicates leave nothing to commit. They must not keep the worker from taking in more until the next checkpoint.
+func TestDuplicatesDoNotStayInBatch(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	w.built, w.builtBytes = w.cfg.BatchMax, batchBytes
+	w.startCommit(false)
+	if w.flight != nil || w.isFull() || !w.dirty {
+		t.Errorf("in flight: %v, full: %v, a checkpoint will note their offsets: %v", w.flight != nil, w.isFull(), w.dirty)
+	}
+}
+
+// Edges cannot keep a worker from its log, where markers and further visits wait.
+func TestLogGoesBeforeSubmissions(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	const waiting = 5
+	for range waiting {
+		w.submissions <- []*submission{{record: kafka.Record{Value: make([]byte, submittedBytes/2)}, done: make(chan submitted, 1)}}
+	}
+	if _, err := w.poller.take(polled{more: true}); err != nil {
+		t.Fatal(err)
+	}
+	for left := 20; left >= 0; left-- {
+		w.poller.given <- polled{more: left > 0}
+		if err := w.await(nil, false); err != nil || len(w.submissions) != waiting {
+			t.Fatalf("%d submissions wait: %v", len(w.submissions), err)
+		}
+	}
+	if err := w.await(nil, false); err != nil || len(w.submissions) != waiting-2 {
+		t.Errorf("%d submissions wait after the log was read: %v", len(w.submissions), err)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -135,11 +136,18 @@ func (w *worker) read(ctx context.Context, tp kafka.TopicPartition, c checkpoint
 	r.p.backlog = ends[tp]
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
 	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
-	r.reserve(min(ends[storage]-watermark.Next, w.cfg.OverlayBytes/int64(2*entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
+	changes := max(ends[storage]-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if an operator has set the offset
+	r.reserve(min(changes, w.cfg.OverlayBytes/int64(2*entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
 	if _, err := reader.ReadUntil(ctx, state, kafka.OffsetBeginning, max(ends[state], c.stateEnd), r.stateRecord); err != nil {
 		return nil, fmt.Errorf("state: %w", err)
 	}
-	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, max(ends[storage], c.storageEnd), r.change); err != nil {
+	change := func(rec kafka.Record) error {
+		if rec.Number%64 == 0 {
+			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
+		}
+		return r.change(rec)
+	}
+	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, max(ends[storage], c.storageEnd), change); err != nil {
 		return nil, fmt.Errorf("storage: %w", err)
 	}
 	if r.p.changes < c.changes {

@@ -4,16 +4,17 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/changewire"
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -171,40 +172,38 @@ func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicP
 	ctx, cancel := context.WithTimeout(ctx, protocol.DefaultTimeout)
 	defer cancel()
 	out := map[string][]*rkcyv1.Change{}
-	take := func(records []kafka.Record) error {
+	from, until, order := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]*kafka.Sequence{}
+	for tp, t := range tails {
+		if t.read.Number < t.last { // at which offset it ends is not known
+			from[tp], until[tp], order[tp] = t.read.Next, math.MaxInt64, &kafka.Sequence{}
+			order[tp].Begin(t.read.Number)
+		}
+	}
+	err := reader.FollowMany(ctx, from, until, func(records []kafka.Record) error {
 		for _, r := range records {
-			t := tails[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
-			t.read.Next = r.Next()
-			if r.Number != t.read.Number+1 || r.Number > t.last {
+			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			if order[tp] == nil || !order[tp].Take(&r) {
 				continue
 			}
-			t.read.Number = r.Number
-			c, err := changewire.Unmarshal(r.Value)
+			c, err := wire.Change(r.Value)
 			if err != nil {
 				return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 			}
+			t := tails[tp]
 			if c.GetCut() < cut {
 				out[t.concern] = append(out[t.concern], c)
 			}
-		}
-		return nil
-	}
-	for ctx.Err() == nil {
-		from, until := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}
-		for tp, t := range tails {
-			if t.read.Number < t.last { // each change has a record; duplicates make it more
-				from[tp], until[tp] = t.read.Next, t.read.Next+int64(t.last-t.read.Number) //nolint:gosec // far below 2^63
+			if r.Number == t.last {
+				delete(order, tp)
 			}
 		}
-		if len(from) == 0 {
-			return out, nil
+		if len(order) == 0 {
+			cancel()
 		}
-		if err := reader.FollowMany(ctx, from, until, take); err != nil {
-			return nil, err
-		}
-		for tp, end := range until { // also past records that were deleted
-			tails[tp].read.Next = max(tails[tp].read.Next, end)
-		}
+		return nil
+	})
+	if err == nil && len(order) > 0 {
+		err = txn.Errorf(errcode.Unavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())
 	}
-	return nil, txn.Errorf(errcode.Unavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())
+	return out, err
 }

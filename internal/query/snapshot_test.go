@@ -38,9 +38,9 @@ func TestReadTails(t *testing.T) {
 		}
 		value, err := proto.Marshal(c)
 		must(err)
-		records = append(records, kafka.Record{Topic: tp.Topic, Value: value, Number: number})
+		records = append(records, kafka.Record{Topic: tp.Topic, Key: []byte(c.GetKey()), Value: value, Number: number})
 	}
-	_, err = producer.Deliver(t.Context(), records).Wait(t.Context())
+	_, err = producer.Deliver(t.Context(), records[:3], kafka.PackChanges(records[3:])).Wait(t.Context())
 	must(err)
 	reader, err := kafka.NewReader(log)
 	must(err)

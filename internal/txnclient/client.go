@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"slices"
 	"sync"
@@ -15,12 +16,12 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -108,11 +109,12 @@ func (c Config) Validate() error {
 // is safe for concurrent use. It starts no goroutine: its owner follows the
 // response partition and calls Deliver.
 type Client struct {
-	cfg Config
+	cfg  Config
+	seed maphash.Seed
 
 	mu      sync.Mutex
 	waiting map[txn.ID]chan *rkcyv1.Response
-	wanted  map[instance]int // transactions that wait and change it
+	wanted  map[uint64]int // transactions that wait and change an instance, by its hash
 	closed  bool
 	// cut is the last one that answers knew, which what is submitted then lies behind.
 	cut atomic.Uint64
@@ -124,10 +126,13 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
-	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, wanted: map[instance]int{}}, nil
+	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, wanted: map[uint64]int{}, seed: maphash.MakeSeed()}, nil
 }
 
-type instance struct{ concern, key string }
+type instance struct {
+	concern, key string
+	hash         uint64
+}
 
 // prepared is a transaction that is ready to be submitted.
 type prepared struct {
@@ -167,16 +172,17 @@ func (c *Client) prepare(ctx context.Context, b *txn.Builder, waits bool) (conte
 		txnctx.NoteRequest(ctx, t)
 		noteID(ctx, p.id)
 		p.first, err = c.firstRecord(ctx, t)
-		p.claim, p.changes = t.GetIdempotency(), changedBy(t)
+		p.claim, p.changes = t.GetIdempotency(), c.changedBy(t)
 	}
 	return ctx, cancel, p, err
 }
 
-func changedBy(t *rkcyv1.Transaction) (list []instance) {
+func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
+	list := make([]instance, 0, len(t.GetVisits()))
 	for _, v := range t.GetVisits() {
 		if slices.ContainsFunc(v.GetSteps(), func(i uint32) bool { return t.GetSteps()[i].GetAccess() != rkcyv1.Access_ACCESS_READ }) {
 			s := t.GetSteps()[v.GetSteps()[0]]
-			list = append(list, instance{s.GetConcern(), s.GetKey()})
+			list = append(list, instance{s.GetConcern(), s.GetKey(), maphash.Comparable(c.seed, [2]string{s.GetConcern(), s.GetKey()})})
 		}
 	}
 	return list
@@ -352,13 +358,13 @@ func (c *Client) enter(p prepared) (<-chan *rkcyv1.Response, error) {
 		return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions are in flight at this edge, its limit; try again later", c.cfg.MaxInFlight)
 	}
 	for _, i := range p.changes {
-		if n := c.wanted[i]; n >= c.cfg.MaxPerInstance {
+		if n := c.wanted[i.hash]; n >= c.cfg.MaxPerInstance {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions that change %s %q are in flight at this edge, its limit for one instance; nothing was submitted, try again later",
 				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
 		}
 	}
 	for _, i := range p.changes {
-		c.wanted[i]++
+		c.wanted[i.hash]++
 	}
 	answer := make(chan *rkcyv1.Response, 1)
 	c.waiting[p.id] = answer
@@ -370,8 +376,8 @@ func (c *Client) leave(p prepared) {
 	defer c.mu.Unlock()
 	delete(c.waiting, p.id)
 	for _, i := range p.changes {
-		if c.wanted[i]--; c.wanted[i] == 0 {
-			delete(c.wanted, i)
+		if c.wanted[i.hash]--; c.wanted[i.hash] == 0 {
+			delete(c.wanted, i.hash)
 		}
 	}
 }
@@ -385,10 +391,10 @@ func (c *Client) InFlight() int {
 
 // Deliver hands a record of the response topic to whoever waits for it.
 // Answers for other edges, and answers that nobody waits for any more, are
-// dropped. An error means that the record is not a Response.
+// dropped. An error means that the record is not a Response. Nobody may write to value afterwards.
 func (c *Client) Deliver(value []byte) error {
-	r := &rkcyv1.Response{}
-	if err := proto.Unmarshal(withoutTxn(value), r); err != nil {
+	r, err := wire.Response(value)
+	if err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
 	if r.GetEdge() != c.cfg.EdgeID {
@@ -413,21 +419,6 @@ func (c *Client) Deliver(value []byte) error {
 		}
 	}
 	return nil
-}
-
-// withoutTxn cuts the field txn off the end of a serialized response: decoding it costs more than all the rest.
-func withoutTxn(response []byte) []byte {
-	const txnField = 15
-	for rest := response; ; {
-		field, _, n := protowire.ConsumeField(rest)
-		switch {
-		case n < 0:
-			return response
-		case field == txnField && n == len(rest):
-			return response[:len(response)-n]
-		}
-		rest = rest[n:]
-	}
 }
 
 // Close makes every waiting Run return with an unknown outcome and refuses

@@ -44,7 +44,7 @@ type plannedVisit struct {
 // router, where there is one, is for large transactions.
 func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Router) []*rkcyv1.VisitPlan {
 	type instance struct{ concern, key string }
-	visits := make([]plannedVisit, 0, len(steps))
+	visits := make([]plannedVisit, 0, 4)
 	visitOf := make([]int, len(steps))
 	latest := make(map[instance]int, len(steps))
 	var stack []int
@@ -114,15 +114,23 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Router) []*rkcy
 // inOrder returns the visits in the order in which they run: of those that are free to,
 // the smallest (concern, partition, key) first.
 func inOrder(visits []plannedVisit) []*rkcyv1.VisitPlan {
+	compare := func(a, b plannedVisit) int {
+		return cmp.Or(strings.Compare(a.concern, b.concern), cmp.Compare(a.partition, b.partition), strings.Compare(a.key, b.key))
+	}
+	out := make([]*rkcyv1.VisitPlan, 0, len(visits))
+	if !slices.ContainsFunc(visits, func(v plannedVisit) bool { return len(v.after) > 0 }) { // as usual, none has to wait
+		slices.SortFunc(visits, compare)
+		for _, v := range visits {
+			out = append(out, &rkcyv1.VisitPlan{Steps: v.steps})
+		}
+		return out
+	}
 	rank := make([]int, len(visits)) // by visit, its place among all if none had to wait
 	byRank := make([]int, len(visits))
 	for v := range byRank {
 		byRank[v] = v
 	}
-	slices.SortStableFunc(byRank, func(a, b int) int {
-		return cmp.Or(strings.Compare(visits[a].concern, visits[b].concern), cmp.Compare(visits[a].partition, visits[b].partition),
-			strings.Compare(visits[a].key, visits[b].key))
-	})
+	slices.SortStableFunc(byRank, func(a, b int) int { return compare(visits[a], visits[b]) })
 	waits, before := make([]int, len(visits)), make([][]int, len(visits))
 	free := &ranks{}
 	for r, v := range byRank {
@@ -135,7 +143,6 @@ func inOrder(visits []plannedVisit) []*rkcyv1.VisitPlan {
 			*free = append(*free, r) // ascending, so it is a heap
 		}
 	}
-	out := make([]*rkcyv1.VisitPlan, 0, len(visits))
 	for free.Len() > 0 {
 		v := byRank[heap.Pop(free).(int)] //nolint:forcetypeassert // ranks has nothing else
 		out = append(out, &rkcyv1.VisitPlan{Steps: visits[v].steps})

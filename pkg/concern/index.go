@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/text/cases"
 	"golang.org/x/text/unicode/norm"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -23,10 +24,9 @@ type Relation struct {
 	// Copy returns a message of the child's type with what the parent's
 	// handlers may see of it.
 	Copy func(child proto.Message) proto.Message
-	// Same, where set, reports whether a parent sees the same of a child before
-	// and after a change: what Copy returns, and the field itself. It saves the
-	// copies, which most changes do not need.
-	Same func(before, after proto.Message) bool
+	// Fields, where set, has the numbers of the fields that ParentKey and Copy look at. A change of other
+	// fields then costs no copies.
+	Fields []protowire.Number
 }
 
 // Unique says that no two instances have the same value of a field.

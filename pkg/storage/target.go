@@ -23,8 +23,9 @@ type Batch struct {
 	// From is the offset of the watermark that the batch follows on, Next that of the
 	// one after it.
 	From, Next int64
-	// Number is that of the watermark after it.
-	Number uint64
+	// FromNumber and Number are the numbers of these two watermarks. Changes may share an offset, so a
+	// target compares both From and FromNumber with what it has.
+	FromNumber, Number uint64
 	// Changes in order of offset. There may be none: records that do not count move
 	// the watermark, too.
 	Changes []*rkcyv1.Change
@@ -78,7 +79,7 @@ type ChangeError struct {
 // Error implements error.
 func (e *ChangeError) Error() string {
 	return fmt.Sprintf("change of %s %q (generation %d, partition %d, number %d of the changes at %d to %d): %v",
-		e.Partition.Concern, e.Key, e.Partition.Generation, e.Partition.Partition, e.Index, e.From, e.Next-1, e.Err)
+		e.Partition.Concern, e.Key, e.Partition.Generation, e.Partition.Partition, e.Index, e.From, max(e.Next-1, e.From), e.Err)
 }
 
 // Unwrap returns the cause and ErrPermanent.

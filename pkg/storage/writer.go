@@ -32,13 +32,13 @@ type WriterConfig struct {
 	TracerProvider trace.TracerProvider
 	MeterProvider  metric.MeterProvider
 	// BatchMax and BatchBytes bound the changes in one database transaction,
-	// and with them what is in memory. Defaults 5,000 and 16 MiB.
+	// and with them what is in memory. Defaults 20,000 and 16 MiB.
 	BatchMax   int
 	BatchBytes int
 	// Linger is how long after one database transaction the next one waits for
 	// more changes, unless it is full before: what changes several times meanwhile
 	// is written once. A change that comes after a quiet time is written at once.
-	// Default 100 ms.
+	// After thousands of changes the wait is up to four times as long. Default 100 ms.
 	Linger time.Duration
 	// ApplyTimeout bounds one database transaction. Default 30 s.
 	ApplyTimeout time.Duration
@@ -56,7 +56,7 @@ type WriterConfig struct {
 // WithDefaults returns the configuration with zero values replaced.
 func (c WriterConfig) WithDefaults() WriterConfig {
 	if c.BatchMax == 0 {
-		c.BatchMax = 5000
+		c.BatchMax = 20_000
 	}
 	if c.BatchBytes == 0 {
 		c.BatchBytes = 16 << 20
@@ -277,7 +277,7 @@ func (w *Writer) start(ctx context.Context) {
 			return
 		}
 		w.free(p)
-		*p = writerPartition{tp: p.tp, started: true, position: at, next: at, number: mark.Number}
+		*p = writerPartition{tp: p.tp, started: true, position: mark, next: at, number: mark.Number}
 		p.order.Begin(mark.Number)
 		w.untold[p.tp] = kafka.Watermark{Next: at, Number: mark.Number}.Position() // also 0: the database may be another than the group was told of
 		w.cfg.Logger.Debug("storage partition starts", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
@@ -445,7 +445,7 @@ func (w *Writer) applyTo(ctx context.Context, parts []*writerPartition) bool {
 		w.untold[p.tp] = kafka.Watermark{Next: batches[i].Next, Number: batches[i].Number}.Position()
 		w.free(p)
 	}
-	w.tell, w.lingers = retryState{}, time.Now().Add(w.cfg.Linger)
+	w.tell, w.lingers = retryState{}, time.Now().Add(w.cfg.Linger*time.Duration(min(1+changes/1000, 4)))
 	w.applied.Add(1)
 	w.rows.Add(uint64(changes)) //nolint:gosec // a length
 	w.succeeded()

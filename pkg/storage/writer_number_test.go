@@ -2,6 +2,7 @@ package storage_test
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -87,5 +88,42 @@ func TestNumbers(t *testing.T) {
 	defer failpoint.Reset()
 	if applied, _ := run(kafka.Watermark{}); right(applied) {
 		t.Error("without the check the same is applied")
+	}
+}
+
+// A watermark may lie within a pack: the search for a refused change leaves it there.
+func TestWatermarkWithinPack(t *testing.T) {
+	r := newRig(t, 1)
+	for n := range 8 {
+		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n), nil), 1))
+	}
+	r.write(kafka.PackChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
+	if n := r.ends[r.tp(0)]; n != 1 {
+		t.Fatalf("%d records", n)
+	}
+	target := memory(r)
+	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
+	if err := target.Apply(t.Context(), []storage.Batch{{Partition: partition, Number: 2, Changes: r.sent[0][:2]}}); err != nil {
+		t.Fatal(err)
+	}
+	var written []string
+	target.Before = func(batches []storage.Batch) error {
+		var keys []string
+		for _, c := range batches[0].Changes {
+			if _, parked := batches[0].Parked[c.GetKey()]; !parked {
+				keys = append(keys, c.GetKey())
+			}
+		}
+		if slices.Contains(keys, "key-5") {
+			return storage.ErrRefused
+		}
+		written = append(written, keys...)
+		return nil
+	}
+	_, stop := r.start(target, nil)
+	r.awaitOffsets()
+	stop()
+	if !slices.Equal(written, []string{"key-2", "key-3", "key-4", "key-6", "key-7"}) {
+		t.Errorf("written: %v", written)
 	}
 }

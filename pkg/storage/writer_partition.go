@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/changewire"
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,8 +22,8 @@ type writerPartition struct {
 	tp      kafka.TopicPartition
 	started bool
 	paused  bool
-	// position is the offset of the watermark that the next batch follows on.
-	position int64
+	// position is the watermark that the next batch follows on.
+	position kafka.Watermark
 	pending  []*rkcyv1.Change
 	bytes    int
 	// marks has the watermark behind each pending change, and its size.
@@ -57,7 +57,7 @@ type mark struct {
 // batch returns what is to be written next. parked are the instances that are.
 func (p *writerPartition) batch(of Partition, parked map[string]string) Batch {
 	p.tried = len(p.pending)
-	b := Batch{Partition: of, From: p.position, Next: p.next, Number: p.number}
+	b := Batch{Partition: of, From: p.position.Next, FromNumber: p.position.Number, Next: p.next, Number: p.number}
 	if p.most > 0 && p.most < p.tried {
 		p.tried = p.most
 		b.Next, b.Number = p.marks[p.most-1].Next, p.marks[p.most-1].Number
@@ -77,7 +77,7 @@ func (p *writerPartition) batch(of Partition, parked map[string]string) Batch {
 
 // written notes that a batch is in the target.
 func (p *writerPartition) written(b Batch) {
-	p.position = b.Next
+	p.position = kafka.Watermark{Next: b.Next, Number: b.Number}
 	if len(b.Changes) == len(p.pending) {
 		p.forget()
 		return
@@ -102,11 +102,11 @@ func (p *writerPartition) take(r kafka.Record) {
 	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageNumbers) {
 		// What was sent too early comes again, and stays in the log until then.
 		if p.waits = p.waits || r.Number > p.number; !p.waits {
-			p.next = r.Offset + 1
+			p.next = r.Next()
 		}
 		return
 	}
-	c, err := changewire.Unmarshal(r.Value)
+	c, err := wire.Change(r.Value)
 	if err == nil && c.GetKey() == "" {
 		err = errors.New("it has no key")
 	}
@@ -116,7 +116,7 @@ func (p *writerPartition) take(r kafka.Record) {
 		p.damage = fmt.Errorf("storage record at %s[%d]@%d is no change: %w", r.Topic, r.Partition, r.Offset, err)
 		return
 	}
-	p.next, p.waits = r.Offset+1, false
+	p.next, p.waits = r.Next(), false
 	if r.Number != 0 {
 		p.number = r.Number
 	}
@@ -127,7 +127,9 @@ func (p *writerPartition) take(r kafka.Record) {
 
 // ready says whether there is something to write. Without a change it is that records
 // which do not count are behind.
-func (p *writerPartition) ready() bool { return p.started && p.next > p.position }
+func (p *writerPartition) ready() bool {
+	return p.started && (p.next > p.position.Next || len(p.pending) > 0)
+}
 
 // retryState is a row of failures: why, and when to try again.
 type retryState struct {
@@ -188,7 +190,7 @@ func (w *Writer) succeeded() {
 func (w *Writer) hold(p *writerPartition, err error) {
 	if p.held.next(w.cfg.RetryMax, err) {
 		w.cfg.Logger.Error("a storage partition is held up; trying again", "concern", w.cfg.Concern,
-			"topic", p.tp.Topic, "partition", p.tp.Partition, "offset", p.position, "error", err)
+			"topic", p.tp.Topic, "partition", p.tp.Partition, "offset", p.position.Next, "error", err)
 	}
 }
 

@@ -90,6 +90,9 @@ func (r *rig) put(changes ...*rkcyv1.Change) {
 	for p, n := range failed {
 		records = append(records, r.numbers(p, r.since(p, n)...)...)
 	}
+	if r.numbered {
+		records = kafka.PackChanges(records)
+	}
 	r.write(records...)
 }
 

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,7 +28,6 @@ type Builder struct {
 	inputs     map[int][]*rkcyv1.Input
 	conditions map[int][]*rkcyv1.Condition
 	after      map[int][]uint32
-	results    []protoreflect.MessageDescriptor
 	notBefore  time.Time
 	newKeys    map[string]bool
 	// about is the instance that the transaction is about; nil: not said.
@@ -39,8 +39,14 @@ type Builder struct {
 }
 
 // New returns an empty builder of an isolated transaction.
-func New() *Builder {
-	return &Builder{inputs: map[int][]*rkcyv1.Input{}, conditions: map[int][]*rkcyv1.Condition{}, after: map[int][]uint32{}, newKeys: map[string]bool{}}
+func New() *Builder { return &Builder{} }
+
+// put sets a key of a map that may be nil. Most transactions need none of a builder's maps.
+func put[K comparable, V any](m *map[K]V, key K, value V) {
+	if *m == nil {
+		*m = map[K]V{}
+	}
+	(*m)[key] = value
 }
 
 func (b *Builder) fault(format string, args ...any) {
@@ -75,7 +81,7 @@ func (b *Builder) Lasts(timeout time.Duration) time.Duration {
 // is away.
 func (b *Builder) NewKey() string {
 	key := NewKey()
-	b.newKeys[key] = true
+	put(&b.newKeys, key, true)
 	return key
 }
 
@@ -88,7 +94,7 @@ type Keys interface {
 // KeyFrom is NewKey for Concerns whose keys are not UUIDs.
 func (b *Builder) KeyFrom(ctx context.Context, keys Keys) (string, error) {
 	key, err := keys.Next(ctx)
-	b.newKeys[key] = err == nil
+	put(&b.newKeys, key, err == nil)
 	return key, err
 }
 
@@ -102,14 +108,12 @@ type Handle[R proto.Message] struct {
 // Add appends a step.
 func Add[R proto.Message](b *Builder, s TypedStep[R]) *Handle[R] {
 	b.steps = append(b.steps, s.Step)
-	b.results = append(b.results, s.newResult().ProtoReflect().Descriptor())
 	return &Handle[R]{of: b, index: len(b.steps) - 1, newResult: s.newResult}
 }
 
 // AddStep appends a step whose result nobody decodes by type.
 func (b *Builder) AddStep(s Step) {
 	b.steps = append(b.steps, s)
-	b.results = append(b.results, nil)
 }
 
 // Bind feeds the field fromPath of an earlier step's result into the field
@@ -121,19 +125,19 @@ func Bind[A, B proto.Message](b *Builder, from *Handle[A], fromPath string, to *
 		b.faults = append(b.faults, errors.New("bind: a step belongs to another builder"))
 		return
 	}
-	if err := b.bind(from.index, fromPath, to.index, toPath); err != nil {
+	if err := b.bind(from.index, from.newResult().ProtoReflect().Descriptor(), fromPath, to.index, toPath); err != nil {
 		b.faults = append(b.faults, fmt.Errorf("bind step %d to step %d: %w", from.index, to.index, err))
 	}
 }
 
-func (b *Builder) bind(from int, fromPath string, to int, toPath string) error {
+func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath string, to int, toPath string) error {
 	if from >= to {
 		return errors.New("a step can use results of earlier steps only")
 	}
 	if b.steps[to].Payload == nil {
 		return fmt.Errorf("step %d has no payload", to)
 	}
-	src, dst := b.results[from], b.steps[to].Payload.ProtoReflect().Descriptor()
+	dst := b.steps[to].Payload.ProtoReflect().Descriptor()
 	sf, err := txnplan.FieldAt(src, fromPath)
 	if err != nil {
 		return fmt.Errorf("result of step %d: %w", from, err)
@@ -145,9 +149,9 @@ func (b *Builder) bind(from int, fromPath string, to int, toPath string) error {
 	if !txnplan.SameType(src, sf, dst, df) {
 		return fmt.Errorf("%s and %s differ in type", txnplan.DescribeField(src, sf), txnplan.DescribeField(dst, df))
 	}
-	b.inputs[to] = append(b.inputs[to], &rkcyv1.Input{
+	put(&b.inputs, to, append(b.inputs[to], &rkcyv1.Input{
 		FromStep: uint32(from), FromType: string(src.FullName()), FromPath: fromPath, ToPath: toPath, //nolint:gosec // < MaxSteps
-	})
+	}))
 	return nil
 }
 
@@ -162,7 +166,7 @@ func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) 
 	case earlier.index >= step.index:
 		b.fault("step %d cannot run after step %d, which was not added before it", step.index, earlier.index)
 	default:
-		b.after[step.index] = append(b.after[step.index], uint32(earlier.index)) //nolint:gosec // < MaxSteps
+		put(&b.after, step.index, append(b.after[step.index], uint32(earlier.index))) //nolint:gosec // < MaxSteps
 	}
 }
 
@@ -254,8 +258,11 @@ func encodePayload(s Step) ([]byte, error) {
 	case unserializable:
 		return nil, p.err
 	}
-	// What a client has sent and nobody here knows could not be stored.
-	raw, err := proto.Marshal(txnplan.WithoutUnknown(s.Payload))
+	raw, err := proto.Marshal(s.Payload)
+	if err == nil && !wire.Known(s.Payload.ProtoReflect().Descriptor(), raw) {
+		// What a client has sent and nobody here knows could not be stored.
+		raw, err = proto.Marshal(txnplan.WithoutUnknown(s.Payload))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -280,7 +287,7 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 	default:
 		c.Value = fmt.Sprint(value)
 	}
-	src := b.results[from.index]
+	src := from.newResult().ProtoReflect().Descriptor()
 	if from.index >= step.index {
 		b.fault("skip step %d: a condition can use results of earlier steps only", step.index)
 		return
@@ -299,7 +306,7 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 		b.fault("skip step %d: %w", step.index, err)
 		return
 	}
-	b.conditions[step.index] = append(b.conditions[step.index], c)
+	put(&b.conditions, step.index, append(b.conditions[step.index], c))
 }
 
 // Saga returns an empty builder of a saga: each visit commits at once, and when

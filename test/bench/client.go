@@ -10,6 +10,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -57,13 +58,22 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	slot := kafka.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
 	c := &client{edge: binary.BigEndian.Uint64(id[:])}
+	deliver := func(answer []byte) {
+		if err := c.client.Deliver(answer); err != nil {
+			logger.Error("response", "error", err)
+		}
+	}
 	var owner kafka.Owner
 	if cfg.Tunnel != "" {
 		find := func(string) (string, bool) { return cfg.Tunnel, true }
 		if c.tunnel, err = tunnel.NewClient(tunnel.Config{Name: platformName}, find); err != nil {
 			return nil, err
 		}
-		owner = c.submit
+		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
+		owner = func(_ context.Context, r kafka.Record) error { // the node owns all partitions
+			refused, err := direct.Submit("node", node.TunnelRecord(r))
+			return choose(refused, kafka.ErrNotTaken, err)
+		}
 	}
 	if c.producer, err = kafka.NewPacker(log, owner); err != nil {
 		return nil, err
@@ -89,11 +99,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	ended := make(chan struct{})
 	c.wg.Go(func() {
 		defer close(ended)
-		c.fault = c.reader.Follow(follow, slot, kafka.OffsetEnd, func() { close(started) }, func(r kafka.Record) {
-			if err := c.client.Deliver(r.Value); err != nil {
-				logger.Error("response", "error", err)
-			}
-		})
+		c.fault = c.reader.Follow(follow, slot, kafka.OffsetEnd, func() { close(started) }, func(r kafka.Record) { deliver(r.Value) })
 	})
 	select {
 	case <-started:
@@ -101,18 +107,6 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	case <-ended:
 		return nil, errors.Join(errors.New("the answers cannot be followed"), c.fault)
 	}
-}
-
-// submit implements kafka.Owner: the node owns all partitions.
-func (c *client) submit(ctx context.Context, r kafka.Record) error {
-	var fault error
-	refused, err := c.tunnel.Submit(ctx, "node", node.SubmitRequest(c.edge, r), func(answer []byte) {
-		fault = errors.Join(fault, c.client.Deliver(answer))
-	})
-	if refused {
-		return kafka.ErrNotTaken
-	}
-	return errors.Join(err, fault)
 }
 
 // freeAddr returns an address of this machine at which nobody listens.

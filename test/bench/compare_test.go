@@ -16,10 +16,13 @@ func aRun(rate float64, p50 time.Duration) *result {
 		})
 	}
 	add(brokerNone, sysSerializable, wlTrade, 512, 4000, 0, nil)
-	add(brokerNone, sysTuned, wlTrade, 512, 10_000, 0, nil)
-	add(brokerKafka, sysFloor, wlFloor, 1, 400, 2500*time.Microsecond, nil)
-	add(brokerKafka, sysRocketcycle, wlTrade, 1, 200, p50, &nodeCell{RSS: 200 << 20})
-	add(brokerKafka, sysRocketcycle, wlTrade, 512, rate, 0, &nodeCell{RSS: 500 << 20})
+	// Three turns; the machine is slow while the rivals have their first, and fast in their last.
+	for _, speed := range []float64{0.5, 1, 2} {
+		add(brokerKafka, sysRocketcycle, wlTrade, 1, 200, p50, &nodeCell{RSS: 200 << 20})
+		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysFloor: {P50: time.Duration(2500/speed) * time.Microsecond}}
+		add(brokerKafka, sysRocketcycle, wlTrade, 512, rate, 0, &nodeCell{RSS: 500 << 20})
+		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysTuned: {Rate: 10_000 * speed}}
+	}
 	r.judge()
 	return r
 }

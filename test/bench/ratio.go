@@ -32,6 +32,9 @@ func (r ratio) judged() ratio {
 // slowSync is from when on a disk counts as one that commits have to wait for.
 const slowSync = 500 * time.Microsecond
 
+// onSlowDisk ends the name of a baseline whose syncs are delayed until they take slowSync.
+const onSlowDisk = ", slow disk"
+
 // cacheSlack is what a processor may use besides its cache.
 const cacheSlack = 300 << 20
 
@@ -48,28 +51,49 @@ func (r *result) judge() {
 			}
 		}
 		rate("trade", wlTrade, 512, sysSerializable, 0)
-		rate("trade", wlTrade, 512, sysTuned, 2)
-		// PostgreSQL waits for the disk with each commit, Kafka for its replicas.
-		rate("trade", wlTrade, 64, sysTuned, choose(r.Sync < slowSync, 0.75, 1))
+		r.judgeRivals(broker, add)
 		rate("trade on 10 hot", wlHot, hotInFlight, sysRowLocked, 1)
 		rate("trade on 10 hot", wlHot, hotInFlight, sysTuned, 0)
 		r.judgeSaga(broker, add)
-		rate("fund", wlFund, 512, sysStatement, choose(r.Sync < slowSync, 0, 3.0))
+		rate("fund", wlFund, 512, sysStatement, 0)
 		rate("read through the log", wlRead, 512, sysStatement, 1)
 		r.judgeDirect(broker, add)
-		bare := func(name, workload string, most float64) {
-			ours, floor := r.find(broker, sysRocketcycle, workload, 1), r.find(broker, sysFloor, wlFloor, 1)
-			if ours != nil && floor != nil {
-				add(ratio{Broker: broker, Name: name + ", 1 in flight: p50 / bare commit", Value: float64(ours.P50) / float64(floor.P50), Target: most, Less: true})
-			}
-		}
-		bare("trade", wlTrade, choose(r.Options.LogOnly, 2.5, 1.5))
-		bare("trade between two processes", wlProcesses, 4)
 		r.judgeScale(broker, add)
 		r.judgeTelemetry(broker, add)
 		r.judgeHistory(broker, add)
 		r.judgeSnapshots(broker, add)
 		r.judgeBounds(broker, add)
+	}
+}
+
+// judgeRivals adds the median ratio of what was measured in turns: of response times for one caller, else of rates.
+func (r *result) judgeRivals(broker string, add func(ratio)) {
+	for _, t := range []struct {
+		name, workload string
+		inFlight       int
+		rival          string
+		target         float64
+	}{
+		{"trade", wlTrade, 512, sysTuned, 2},
+		{"trade", wlTrade, 64, sysTuned, 0.75},
+		{"trade", wlTrade, 64, sysTuned + onSlowDisk, 1},
+		{"fund", wlFund, 512, sysStatement + onSlowDisk, 3},
+		{"trade", wlTrade, 1, sysFloor, choose(r.Options.LogOnly, 2.5, 1.5)},
+		{"trade between two processes", wlProcesses, 1, sysFloor, 4},
+	} {
+		var all []float64
+		alone := t.inFlight == 1
+		for _, c := range r.repeats(broker, sysRocketcycle, t.workload, t.inFlight) {
+			if theirs, ok := c.Rivals[t.rival]; ok {
+				all = append(all, choose(alone, float64(c.P50)/float64(theirs.P50), c.Rate/theirs.Rate))
+			}
+		}
+		if slices.Sort(all); len(all) > 0 {
+			add(ratio{
+				Broker: broker, Name: fmt.Sprintf("%s, %d in flight: %s / %s", t.name, t.inFlight, choose(alone, "p50", "rate"), t.rival),
+				Value: all[len(all)/2], Target: t.target, Less: alone, Note: fmt.Sprintf("%.2f to %.2f", all[0], all[len(all)-1]),
+			})
+		}
 	}
 }
 

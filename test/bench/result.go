@@ -44,7 +44,7 @@ func newResult(o options) *result {
 const (
 	sysRocketcycle  = "rocketcycle"
 	sysGRPC         = "rocketcycle gRPC"
-	sysFloor        = "journal"
+	sysFloor        = "bare commit"
 	sysSerializable = "pgx serializable"
 	sysRowLocked    = "pgx row-locked"
 	sysTuned        = "pgx tuned"
@@ -63,6 +63,8 @@ type cell struct {
 	// Size is what a scaling workload varies: steps, partitions, instances.
 	Size int `json:"size,omitempty"`
 	measured
+	// Rivals were measured right before, by system.
+	Rivals map[string]measured `json:"rivals,omitempty"`
 	// CPU time per operation of this process, which makes the load, of the broker
 	// and of PostgreSQL; in µs, warm-up included.
 	LoadCPUPer     float64 `json:"load_cpu_us_per_op"`
@@ -125,13 +127,19 @@ type takeoverCell struct {
 }
 
 func (r *result) find(broker, system, workload string, inFlight int) *cell {
-	for i := range r.Cells {
-		c := &r.Cells[i]
-		if c.Broker == broker && c.System == system && c.Workload == workload && c.InFlight == inFlight {
-			return c
-		}
+	same := r.repeats(broker, system, workload, inFlight)
+	if len(same) == 0 {
+		return nil
 	}
-	return nil
+	slices.SortFunc(same, func(a, b cell) int { return cmp.Compare(a.Rate, b.Rate) })
+	return &same[len(same)/2]
+}
+
+// repeats returns all measurements of a cell.
+func (r *result) repeats(broker, system, workload string, inFlight int) []cell {
+	return slices.DeleteFunc(slices.Clone(r.Cells), func(c cell) bool {
+		return c.Broker != broker || c.System != system || c.Workload != workload || c.InFlight != inFlight
+	})
 }
 
 // sizes returns the cells of a scaling workload, one of each size, in order of size:

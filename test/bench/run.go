@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
@@ -29,6 +30,9 @@ type runner struct {
 	pgPID  int
 	result *result
 	at     *broker // that takes part, nil for baselines without
+	// What the platform is measured in turns with; nil where the workload is not wanted.
+	pgx, slowPgx *baseline
+	bare         *floor
 }
 
 // measure runs a load and notes what CPU time went into it.
@@ -105,6 +109,14 @@ func run(ctx context.Context, o options) (err error) {
 		return err
 	}
 	if o.has(wlPgx) {
+		if r.pgx, err = r.newBaseline(ctx, "baseline", 0); err != nil {
+			return err
+		}
+		defer r.pgx.pool.Close()
+		if r.slowPgx, err = r.newBaseline(ctx, "slow", max(slowSync-r.result.Sync, 0)); err != nil {
+			return err
+		}
+		defer r.slowPgx.pool.Close()
 		if err := r.baselines(ctx); err != nil {
 			return fmt.Errorf("pgx: %w", err)
 		}
@@ -161,17 +173,18 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 	return r.pg.DSNFor(name), nil
 }
 
-// baselines runs the workloads written by hand on PostgreSQL.
+// newBaseline returns a baseline on a new database, whose commits wait longer for the disk by delay.
+func (r *runner) newBaseline(ctx context.Context, name string, delay time.Duration) (*baseline, error) {
+	dsn, err := r.database(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return newBaseline(ctx, fmt.Sprintf("%s&commit_siblings=0&commit_delay=%d", dsn, delay.Microseconds()), r.o.Conns, r.o.Characters)
+}
+
+// baselines runs the workloads written by hand on PostgreSQL, while no broker runs.
 func (r *runner) baselines(ctx context.Context) error {
-	dsn, err := r.database(ctx, "baseline")
-	if err != nil {
-		return err
-	}
-	b, err := newBaseline(ctx, dsn, r.o.Conns, r.o.Characters)
-	if err != nil {
-		return err
-	}
-	defer b.pool.Close()
+	b := r.pgx
 	cell := func(system, workload string, inFlight int, op operation) error {
 		var retries atomic.Int64
 		from, to := int64(0), int64(0)
@@ -240,7 +253,11 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	bootstrap := r.at.bootstrap
 	defer func() { err = errors.Join(err, r.at.stop()) }()
 	if r.o.has(wlFloor) || kind == brokerKafka {
-		if err := r.floor(ctx, kind, bootstrap); err != nil {
+		if r.bare, err = newFloor(ctx, bootstrap, r.o.Partitions); err != nil {
+			return fmt.Errorf("floor: %w", err)
+		}
+		defer func() { err = errors.Join(err, r.bare.close()) }()
+		if err := r.floor(ctx, kind); err != nil {
 			return fmt.Errorf("floor: %w", err)
 		}
 	}
@@ -276,26 +293,21 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 }
 
 // floor warms the broker up, and measures the floor if that is wanted.
-func (r *runner) floor(ctx context.Context, kind, bootstrap string) (err error) {
-	f, err := newFloor(ctx, bootstrap, r.o.Partitions)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, f.close()) }()
+func (r *runner) floor(ctx context.Context, kind string) error {
 	// In its first minute a Java broker is busy compiling itself: on two cores
 	// it takes a whole one for that, whatever the load.
 	warm := r.o.Warm
 	if kind == brokerKafka {
 		warm = r.o.BrokerWarm
 	}
-	if _, err := load(ctx, 64, r.o.Seed, 0, warm, nil, f.op); err != nil {
+	if _, err := load(ctx, 64, r.o.Seed, 0, warm, nil, r.bare.op); err != nil {
 		return err
 	}
 	if !r.o.has(wlFloor) {
 		return nil
 	}
 	for _, inFlight := range r.o.InFlight {
-		c, err := r.measure(ctx, kind, sysFloor, wlFloor, inFlight, nil, f.op)
+		c, err := r.measure(ctx, kind, sysFloor, wlFloor, inFlight, nil, r.bare.op)
 		if err != nil {
 			return err
 		}
@@ -393,7 +405,7 @@ func (g *gameRun) play(ctx context.Context) (err error) {
 			op       operation
 		}{{wlTrade, tradeOp(c, n)}, {wlFund, fundOp(c, n)}, {wlRead, readOp(c, n)}} {
 			if r.o.has(one.workload) {
-				if err := g.cell(ctx, sysRocketcycle, one.workload, inFlight, one.op); err != nil {
+				if err := g.versus(ctx, one.workload, inFlight, one.op); err != nil {
 					return err
 				}
 			}
@@ -460,6 +472,42 @@ type snapshot struct {
 
 func (g *gameRun) cell(ctx context.Context, system, workload string, inFlight int, op operation) error {
 	return g.cellOf(ctx, system, workload, inFlight, 1, op)
+}
+
+// rivals returns what the targets compare a workload with, by system.
+func (r *runner) rivals(workload string, inFlight int) map[string]operation {
+	n := r.o.Characters
+	switch {
+	case inFlight == 1 && r.o.has(wlFloor) && (workload == wlTrade || workload == wlProcesses):
+		return map[string]operation{sysFloor: r.bare.op}
+	case r.pgx == nil:
+	case workload == wlTrade && inFlight == 64:
+		return map[string]operation{sysTuned: r.pgx.tradeTuned(n), sysTuned + onSlowDisk: r.slowPgx.tradeTuned(n)}
+	case workload == wlTrade && inFlight == 512:
+		return map[string]operation{sysTuned: r.pgx.tradeTuned(n)}
+	case workload == wlFund && inFlight == 512:
+		return map[string]operation{sysStatement + onSlowDisk: r.slowPgx.fundStatement(n)}
+	}
+	return nil
+}
+
+// versus measures a workload in turns with its rivals, since the speed of a machine changes from minute to minute.
+func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op operation) (err error) {
+	rivals := g.rivals(workload, inFlight)
+	for range choose(rivals == nil, 1, rounds) {
+		syscall.Sync() // else PostgreSQL would wait for the disk behind what the broker has written
+		theirs := map[string]measured{}
+		for system, op := range rivals {
+			if theirs[system], err = load(ctx, inFlight, g.o.Seed, g.o.Warm, g.o.Duration, nil, op); err != nil {
+				return fmt.Errorf("%s %s: %w", system, workload, err)
+			}
+		}
+		if err := g.cell(ctx, sysRocketcycle, workload, inFlight, op); err != nil {
+			return err
+		}
+		g.result.Cells[len(g.result.Cells)-1].Rivals = theirs
+	}
+	return nil
 }
 
 // cellOf measures an operation that does so many of what is counted.

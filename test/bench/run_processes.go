@@ -67,7 +67,7 @@ func (r *runner) processes(ctx context.Context, kind, bootstrap string) (err err
 		if err := checkSums(ctx, g.client, r.o.Characters); err != nil { // which reads all into the caches
 			return err
 		}
-		if err := g.cell(ctx, sysRocketcycle, wlProcesses, 1, apartOp(g.client, shares)); err != nil {
+		if err := g.versus(ctx, wlProcesses, 1, apartOp(g.client, shares)); err != nil {
 			return err
 		}
 		if err := join(); err != nil {

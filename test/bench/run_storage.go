@@ -30,7 +30,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	const batch = 5000
 	records := make([]kafka.Record, 0, batch)
 	flush := func() error {
-		_, err := producer.Deliver(ctx, records).Wait(ctx)
+		_, err := producer.Deliver(ctx, kafka.PackChanges(records)).Wait(ctx)
 		records = records[:0]
 		return err
 	}

@@ -28,10 +28,12 @@ type call struct {
 	env, flags, choice []string
 	// kafka: on Apache Kafka.
 	kafka bool
+	// alone: no other call of its slice runs beside it. Tests that compile programs and start brokers starve otherwise.
+	alone bool
 }
 
 // inMemory are packages whose tests work in memory, and fast with the race detector.
-var inMemory = []string{"internal/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
+var inMemory = []string{"pkg/txn", "internal/txnplan", "internal/protocol", "internal/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
 
 // platformPackages are what a node is made of, besides pkg/ and the edge.
 var platformPackages = []string{
@@ -70,7 +72,7 @@ var all = []slice{
 	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},
+	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},
 	{"kafka-core", "what uses a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/..."},
 		choice:   []string{"-skip", "^TestSimulation"}, flags: []string{"-race"}, kafka: true,
@@ -142,7 +144,7 @@ func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
 		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
 	}
-	if s.name == "race-programs" { // its tests compile programs and start brokers, which starve among six packages
+	if slices.ContainsFunc(s.calls, func(c call) bool { return c.alone }) {
 		return 1, 3
 	}
 	return 2, 3

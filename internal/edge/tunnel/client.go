@@ -247,34 +247,6 @@ func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, kno
 	}
 }
 
-// Submit gives first visits to a node. Refused says that it has not taken them, and will not; after an
-// error it may have. took gets the answers as they come.
-func (c *Client) Submit(ctx context.Context, id string, in *edgev1.TunnelSubmitRequest, took func(answer []byte)) (refused bool, err error) {
-	node, err := c.peer(id)
-	if err != nil {
-		return true, nil //nolint:nilerr // it was not asked
-	}
-	call, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stream, err := node.Submit(call, in)
-	if err != nil {
-		return false, c.outcome(id, err)
-	}
-	for answered := false; ; answered = true {
-		out, err := stream.Recv()
-		if errors.Is(err, io.EOF) && answered {
-			return refused, c.outcome(id, nil)
-		}
-		if err != nil {
-			return false, c.outcome(id, err)
-		}
-		refused = refused || out.GetRefused()
-		for _, a := range out.GetAnswers() {
-			took(a)
-		}
-	}
-}
-
 // scheme is that of targets that are nodes, by id.
 const scheme = "rkcy-node"
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -68,6 +69,6 @@ func Example() {
 }
 
 // Submit implements tunnel.Handler.
-func (owner) Submit(context.Context, *edgev1.TunnelSubmitRequest) ([][]byte, bool, error) {
-	return nil, true, nil
+func (owner) Submit(_ context.Context, in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
+	return nil, slices.Repeat([]bool{true}, len(in.GetRecords())), nil
 }

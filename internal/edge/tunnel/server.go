@@ -58,8 +58,8 @@ type Handler interface {
 	// where that is wanted.
 	Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
 	// Submit takes first visits, and returns what there is to tell the edge once they are
-	// committed. Refused says that they were not taken, and will not be.
-	Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused bool, err error)
+	// committed. Refused says for each record that it was not taken, and will not be.
+	Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error)
 }
 
 // Server answers other nodes.
@@ -224,6 +224,9 @@ func (s *Server) Result(in *edgev1.TunnelResultRequest, stream grpc.ServerStream
 	return stream.Send(&edgev1.TunnelResultResponse{Response: response})
 }
 
+// submitChunkBytes keeps messages below 32 KiB. For each larger one, gRPC clears a buffer of 1 MiB on both sides.
+const submitChunkBytes = 28 << 10
+
 // Submit implements edgev1.TunnelServiceServer.
 func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStreamingServer[edgev1.TunnelSubmitResponse]) error {
 	answers, refused, err := s.handler.Submit(stream.Context(), in)
@@ -232,7 +235,7 @@ func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStream
 	}
 	out, size := &edgev1.TunnelSubmitResponse{Refused: refused}, 0
 	for _, a := range answers {
-		if size += len(a); size > chunkBytes && len(out.GetAnswers()) > 0 {
+		if size += len(a); size > submitChunkBytes && len(out.GetAnswers()) > 0 {
 			if err := stream.Send(out); err != nil {
 				return err
 			}

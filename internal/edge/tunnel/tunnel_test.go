@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type fake struct {
 	read   func(context.Context, Read) ([]Answer, error)
 	result func(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
-	submit func(*edgev1.TunnelSubmitRequest) (answers [][]byte, refused bool, err error)
+	submit func(*edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error)
 }
 
 func (f fake) Read(ctx context.Context, r Read) ([]Answer, error) { return f.read(ctx, r) }
@@ -36,7 +36,7 @@ func (f fake) Result(ctx context.Context, id txn.ID, wait bool, known func() err
 	return f.result(ctx, id, wait, known)
 }
 
-func (f fake) Submit(_ context.Context, in *edgev1.TunnelSubmitRequest) ([][]byte, bool, error) {
+func (f fake) Submit(_ context.Context, in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
 	return f.submit(in)
 }
 
@@ -206,14 +206,16 @@ func TestResult(t *testing.T) {
 // A record is taken, refused, or neither is known.
 func TestSubmit(t *testing.T) {
 	large := bytes.Repeat([]byte{7}, chunkBytes)
-	addr, _ := serve(t, Config{}, fake{submit: func(in *edgev1.TunnelSubmitRequest) ([][]byte, bool, error) {
-		switch in.GetTopic() {
+	addr, _ := serve(t, Config{}, fake{submit: func(in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
+		switch in.GetRecords()[0].GetTopic() {
 		case "mine":
-			return [][]byte{large, {1}, large}, false, nil
+			return [][]byte{large, {1}, large}, []bool{false}, nil
 		case "slow":
-			return nil, false, txn.Errorf(errcode.Unavailable, "the owner does not answer")
+			return nil, nil, txn.Errorf(errcode.Unavailable, "the owner does not answer")
+		case "mute":
+			return nil, nil, nil
 		}
-		return nil, true, nil
+		return nil, []bool{true}, nil
 	}})
 	d := &directory{}
 	d.Store("a", addr)
@@ -225,13 +227,57 @@ func TestSubmit(t *testing.T) {
 	}{
 		{"a", "mine", false, false, 2*chunkBytes + 1}, {"a", "yours", true, false, 0},
 		{"a", "slow", false, true, 0}, // it may have been taken
+		{"a", "mute", false, true, 0},
 		{"b", "mine", true, false, 0}, // nobody was asked
 	} {
 		got := 0
-		refused, err := c.Submit(within(t), test.node, &edgev1.TunnelSubmitRequest{Topic: test.topic}, func(answer []byte) { got += len(answer) })
+		s := &Submitter{Client: c, Wait: time.Minute, Deliver: func(answer []byte) { got += len(answer) }}
+		refused, err := s.Submit(test.node, &edgev1.TunnelRecord{Topic: test.topic})
 		if refused != test.refused || err != nil != test.fails || got != test.bytes {
 			t.Errorf("%+v: refused %v, %v, %d bytes", test, refused, err, got)
 		}
+	}
+}
+
+// Records that come while calls are under way share the next, and each learns its own fate.
+func TestSubmitSharesCalls(t *testing.T) {
+	const records = 40
+	var calls, arrived atomic.Int64
+	open := make(chan struct{})
+	addr, _ := serve(t, Config{}, fake{submit: func(in *edgev1.TunnelSubmitRequest) (_ [][]byte, refused []bool, _ error) {
+		calls.Add(1)
+		for _, r := range in.GetRecords() {
+			refused = append(refused, r.GetPartition()%3 == 0)
+			arrived.Add(1)
+		}
+		<-open
+		return nil, refused, nil
+	}})
+	d := &directory{}
+	d.Store("a", addr)
+	s := &Submitter{Client: dial(t, Config{}, d), Wait: time.Minute}
+	var wg sync.WaitGroup
+	for i := range int32(records) {
+		wg.Go(func() { // together they are too large for one call
+			if refused, err := s.Submit("a", &edgev1.TunnelRecord{Partition: i, Value: make([]byte, chunkBytes/11)}); err != nil || refused != (i%3 == 0) {
+				t.Errorf("record %d: refused %v, %v", i, refused, err)
+			}
+		})
+	}
+	for n, ctx := 0, within(t); n < records && ctx.Err() == nil; time.Sleep(time.Millisecond) {
+		s.mu.Lock()
+		n = int(arrived.Load())
+		for _, q := range s.nodes {
+			for _, c := range q.waiting {
+				n += len(c.records)
+			}
+		}
+		s.mu.Unlock()
+	}
+	close(open)
+	wg.Wait()
+	if n := calls.Load(); n < records/10 || n > submitCalls+records/10 {
+		t.Errorf("%d calls", n)
 	}
 }
 

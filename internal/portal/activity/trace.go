@@ -214,9 +214,9 @@ func rank(topic string) int {
 	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindError, topology.KindResponse}, kind)
 }
 
-// lookBack is how many records of the change feed are read to find what an
+// lookBack is how many offsets of the change feed are read to find what an
 // instance was before.
-const lookBack = 20_000
+const lookBack = 5000
 
 // findBefore looks for the change before that of the transaction, in the same
 // partition of the feed: in a short part first, then in a long one.

@@ -44,9 +44,9 @@ CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_conf
 	// A watermark that was never written counts as 0.
 	firstWatermark = `INSERT INTO ` + watermarkTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (concern, generation, partition) DO UPDATE
-SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0`
+SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0 AND w.last_number = 0`
 	nextWatermark = `UPDATE ` + watermarkTable + ` SET next_offset = $4, last_number = $5, updated = now()
-WHERE concern = $1 AND generation = $2 AND partition = $3 AND next_offset = $6`
+WHERE concern = $1 AND generation = $2 AND partition = $3 AND next_offset = $6 AND last_number = $7`
 	readWatermarks = `SELECT w.concern, w.generation, w.partition, w.next_offset, w.last_number
 FROM unnest($1::text[], $2::bigint[], $3::integer[]) AS u(concern, generation, partition)
 JOIN ` + watermarkTable + ` AS w USING (concern, generation, partition)`
@@ -102,10 +102,10 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 			return fmt.Errorf("postgres: %w: batch of %v from %d to %d", storage.ErrPermanent, b.Partition, b.From, b.Next)
 		}
 		p := b.Partition
-		if b.From == 0 {
+		if b.From == 0 && b.FromNumber == 0 {
 			work.Queue(firstWatermark, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // counted from 1
 		} else {
-			work.Queue(nextWatermark, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From) //nolint:gosec // counted from 1
+			work.Queue(nextWatermark, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // counted from 1
 		}
 	}
 	if err := t.queueRows(work, batches); err != nil {

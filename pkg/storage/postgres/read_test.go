@@ -32,6 +32,7 @@ func TestReadSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	parked := batch("own", 4, thing("d", "d2", "p"))
+	parked[0].FromNumber, parked[0].Number = 4, 5
 	parked[0].Parked = map[string]string{"d": "a test"}
 	if err := target.Apply(t.Context(), parked); err != nil {
 		t.Fatal(err)

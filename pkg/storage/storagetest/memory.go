@@ -82,7 +82,7 @@ func (m *Memory) apply(batches []storage.Batch) error {
 	defer m.mu.Unlock()
 	var encoded []storage.Rows // of each change
 	for _, b := range batches {
-		if m.marks[b.Partition].Next != b.From {
+		if m.marks[b.Partition] != (kafka.Watermark{Next: b.From, Number: b.FromNumber}) {
 			return storage.ErrStale
 		}
 		for i, c := range b.Changes {

@@ -228,8 +228,18 @@ func (s *suite) watermarks() {
 	if err := s.target.Apply(s.Context(), nil); err != nil {
 		s.Error(err)
 	}
-	// Never written, but the writer believes it was; and the other way round.
-	for _, b := range []storage.Batch{{Partition: part(Second, 0), From: 3, Next: 4}, {Partition: part(First, 0), From: 0, Next: 4}} {
+	// Changes that share an offset are written in parts.
+	for n := range uint64(2) {
+		if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: ask[3], FromNumber: n, Number: n + 1}}); err != nil {
+			s.Fatal(err)
+		}
+	}
+	for _, b := range []storage.Batch{
+		// Never written, but the writer believes it was; and the other way round.
+		{Partition: part(Second, 0), From: 3, Next: 4}, {Partition: part(First, 0), From: 0, Next: 4},
+		// The offset is right, the number is not.
+		{Partition: ask[3], Number: 1}, {Partition: ask[3], FromNumber: 1, Next: 1, Number: 3},
+	} {
 		b.Changes = []*rkcyv1.Change{s.k.number("x", 1)}
 		if err := s.target.Apply(s.Context(), []storage.Batch{b}); !errors.Is(err, storage.ErrStale) || errors.Is(err, storage.ErrPermanent) {
 			s.Errorf("%+v gave %v", b, err)

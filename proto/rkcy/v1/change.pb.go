@@ -24,7 +24,7 @@ const (
 )
 
 // Change is a committed after-image of one instance. The record's key is the
-// instance's key.
+// instance's key. Changes that are sent together share a record, a Pack.
 type Change struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`

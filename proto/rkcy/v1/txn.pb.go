@@ -1942,12 +1942,12 @@ func (x *AskPosition) GetCut() uint64 {
 	return 0
 }
 
-// Pack is the value of a record, of a process or response topic, that has several
+// Pack is the value of a record, of a process, storage or response topic, that has several
 // records in it: those that were on their way to one partition at the same time. Its
 // key is "\0pack", which is no key of anything else.
 type Pack struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// ProcessRecord and Response have no field of this number, so that a damaged pack is
+	// ProcessRecord and Change have no field of this number, so that a damaged pack is
 	// not taken for one of them.
 	Records       []*PackedRecord `protobuf:"bytes,15,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1993,10 +1993,14 @@ func (x *Pack) GetRecords() []*PackedRecord {
 
 // PackedRecord is a record in a Pack, as it would be by itself.
 type PackedRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Headers       []*PackedHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Key     []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value   []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	Headers []*PackedHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
+	// Only in storage topics: the number of the change, which a single record has in its header "n",
+	// and the time of its commit, Unix ms.
+	Number        uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	TimeMs        int64  `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2050,6 +2054,20 @@ func (x *PackedRecord) GetHeaders() []*PackedHeader {
 		return x.Headers
 	}
 	return nil
+}
+
+func (x *PackedRecord) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *PackedRecord) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
 }
 
 // PackedHeader is a header of a record in a Pack.
@@ -3850,11 +3868,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12\x10\n" +
 	"\x03cut\x18\x03 \x01(\x04R\x03cut\"7\n" +
 	"\x04Pack\x12/\n" +
-	"\arecords\x18\x0f \x03(\v2\x15.rkcy.v1.PackedRecordR\arecords\"g\n" +
+	"\arecords\x18\x0f \x03(\v2\x15.rkcy.v1.PackedRecordR\arecords\"\x98\x01\n" +
 	"\fPackedRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12/\n" +
-	"\aheaders\x18\x03 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\"6\n" +
+	"\aheaders\x18\x03 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
+	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x17\n" +
+	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\"6\n" +
 	"\fPackedHeader\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\xab\x02\n" +

@@ -24,19 +24,12 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// TunnelSubmitRequest is a record of a process topic.
 type TunnelSubmitRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
-	Headers   []*v1.PackedHeader     `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Number counts what writer sends to the partition.
-	Writer uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
-	Number uint64 `protobuf:"varint,7,opt,name=number,proto3" json:"number,omitempty"`
-	// Which edge it is.
-	Edge          uint64 `protobuf:"fixed64,8,opt,name=edge,proto3" json:"edge,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most one for each partition.
+	Records []*TunnelRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// Which edge sends them.
+	Edge          uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -71,53 +64,11 @@ func (*TunnelSubmitRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *TunnelSubmitRequest) GetTopic() string {
+func (x *TunnelSubmitRequest) GetRecords() []*TunnelRecord {
 	if x != nil {
-		return x.Topic
-	}
-	return ""
-}
-
-func (x *TunnelSubmitRequest) GetPartition() int32 {
-	if x != nil {
-		return x.Partition
-	}
-	return 0
-}
-
-func (x *TunnelSubmitRequest) GetKey() []byte {
-	if x != nil {
-		return x.Key
+		return x.Records
 	}
 	return nil
-}
-
-func (x *TunnelSubmitRequest) GetValue() []byte {
-	if x != nil {
-		return x.Value
-	}
-	return nil
-}
-
-func (x *TunnelSubmitRequest) GetHeaders() []*v1.PackedHeader {
-	if x != nil {
-		return x.Headers
-	}
-	return nil
-}
-
-func (x *TunnelSubmitRequest) GetWriter() uint64 {
-	if x != nil {
-		return x.Writer
-	}
-	return 0
-}
-
-func (x *TunnelSubmitRequest) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
 }
 
 func (x *TunnelSubmitRequest) GetEdge() uint64 {
@@ -127,10 +78,104 @@ func (x *TunnelSubmitRequest) GetEdge() uint64 {
 	return 0
 }
 
+// TunnelRecord is a record of a process topic.
+type TunnelRecord struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
+	Headers   []*v1.PackedHeader     `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
+	// Number counts what writer sends to the partition.
+	Writer        uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
+	Number        uint64 `protobuf:"varint,7,opt,name=number,proto3" json:"number,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TunnelRecord) Reset() {
+	*x = TunnelRecord{}
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TunnelRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TunnelRecord) ProtoMessage() {}
+
+func (x *TunnelRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TunnelRecord.ProtoReflect.Descriptor instead.
+func (*TunnelRecord) Descriptor() ([]byte, []int) {
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TunnelRecord) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TunnelRecord) GetPartition() int32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *TunnelRecord) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *TunnelRecord) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *TunnelRecord) GetHeaders() []*v1.PackedHeader {
+	if x != nil {
+		return x.Headers
+	}
+	return nil
+}
+
+func (x *TunnelRecord) GetWriter() uint64 {
+	if x != nil {
+		return x.Writer
+	}
+	return 0
+}
+
+func (x *TunnelRecord) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
 type TunnelSubmitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Not taken, and it will not be: the record belongs into the log.
-	Refused bool `protobuf:"varint,1,opt,name=refused,proto3" json:"refused,omitempty"`
+	// For each record, in the first message: it was not taken and will not be, so it belongs in the log.
+	Refused []bool `protobuf:"varint,1,rep,packed,name=refused,proto3" json:"refused,omitempty"`
 	// Serialized responses for the edge.
 	Answers       [][]byte `protobuf:"bytes,2,rep,name=answers,proto3" json:"answers,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -139,7 +184,7 @@ type TunnelSubmitResponse struct {
 
 func (x *TunnelSubmitResponse) Reset() {
 	*x = TunnelSubmitResponse{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[1]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -151,7 +196,7 @@ func (x *TunnelSubmitResponse) String() string {
 func (*TunnelSubmitResponse) ProtoMessage() {}
 
 func (x *TunnelSubmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[1]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -164,14 +209,14 @@ func (x *TunnelSubmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelSubmitResponse.ProtoReflect.Descriptor instead.
 func (*TunnelSubmitResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{1}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *TunnelSubmitResponse) GetRefused() bool {
+func (x *TunnelSubmitResponse) GetRefused() []bool {
 	if x != nil {
 		return x.Refused
 	}
-	return false
+	return nil
 }
 
 func (x *TunnelSubmitResponse) GetAnswers() [][]byte {
@@ -195,7 +240,7 @@ type TunnelReadRequest struct {
 
 func (x *TunnelReadRequest) Reset() {
 	*x = TunnelReadRequest{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -207,7 +252,7 @@ func (x *TunnelReadRequest) String() string {
 func (*TunnelReadRequest) ProtoMessage() {}
 
 func (x *TunnelReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[2]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -220,7 +265,7 @@ func (x *TunnelReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelReadRequest.ProtoReflect.Descriptor instead.
 func (*TunnelReadRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{2}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *TunnelReadRequest) GetConcern() string {
@@ -260,7 +305,7 @@ type TunnelReadResponse struct {
 
 func (x *TunnelReadResponse) Reset() {
 	*x = TunnelReadResponse{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -272,7 +317,7 @@ func (x *TunnelReadResponse) String() string {
 func (*TunnelReadResponse) ProtoMessage() {}
 
 func (x *TunnelReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[3]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -285,7 +330,7 @@ func (x *TunnelReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelReadResponse.ProtoReflect.Descriptor instead.
 func (*TunnelReadResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{3}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TunnelReadResponse) GetAnswers() []*TunnelReadAnswer {
@@ -308,7 +353,7 @@ type TunnelReadAnswer struct {
 
 func (x *TunnelReadAnswer) Reset() {
 	*x = TunnelReadAnswer{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -320,7 +365,7 @@ func (x *TunnelReadAnswer) String() string {
 func (*TunnelReadAnswer) ProtoMessage() {}
 
 func (x *TunnelReadAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[4]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -333,7 +378,7 @@ func (x *TunnelReadAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelReadAnswer.ProtoReflect.Descriptor instead.
 func (*TunnelReadAnswer) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{4}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TunnelReadAnswer) GetIndex() uint32 {
@@ -368,7 +413,7 @@ type TunnelResultRequest struct {
 
 func (x *TunnelResultRequest) Reset() {
 	*x = TunnelResultRequest{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -380,7 +425,7 @@ func (x *TunnelResultRequest) String() string {
 func (*TunnelResultRequest) ProtoMessage() {}
 
 func (x *TunnelResultRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -393,7 +438,7 @@ func (x *TunnelResultRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelResultRequest.ProtoReflect.Descriptor instead.
 func (*TunnelResultRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{5}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TunnelResultRequest) GetTxnId() []byte {
@@ -419,7 +464,7 @@ type TunnelResultResponse struct {
 
 func (x *TunnelResultResponse) Reset() {
 	*x = TunnelResultResponse{}
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -431,7 +476,7 @@ func (x *TunnelResultResponse) String() string {
 func (*TunnelResultResponse) ProtoMessage() {}
 
 func (x *TunnelResultResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[6]
+	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -444,7 +489,7 @@ func (x *TunnelResultResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TunnelResultResponse.ProtoReflect.Descriptor instead.
 func (*TunnelResultResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TunnelResultResponse) GetResponse() *v1.Response {
@@ -458,18 +503,20 @@ var File_rkcy_edge_v1_tunnel_proto protoreflect.FileDescriptor
 
 const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\n" +
-	"\x19rkcy/edge/v1/tunnel.proto\x12\frkcy.edge.v1\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"\xe6\x01\n" +
-	"\x13TunnelSubmitRequest\x12\x14\n" +
+	"\x19rkcy/edge/v1/tunnel.proto\x12\frkcy.edge.v1\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"_\n" +
+	"\x13TunnelSubmitRequest\x124\n" +
+	"\arecords\x18\x01 \x03(\v2\x1a.rkcy.edge.v1.TunnelRecordR\arecords\x12\x12\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xcb\x01\n" +
+	"\fTunnelRecord\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12/\n" +
 	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
 	"\x06writer\x18\x06 \x01(\x06R\x06writer\x12\x16\n" +
-	"\x06number\x18\a \x01(\x04R\x06number\x12\x12\n" +
-	"\x04edge\x18\b \x01(\x06R\x04edge\"J\n" +
+	"\x06number\x18\a \x01(\x04R\x06number\"J\n" +
 	"\x14TunnelSubmitResponse\x12\x18\n" +
-	"\arefused\x18\x01 \x01(\bR\arefused\x12\x18\n" +
+	"\arefused\x18\x01 \x03(\bR\arefused\x12\x18\n" +
 	"\aanswers\x18\x02 \x03(\fR\aanswers\"q\n" +
 	"\x11TunnelReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
@@ -504,37 +551,39 @@ func file_rkcy_edge_v1_tunnel_proto_rawDescGZIP() []byte {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescData
 }
 
-var file_rkcy_edge_v1_tunnel_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_rkcy_edge_v1_tunnel_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 	(*TunnelSubmitRequest)(nil),  // 0: rkcy.edge.v1.TunnelSubmitRequest
-	(*TunnelSubmitResponse)(nil), // 1: rkcy.edge.v1.TunnelSubmitResponse
-	(*TunnelReadRequest)(nil),    // 2: rkcy.edge.v1.TunnelReadRequest
-	(*TunnelReadResponse)(nil),   // 3: rkcy.edge.v1.TunnelReadResponse
-	(*TunnelReadAnswer)(nil),     // 4: rkcy.edge.v1.TunnelReadAnswer
-	(*TunnelResultRequest)(nil),  // 5: rkcy.edge.v1.TunnelResultRequest
-	(*TunnelResultResponse)(nil), // 6: rkcy.edge.v1.TunnelResultResponse
-	(*v1.PackedHeader)(nil),      // 7: rkcy.v1.PackedHeader
-	(*v1.Instance)(nil),          // 8: rkcy.v1.Instance
-	(*v1.Error)(nil),             // 9: rkcy.v1.Error
-	(*v1.Response)(nil),          // 10: rkcy.v1.Response
+	(*TunnelRecord)(nil),         // 1: rkcy.edge.v1.TunnelRecord
+	(*TunnelSubmitResponse)(nil), // 2: rkcy.edge.v1.TunnelSubmitResponse
+	(*TunnelReadRequest)(nil),    // 3: rkcy.edge.v1.TunnelReadRequest
+	(*TunnelReadResponse)(nil),   // 4: rkcy.edge.v1.TunnelReadResponse
+	(*TunnelReadAnswer)(nil),     // 5: rkcy.edge.v1.TunnelReadAnswer
+	(*TunnelResultRequest)(nil),  // 6: rkcy.edge.v1.TunnelResultRequest
+	(*TunnelResultResponse)(nil), // 7: rkcy.edge.v1.TunnelResultResponse
+	(*v1.PackedHeader)(nil),      // 8: rkcy.v1.PackedHeader
+	(*v1.Instance)(nil),          // 9: rkcy.v1.Instance
+	(*v1.Error)(nil),             // 10: rkcy.v1.Error
+	(*v1.Response)(nil),          // 11: rkcy.v1.Response
 }
 var file_rkcy_edge_v1_tunnel_proto_depIdxs = []int32{
-	7,  // 0: rkcy.edge.v1.TunnelSubmitRequest.headers:type_name -> rkcy.v1.PackedHeader
-	4,  // 1: rkcy.edge.v1.TunnelReadResponse.answers:type_name -> rkcy.edge.v1.TunnelReadAnswer
-	8,  // 2: rkcy.edge.v1.TunnelReadAnswer.instance:type_name -> rkcy.v1.Instance
-	9,  // 3: rkcy.edge.v1.TunnelReadAnswer.error:type_name -> rkcy.v1.Error
-	10, // 4: rkcy.edge.v1.TunnelResultResponse.response:type_name -> rkcy.v1.Response
-	2,  // 5: rkcy.edge.v1.TunnelService.Read:input_type -> rkcy.edge.v1.TunnelReadRequest
-	5,  // 6: rkcy.edge.v1.TunnelService.Result:input_type -> rkcy.edge.v1.TunnelResultRequest
-	0,  // 7: rkcy.edge.v1.TunnelService.Submit:input_type -> rkcy.edge.v1.TunnelSubmitRequest
-	3,  // 8: rkcy.edge.v1.TunnelService.Read:output_type -> rkcy.edge.v1.TunnelReadResponse
-	6,  // 9: rkcy.edge.v1.TunnelService.Result:output_type -> rkcy.edge.v1.TunnelResultResponse
-	1,  // 10: rkcy.edge.v1.TunnelService.Submit:output_type -> rkcy.edge.v1.TunnelSubmitResponse
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	1,  // 0: rkcy.edge.v1.TunnelSubmitRequest.records:type_name -> rkcy.edge.v1.TunnelRecord
+	8,  // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.PackedHeader
+	5,  // 2: rkcy.edge.v1.TunnelReadResponse.answers:type_name -> rkcy.edge.v1.TunnelReadAnswer
+	9,  // 3: rkcy.edge.v1.TunnelReadAnswer.instance:type_name -> rkcy.v1.Instance
+	10, // 4: rkcy.edge.v1.TunnelReadAnswer.error:type_name -> rkcy.v1.Error
+	11, // 5: rkcy.edge.v1.TunnelResultResponse.response:type_name -> rkcy.v1.Response
+	3,  // 6: rkcy.edge.v1.TunnelService.Read:input_type -> rkcy.edge.v1.TunnelReadRequest
+	6,  // 7: rkcy.edge.v1.TunnelService.Result:input_type -> rkcy.edge.v1.TunnelResultRequest
+	0,  // 8: rkcy.edge.v1.TunnelService.Submit:input_type -> rkcy.edge.v1.TunnelSubmitRequest
+	4,  // 9: rkcy.edge.v1.TunnelService.Read:output_type -> rkcy.edge.v1.TunnelReadResponse
+	7,  // 10: rkcy.edge.v1.TunnelService.Result:output_type -> rkcy.edge.v1.TunnelResultResponse
+	2,  // 11: rkcy.edge.v1.TunnelService.Submit:output_type -> rkcy.edge.v1.TunnelSubmitResponse
+	9,  // [9:12] is the sub-list for method output_type
+	6,  // [6:9] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_edge_v1_tunnel_proto_init() }
@@ -549,7 +598,7 @@ func file_rkcy_edge_v1_tunnel_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_edge_v1_tunnel_proto_rawDesc), len(file_rkcy_edge_v1_tunnel_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   7,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

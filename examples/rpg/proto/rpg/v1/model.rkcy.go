@@ -10,6 +10,7 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
 )
@@ -289,7 +290,7 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 				Parent:    PlayerConcern,
 				ParentKey: func(m proto.Message) string { return m.(*Character).GetPlayerId() },
 				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 3, 4) },
-				Same:      func(a, b proto.Message) bool { return handler.Same(a, b, 1, 3, 4, 2) },
+				Fields:    []protowire.Number{1, 3, 4, 2},
 			},
 		},
 	}

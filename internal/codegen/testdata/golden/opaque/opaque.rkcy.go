@@ -10,6 +10,7 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 )
 
@@ -58,7 +59,7 @@ func NewViolin(h ViolinHandler) concern.Definition {
 				Parent:    ViolinConcern,
 				ParentKey: func(m proto.Message) string { return m.(*Violin).GetDescriptor() },
 				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 4) },
-				Same:      func(a, b proto.Message) bool { return handler.Same(a, b, 1, 4, 3) },
+				Fields:    []protowire.Number{1, 4, 3},
 			},
 		},
 		Unique: []concern.Unique{

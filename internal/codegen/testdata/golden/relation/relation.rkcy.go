@@ -10,6 +10,7 @@ import (
 	column "github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	txn "github.com/rocketcycle/rocketcycle/pkg/txn"
 	v1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+	protowire "google.golang.org/protobuf/encoding/protowire"
 	proto "google.golang.org/protobuf/proto"
 )
 
@@ -167,14 +168,14 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 				Parent:    CompanyConcern,
 				ParentKey: func(m proto.Message) string { return m.(*Employee).GetCompanyId() },
 				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1, 4, 5, 6, 7, 8) },
-				Same:      func(a, b proto.Message) bool { return handler.Same(a, b, 1, 4, 5, 6, 7, 8, 2) },
+				Fields:    []protowire.Number{1, 4, 5, 6, 7, 8, 2},
 			},
 			{
 				Field:     "boss",
 				Parent:    EmployeeConcern,
 				ParentKey: func(m proto.Message) string { return m.(*Employee).GetBoss() },
 				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1) },
-				Same:      func(a, b proto.Message) bool { return handler.Same(a, b, 1, 3) },
+				Fields:    []protowire.Number{1, 3},
 			},
 		},
 	}
@@ -281,7 +282,7 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 				Parent:    CompanyConcern,
 				ParentKey: func(m proto.Message) string { return m.(*Subsidiary).GetId() },
 				Copy:      func(m proto.Message) proto.Message { return handler.Copy(m, 1) },
-				Same:      func(a, b proto.Message) bool { return handler.Same(a, b, 1) },
+				Fields:    []protowire.Number{1},
 			},
 		},
 	}

@@ -16,7 +16,7 @@ export function storage(root) {
         const rows = s.storage.filter((x) => x.target === target);
         const lag = sum(rows.map((x) => x.lag)), exact = rows.every((x) => x.exact), paused = rows.some((x) => x.paused), idle = rows.filter((x) => !x.members.length);
         return card([icon('storage', 18), target, paused ? badge('paused') : idle.length ? badge('nobody writes', 'bad') : lag ? badge('catching up', 'warn') : badge('up to date', 'good')],
-          { flush: true, actions: [h('span', { class: 'muted small' }, `${exact ? '' : 'up to '}${plural(lag, 'change')} to write`), pauser({ target }, paused, () => turn.now())] },
+          { flush: true, actions: [h('span', { class: 'muted small' }, `${exact ? '' : 'about '}${plural(lag, 'change')} to write`), pauser({ target }, paused, () => turn.now())] },
           table(`Concerns in ${target}`, ['Concern', { text: 'To write', class: 'num' }, 'Workers', 'Changes'],
             rows.map((x) => h('tr', null, h('td', null, h('b', null, x.concern)), h('td', { class: 'num mono' }, lagText(x.lag, x.exact)),
               h('td', null, x.members.length ? x.members.map((m) => h('span', { class: 'mono' }, m, ' ')) : badge(x.paused ? 'paused' : 'nobody', x.paused ? 'warn' : 'bad')), h('td', null, spark(changes(x.concern), { bucketMs: t.bucket_ms, label: 'changes per second', tone: 'good' }))))));

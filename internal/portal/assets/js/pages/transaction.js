@@ -108,7 +108,7 @@ function timeline(t, open) {
   let attempt = 0;
   return card('Timeline', { actions: h('span', { class: 'muted small' }, `${plural(t.records.length, 'record')} over ${duration(end - begin)}`) },
     h('ol', { class: 'timeline' }, t.records.map((r) => {
-      const key = `${r.topic}/${r.partition}/${r.offset}`;
+      const key = `${r.topic}/${r.partition}/${r.offset}/${r.key}`;
       const own = Number(r.record?.visit?.attempt ?? r.record?.parked?.visit?.attempt ?? 0);
       const again = own > attempt && attempt > 0;
       attempt = Math.max(attempt, own);

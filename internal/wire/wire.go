@@ -1,0 +1,147 @@
+// Package wire reads serialized protobuf messages where proto.Unmarshal or reflection would cost too much: on the path
+// of every transaction. Fuzz tests compare each function with the library.
+package wire
+
+import (
+	"bytes"
+	"slices"
+	"sync"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// A tag is the number of a field times 8, plus one of these.
+const (
+	varint  = uint64(protowire.VarintType)
+	fixed64 = uint64(protowire.Fixed64Type)
+	sized   = uint64(protowire.BytesType)
+)
+
+// reader steps through the fields of a message.
+type reader struct {
+	rest []byte
+	// field is the current one with its tag. Damage makes all the rest one field with the tag 0.
+	field []byte
+	tag   uint64
+	// Its value is in one of these, by its wire type.
+	number uint64
+	bytes  []byte
+	err    error
+}
+
+func (r *reader) next() bool {
+	if len(r.rest) == 0 || r.err != nil {
+		return false
+	}
+	if raw := r.rest; len(raw) > 1 && uint64(raw[0]&0x87) == sized && raw[1] < 0x80 && int(raw[1])+2 <= len(raw) { // the most common
+		end := int(raw[1]) + 2
+		r.tag, r.bytes, r.field, r.rest = uint64(raw[0]), raw[2:end:end], raw[:end], raw[end:]
+		return true
+	}
+	tag, n := protowire.ConsumeVarint(r.rest)
+	size := -1
+	if n > 0 {
+		switch value := r.rest[n:]; tag & 7 {
+		case varint:
+			r.number, size = protowire.ConsumeVarint(value)
+		case fixed64:
+			r.number, size = protowire.ConsumeFixed64(value)
+		case sized:
+			r.bytes, size = protowire.ConsumeBytes(value)
+			r.bytes = slices.Clip(r.bytes)
+		default:
+			number, kind := protowire.DecodeTag(tag)
+			size = protowire.ConsumeFieldValue(number, kind, value)
+		}
+	}
+	if size < 0 {
+		tag, n, size = 0, 0, len(r.rest)
+	}
+	r.tag, r.field, r.rest = tag, r.rest[:n+size], r.rest[n+size:]
+	return true
+}
+
+// Same reports whether two serialized messages have the same bytes in some fields. If so, these fields are equal.
+func Same(a, b []byte, fields []protowire.Number) bool {
+	next := func(r *reader) []byte {
+		for r.next() {
+			if r.tag == 0 || slices.Contains(fields, protowire.Number(r.tag>>3)) { //nolint:gosec // numbers have 29 bits
+				return r.field
+			}
+		}
+		return nil
+	}
+	x, y := reader{rest: a}, reader{rest: b}
+	for {
+		if field := next(&x); !bytes.Equal(field, next(&y)) {
+			return false
+		} else if field == nil {
+			return true
+		}
+	}
+}
+
+// shape has the fields of a type by number, up to maxShape.
+type shape []struct {
+	tag    uint64
+	nested *shape
+}
+
+const maxShape = 256
+
+var shapes sync.Map // protoreflect.MessageDescriptor to *shape
+
+// Known reports whether a serialized message certainly has only fields of its type, at any depth. If not, it may have
+// unknown ones. Safe for concurrent use.
+func Known(of protoreflect.MessageDescriptor, raw []byte) bool {
+	s, ok := shapes.Load(of)
+	if !ok {
+		s = shapeOf(of, map[protoreflect.MessageDescriptor]*shape{})
+		shapes.Store(of, s)
+	}
+	return s.(*shape).knows(raw) //nolint:forcetypeassert // nothing else is in it
+}
+
+func (s shape) knows(raw []byte) bool {
+	r := reader{rest: raw}
+	for r.next() {
+		if r.tag == 0 || r.tag>>3 >= uint64(len(s)) {
+			return false
+		}
+		if f := s[r.tag>>3]; f.tag != r.tag || f.nested != nil && !f.nested.knows(r.bytes) {
+			return false
+		}
+	}
+	return true
+}
+
+// shapeOf returns the shape of a type. begun has those that were met, since a type may contain itself.
+func shapeOf(d protoreflect.MessageDescriptor, begun map[protoreflect.MessageDescriptor]*shape) *shape {
+	if s := begun[d]; s != nil {
+		return s
+	}
+	s := make(shape, maxShape)
+	begun[d] = &s
+	for i := range d.Fields().Len() {
+		if fd := d.Fields().Get(i); fd.Number() < maxShape && fd.Kind() != protoreflect.GroupKind {
+			s[fd.Number()].tag = protowire.EncodeTag(fd.Number(), wireType(fd))
+			if fd.Message() != nil {
+				s[fd.Number()].nested = shapeOf(fd.Message(), begun)
+			}
+		}
+	}
+	return &s
+}
+
+func wireType(fd protoreflect.FieldDescriptor) protowire.Type {
+	switch k := fd.Kind(); {
+	case fd.IsPacked(), k == protoreflect.StringKind, k == protoreflect.BytesKind, k == protoreflect.MessageKind:
+		return protowire.BytesType
+	case k == protoreflect.FloatKind, k == protoreflect.Fixed32Kind, k == protoreflect.Sfixed32Kind:
+		return protowire.Fixed32Type
+	case k == protoreflect.DoubleKind, k == protoreflect.Fixed64Kind, k == protoreflect.Sfixed64Kind:
+		return protowire.Fixed64Type
+	}
+	return protowire.VarintType
+}
