@@ -1,6 +1,6 @@
 // Package defaults has the settings that several packages use where nobody sets them. A
-// default of one package only stands there, and so do those of package txn and stream that
-// others use, which import nothing from here.
+// default of one package only stands there, and so do those of package txn that
+// others use, which imports nothing from here.
 package defaults
 
 import "time"

@@ -66,9 +66,9 @@ func words(text string) []string {
 // Numbers of fields that are read here. Thousands of records come in a second, and hardly one
 // is ever looked for, so they are not decoded as a whole.
 const (
-	responseID, responseEdge, responseError, responsePartition, responseTxn, responseEnded = 1, 2, 3, 7, 15, 16
-	txnSteps, txnRequest, txnCaller                                                        = 7, 14, 15
-	stepConcern, stepKey, stepCommand                                                      = 1, 2, 3
+	responseID, responseError, responsePartition, responseTxn, responseEnded = 1, 3, 7, 15, 16
+	txnSteps, txnRequest, txnCaller                                          = 7, 14, 15
+	stepConcern, stepKey, stepCommand                                        = 1, 2, 3
 )
 
 // entry is what is known of an ended transaction without decoding it.
@@ -83,14 +83,12 @@ func (e entry) took() time.Duration { return max(e.ended.Sub(e.id.Time()), 0) }
 // errNoTransaction is of an answer about a partition.
 var errNoTransaction = errors.New("it is not to a transaction")
 
-// read reads a response, and gives keep its fields that the history has, and add its terms,
+// read reads a response, and gives add its terms,
 // some of them twice. ended is when it ended, unless the response says that.
-func read(response []byte, ended time.Time, keep func(field []byte), add func(int64)) (entry, error) {
+func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 	e := entry{ended: ended, state: Committed}
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
 		switch number {
-		case responseEdge:
-			return nil
 		case responsePartition:
 			return errNoTransaction
 		case responseID:
@@ -114,7 +112,6 @@ func read(response []byte, ended time.Time, keep func(field []byte), add func(in
 			ms, _ := protowire.ConsumeVarint(field[protowire.SizeTag(number):])
 			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // written below
 		}
-		keep(field)
 		return err
 	})
 	if err == nil && e.id == (txn.ID{}) {
@@ -202,16 +199,15 @@ const (
 type recorded struct {
 	entry
 	again    bool
-	response []byte // what keep got
+	response []byte // as in the log
 	terms    []int64
 }
 
 // record reads a response of the log.
 func record(response []byte, ended time.Time) (recorded, error) {
-	r := recorded{response: make([]byte, 0, len(response)), terms: make([]int64, 0, 16)}
+	r := recorded{response: response, terms: make([]int64, 0, 16)}
 	var err error
-	r.entry, err = read(response, ended, func(field []byte) { r.response = append(r.response, field...) }, func(t int64) { r.terms = append(r.terms, t) })
-	r.response = protowire.AppendVarint(protowire.AppendTag(r.response, responseEnded, protowire.VarintType), uint64(ended.UnixMilli())) //nolint:gosec // after 1970
+	r.entry, err = read(response, ended, func(t int64) { r.terms = append(r.terms, t) })
 	return r, err
 }
 
@@ -219,13 +215,15 @@ func record(response []byte, ended time.Time) (recorded, error) {
 func blocks(list []recorded, write func(block) error) error {
 	slices.SortStableFunc(list, func(a, b recorded) int { return a.ended.Compare(b.ended) })
 	var b block
-	var responses []byte
+	var responses, one []byte
 	for len(list) > 0 {
 		b.terms, responses = b.terms[:0], responses[:0]
 		n := 0
 		for ; n < min(len(list), blockEntries) && len(responses) < blockBytes; n++ {
 			b.terms = append(b.terms, list[n].terms...)
-			responses = protowire.AppendBytes(protowire.AppendTag(responses, 1, protowire.BytesType), list[n].response)
+			one = protowire.AppendTag(append(one[:0], list[n].response...), responseEnded, protowire.VarintType)
+			one = protowire.AppendVarint(one, uint64(list[n].ended.UnixMilli())) //nolint:gosec // after 1970
+			responses = protowire.AppendBytes(protowire.AppendTag(responses, 1, protowire.BytesType), one)
 		}
 		slices.Sort(b.terms)
 		b.terms = slices.Compact(b.terms)

@@ -263,7 +263,7 @@ func (s *search) take(last time.Time, transactions []byte) error {
 	var terms []int64
 	return each(transactions, func(response []byte) error {
 		terms = terms[:0]
-		e, err := read(response, time.Time{}, func([]byte) {}, func(t int64) { terms = append(terms, t) })
+		e, err := read(response, time.Time{}, func(t int64) { terms = append(terms, t) })
 		if err != nil || !s.wants(e, terms) {
 			return err
 		}
@@ -311,7 +311,7 @@ func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err 
 	var transactions []byte
 	err = t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms @> $1", []any{[]int64{term(termID, id[:])}}, []any{&transactions}, func() error {
 		return each(transactions, func(response []byte) error {
-			e, err := read(response, time.Time{}, func([]byte) {}, func(int64) {})
+			e, err := read(response, time.Time{}, func(int64) {})
 			if err != nil || e.id != id || ok && e.ended.Before(found.Ended) {
 				return err
 			}

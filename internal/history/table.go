@@ -93,7 +93,7 @@ func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) 
 	var transactions []byte
 	if err := t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms && $1", []any{ids}, []any{&transactions}, func() error {
 		return each(transactions, func(response []byte) error {
-			e, err := read(response, time.Time{}, func([]byte) {}, func(int64) {})
+			e, err := read(response, time.Time{}, func(int64) {})
 			known[endOf(e)] = true
 			return err
 		})

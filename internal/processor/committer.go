@@ -40,6 +40,7 @@ const (
 // partitions over, mostly the same worker, sends that again.
 type committer struct {
 	journal *journal.Journal
+	buffer  []byte // of the last commit, for the next
 	// fast has what somebody waits for: the journal, messages and answers. bulk has the rest.
 	fast, bulk *kafka.Producer
 
@@ -107,7 +108,7 @@ func (c *committer) close() {
 func (c *committer) commit(b *batch) error {
 	s := &sending{batch: b, copies: b.copies()}
 	if !b.isEmpty() {
-		value, err := b.marshal()
+		value, err := b.marshal(c.buffer[:0])
 		if err != nil {
 			return err
 		}
@@ -120,6 +121,9 @@ func (c *committer) commit(b *batch) error {
 			return err
 		}
 		failpoint.Hit(failpoint.CommitAfter)
+		if cap(value) <= fullBytes {
+			c.buffer = value
+		}
 	}
 	s.from = c.journal.Next()
 	date(b.changes, b.saved)

@@ -91,6 +91,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 		if p.isTouched() {
 			p.touched = false
 			emit := e.stateEmitter(p, &b.state)
+			p.saveFresh()
 			p.state.flush(emit)
 			// The position of a touched partition is always in the batch, even
 			// where it did not move.

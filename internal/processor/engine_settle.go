@@ -155,7 +155,10 @@ func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) {
 			continue
 		}
 		p.touched = true
-		p.state.set(holdKey(id, h.attempt, h.visit), nil)
+		if !h.fresh {
+			p.state.set(holdKey(id, h.attempt, h.visit), nil)
+		}
+		h.fresh = false
 		if commit && h.change != nil {
 			e.keepOthers(p, h)
 			e.store(p, h.pending, h.change, m.GetCut())

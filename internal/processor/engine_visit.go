@@ -302,12 +302,9 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 	// What this visit did is committed now, in a saga even if others follow.
 	told := e.tellParents(tell)
 	switch {
-	case write && own != nil && slices.Contains(told, p.tp):
-		// The marker that ends the hold comes through the log, perhaps to the next owner.
-		e.prepare(p, v, key, write, pending, change)
 	case write && own != nil:
-		// The hold's own change would be the older one.
-		own.change, own.pending = change, pending
+		// The hold's own change would be the older one. Its marker may come through the log, to the next owner.
+		e.prepare(p, v, key, write, pending, change)
 	case write:
 		e.store(p, pending, change, e.cut)
 	}
@@ -332,6 +329,13 @@ func (e *engine) next(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResul
 		t = protocol.Advance(v, results, p.self, !saga)
 	}
 	if t.Response != nil {
+		n := 0
+		for _, r := range t.Response.GetResults() {
+			n += len(r.GetValue()) + 2*around
+		}
+		if n < txnplan.MaxRecordBytes/2 && t.Response.GetError() == nil {
+			return t, nil
+		}
 		if n := proto.Size(t.Response); n > txnplan.MaxRecordBytes {
 			return t, errTooLarge("answer", n, txnplan.MaxRecordBytes)
 		}
@@ -428,8 +432,8 @@ func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, 
 	total := p.heldBytes(id) + len(pending.GetValue())
 	h := p.holdOf(id, key)
 	if h == nil {
-		h = &hold{id: id, attempt: v.GetAttempt(), visit: v.GetVisit(), age: age, key: key}
-		p.holds[id] = append(p.holds[id], h)
+		h = &hold{id: id, attempt: v.GetAttempt(), visit: v.GetVisit(), age: age, key: key, fresh: true}
+		p.holds[id], p.fresh = append(p.holds[id], h), append(p.fresh, h)
 	}
 	p.holds[id][len(p.holds[id])-1].total = total
 	h.write = h.write || write
@@ -444,6 +448,24 @@ func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, 
 // recordHold writes a hold to the state topic.
 func (e *engine) recordHold(p *partition, h *hold) {
 	e.outBytes += len(h.pending.GetValue())
+	if p.touched = true; !h.fresh {
+		p.saveHold(h)
+	}
+}
+
+// saveFresh writes the holds that began in this batch and outlast it.
+func (p *partition) saveFresh() {
+	for _, h := range p.fresh {
+		if h.fresh {
+			h.fresh = false
+			p.saveHold(h)
+		}
+	}
+	clear(p.fresh)
+	p.fresh = p.fresh[:0]
+}
+
+func (p *partition) saveHold(h *hold) {
 	access := rkcyv1.Access_ACCESS_READ
 	if h.write {
 		access = rkcyv1.Access_ACCESS_WRITE

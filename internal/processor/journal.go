@@ -10,8 +10,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// marshal returns the batch as its journal has it.
-func (b *batch) marshal() ([]byte, error) {
+// marshal appends the batch as its journal has it.
+func (b *batch) marshal(to []byte) ([]byte, error) {
 	c := &rkcyv1.Commit{}
 	topics := map[string]uint32{}
 	index := func(topic string) uint32 {
@@ -40,7 +40,7 @@ func (b *batch) marshal() ([]byte, error) {
 		c.Partitions = append(c.Partitions, &rkcyv1.CommittedPartition{Topic: index(p.tp.Topic), Partition: p.tp.Partition, Next: p.next, Changes: p.number})
 	}
 	c.State, c.Changes, c.Messages, c.Answers = list(b.state), list(b.changes), list(b.messages), list(b.answers)
-	raw, err := proto.Marshal(c)
+	raw, err := proto.MarshalOptions{}.MarshalAppend(to, c)
 	if err != nil {
 		return nil, fmt.Errorf("a batch cannot be serialized: %w", err)
 	}

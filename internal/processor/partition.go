@@ -27,6 +27,7 @@ type partition struct {
 	instances map[string]*entry
 	slots     map[string]*slot
 	holds     map[txn.ID][]*hold // by transaction
+	fresh     []*hold            // that began in the batch being built
 	senders   senders
 	state     *stateLog
 	// changes is the number of its last storage record, watermark that of the last one
@@ -101,6 +102,8 @@ type hold struct {
 	change  *rkcyv1.Change   // what a commit will write; nil for a shared hold
 	// total is the size of what the transaction has prepared here up to this hold, bytes.
 	total int
+	// fresh: it began in the batch being built and has no state record yet. Most end there, too.
+	fresh bool
 }
 
 // events returns what the transaction has published with the instance so far.

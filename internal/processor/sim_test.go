@@ -575,6 +575,9 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		if s.entriesOff {
 			clear(in.part.claims.entries)
 		}
+		if !calm && s.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
+			e.outBytes = max(e.outBytes, fullBytes-s.rng.IntN(200))
+		}
 		e.process(in)
 		if in.submission != nil && !in.early {
 			w.taken = append(w.taken, in.submission)

@@ -50,3 +50,20 @@ func TestLogGoesBeforeSubmissions(t *testing.T) {
 		t.Errorf("%d submissions wait after the log was read: %v", len(w.submissions), err)
 	}
 }
+
+// A full batch sends even its own markers through the log. The hold that the next owner finds must have
+// what the last visit wrote, not only the one before.
+func TestFullBatchKeepsSecondVisit(t *testing.T) {
+	for first, want := range map[string]int{"Append": 2, "Look": 1} {
+		x := newTable(t)
+		s := x.send(0, "alpha/k0 "+first, "beta/k0 Append <0", "alpha/k0 Append <1")
+		x.work("alpha")
+		x.work("beta")
+		x.engines["alpha"].engine.outBytes = fullBytes
+		x.work("alpha")
+		x.takeOver("alpha")
+		x.rest()
+		x.wantPaths(s, want, "alpha/k0")
+		x.wantFree()
+	}
+}
