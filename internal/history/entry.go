@@ -165,13 +165,15 @@ func fields(message []byte, each func(number protowire.Number, field, value []by
 		if tag < 0 {
 			return protowire.ParseError(tag)
 		}
-		n := protowire.ConsumeFieldValue(number, kind, message[tag:])
+		var value []byte
+		var n int
+		if kind == protowire.BytesType {
+			value, n = protowire.ConsumeBytes(message[tag:])
+		} else {
+			n = protowire.ConsumeFieldValue(number, kind, message[tag:])
+		}
 		if n < 0 {
 			return protowire.ParseError(n)
-		}
-		var value []byte
-		if kind == protowire.BytesType {
-			value, _ = protowire.ConsumeBytes(message[tag:])
 		}
 		if err := each(number, message[:tag+n], value); err != nil {
 			return err

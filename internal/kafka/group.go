@@ -58,7 +58,7 @@ type Group struct {
 	// revoked are partitions that went away, for the Poll that is under way.
 	revoked []TopicPartition
 	closing bool
-	expect  int // how many records the next poll may return
+	polled  []Record // what the last Poll returned; the next one reuses it
 	// resumed: partitions were resumed, and the library may not have noticed.
 	resumed atomic.Bool
 	// refused is since when the group does not take this member, which assigns
@@ -232,10 +232,11 @@ const pollBytes = 16 << 20
 // once, up to maximum records or 16 MiB, or a few more, as those that share one of the
 // log come together. If partitions are revoked meanwhile,
 // none of their records is returned after the Listener was told. Errors are
-// those from which the member cannot recover.
+// those from which the member cannot recover. The next call overwrites the slice, but not what its records refer to.
 func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Record, error) {
-	records := make([]Record, 0, g.expect)
-	defer func() { g.expect = min(len(records)+len(records)/4, maximum) }()
+	clear(g.polled)
+	records := g.polled[:0]
+	defer func() { g.polled = records }()
 	size := 0
 	g.revoked = nil
 	// The client waits in pieces, so that the end of ctx is noticed.
@@ -268,7 +269,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 				return records, nil
 			}
 		case *kafka.Message:
-			records = appendRecords(records, e)
+			records = record(e).UnpackTo(records)
 			size += len(e.Key) + len(e.Value)
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {

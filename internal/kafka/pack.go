@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
@@ -143,14 +142,18 @@ func unpack(to []Record, pack Record) ([]Record, error) {
 	return to, nil
 }
 
-// Unpack returns the records in a pack, and any other record as it is.
-func (r Record) Unpack() []Record {
+// Unpack returns the records in a pack, and any other record as it is. A pack that is damaged is left as it is, too,
+// for whoever knows what belongs there.
+func (r Record) Unpack() []Record { return r.UnpackTo(nil) }
+
+// UnpackTo appends what Unpack returns.
+func (r Record) UnpackTo(to []Record) []Record {
 	if string(r.Key) == packKey {
-		if all, err := unpack(nil, r); err == nil {
+		if all, err := unpack(to, r); err == nil {
 			return all
 		}
 	}
-	return []Record{r}
+	return append(to, r)
 }
 
 func (r *Record) unpackField(field protowire.Number, value []byte) error {
@@ -180,18 +183,6 @@ func (r *Record) unpackField(field protowire.Number, value []byte) error {
 		return err
 	}
 	return nil
-}
-
-// appendRecords adds what is in a message of the log: one record, or those of a pack. A
-// pack that is damaged is left as it is, for whoever knows what belongs there.
-func appendRecords(to []Record, m *kafka.Message) []Record {
-	r := record(m)
-	if string(r.Key) == packKey {
-		if all, err := unpack(to, r); err == nil {
-			return all
-		}
-	}
-	return append(to, r)
 }
 
 // Pack puts records that may share one of the log with others into packs, each in
@@ -244,16 +235,16 @@ func Pack(records []Record) []Record {
 // PackChanges returns the records of storage topics, those of a partition together and in packs. Each keeps its
 // number and time. No pack has a key twice, so an offset and a key name one change.
 func PackChanges(lists ...[]Record) (out []Record) {
-	keys, seed := map[uint64]bool{}, maphash.MakeSeed()
+	keys, seed := make([]uint64, 0, packedChanges), maphash.MakeSeed()
 	for rest := byPartition(lists); len(rest) > 0; {
 		first, load, size := rest[0], packLoad{}, 0
-		clear(keys)
+		keys = keys[:0]
 		for _, r := range rest[:min(len(rest), packedChanges)] {
 			key := maphash.Bytes(seed, r.Key)
-			if r.Partition != first.Partition || r.Topic != first.Topic || keys[key] || !packable(r.Key, r.Value) || !load.add(r.Key, r.Value) {
+			if r.Partition != first.Partition || r.Topic != first.Topic || slices.Contains(keys, key) || !packable(r.Key, r.Value) || !load.add(r.Key, r.Value) {
 				break
 			}
-			keys[key], size = true, size+sizeBytes(fieldRecords, sizePacked(r))
+			keys, size = append(keys, key), size+sizeBytes(fieldRecords, sizePacked(r))
 		}
 		if load.records < 2 {
 			out, rest = append(out, *first), rest[1:]

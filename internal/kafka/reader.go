@@ -132,7 +132,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 			if at >= end {
 				return at, nil
 			}
-			records = appendRecords(records[:0], e)
+			records = record(e).UnpackTo(records[:0])
 			for _, rec := range records {
 				if err := fn(rec); err != nil {
 					return 0, err
@@ -199,7 +199,7 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 	for ctx.Err() == nil {
 		switch e := c.Poll(100).(type) {
 		case *kafka.Message:
-			records = appendRecords(records[:0], e)
+			records = record(e).UnpackTo(records[:0])
 			for _, rec := range records {
 				fn(rec)
 			}

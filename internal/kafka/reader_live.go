@@ -102,7 +102,7 @@ func (g *reading) batch(gather time.Duration) (batch []Record, err error) {
 	for len(batch) < liveRecords && !g.done() {
 		switch e := g.c.Poll(int(wait.Milliseconds())).(type) {
 		case *kafka.Message:
-			batch = appendRecords(batch, e)
+			batch = record(e).UnpackTo(batch)
 			g.reached(TopicPartition{*e.TopicPartition.Topic, e.TopicPartition.Partition}, int64(e.TopicPartition.Offset)+1)
 			if deadline.IsZero() {
 				deadline = time.Now().Add(gather)

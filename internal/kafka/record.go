@@ -35,6 +35,8 @@ type Record struct {
 	// Packs allows a record that is written to share one of the log with others of
 	// its partition. Readers see a difference in the offset only.
 	Packs bool
+	// more: others of the same offset follow.
+	more bool
 	// Number, where it is not 0, numbers what one writer sends to one partition: 1, 2, 3, …
 	// A record may arrive more than once, and later than the ones after it, which
 	// then come again, too: see Sequence. Writer is 0 where a partition has a single
@@ -45,8 +47,6 @@ type Record struct {
 	// twice: it starts a new epoch when another record times out, and brokers know no duplicates across epochs.
 	// Serials of a lane grow, with gaps where a send has failed.
 	Lane, Serial uint64
-	// more: others of the same offset follow.
-	more bool
 	// dated is the time that the log gets, Unix ms; 0: that of sending.
 	dated int64
 }

@@ -15,6 +15,7 @@ type entry struct {
 	part     *partition
 	key      string
 	instance *rkcyv1.Instance
+	mirrored
 
 	// pins counts holds and queues on the instance.
 	pins int
@@ -71,7 +72,7 @@ func (c *cache) put(p *partition, key string, instance *rkcyv1.Instance) *entry 
 	e := p.instances[key]
 	if e == nil {
 		e = &entry{part: p, key: key, instance: instance}
-		p.instances[key] = e
+		p.mirror.add(e)
 		c.used += e.size()
 		c.link(e)
 	} else {
@@ -128,8 +129,7 @@ func (c *cache) forgetAbsent() {
 }
 
 func (c *cache) remove(e *entry) {
-	delete(e.part.instances, e.key)
-	e.part.mirror.remove(e.key)
+	e.part.mirror.remove(e)
 	c.release(e)
 }
 

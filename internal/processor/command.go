@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +26,7 @@ type command struct {
 	// outside is set if it calls another service, and own is its definition then.
 	outside *concern.Outside
 	own     concern.Command
-	run     func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (after, result proto.Message, err error)
+	run     func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error)
 }
 
 // commandSet is a Definition made ready to run.
@@ -57,8 +58,8 @@ func newCommandSet(def concern.Definition) (*commandSet, error) {
 	}
 	for _, c := range s.byName {
 		if run := c.run; def.Fit != nil && !c.readOnly {
-			c.run = func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (after, result proto.Message, err error) {
-				if after, result, err = run(ctx, instance, payload, bind); err == nil && after != nil {
+			c.run = func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error) {
+				if after, result, err = run(ctx, instance, raw); err == nil && after != nil {
 					err = def.Fit(ctx.EffectiveTime(), after)
 				}
 				return after, result, err
@@ -69,8 +70,8 @@ func newCommandSet(def concern.Definition) (*commandSet, error) {
 }
 
 // misplaced runs a command that calls another service where that is not possible.
-func misplaced(name string) func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
-	return func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
+func misplaced(name string) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
 		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which needs a saga, and a visit of its own; the generated step sees to that", name)
 	}
 }
@@ -88,19 +89,25 @@ func (s *commandSet) missing(ctx concern.Context) error {
 	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.def.Name, ctx.Key())
 }
 
-func decode(what string, raw []byte, into proto.Message, bind func(proto.Message) error) error {
-	if err := proto.Unmarshal(raw, into); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%s is not a %s: %w", what, into.ProtoReflect().Descriptor().FullName(), err)
+// payload is that of a step, serialized, with what earlier steps feed into it.
+type payload struct {
+	value   []byte
+	inputs  []*rkcyv1.Input
+	results []*rkcyv1.StepResult
+}
+
+// decode fills a message. Errors call it the "part of command".
+func (p payload) decode(part, command string, into proto.Message) error {
+	if err := proto.Unmarshal(p.value, into); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w", part, command, into.ProtoReflect().Descriptor().FullName(), err)
 	}
-	if err := bind(into); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%s: %w", what, err)
+	if err := txnplan.ApplyInputs(into, p.inputs, p.results); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s: %w", part, command, err)
 	}
 	return nil
 }
 
-func (s *commandSet) create(
-	ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error,
-) (proto.Message, proto.Message, error) {
+func (s *commandSet) create(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
 	if instance != nil && s.def.Taken != nil {
 		return nil, nil, s.def.Taken(ctx)
 	}
@@ -108,7 +115,7 @@ func (s *commandSet) create(
 		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q exists already", s.def.Name, ctx.Key())
 	}
 	in := s.def.New()
-	if err := decode("payload of create", payload, in, bind); err != nil {
+	if err := raw.decode("payload", txn.CommandCreate, in); err != nil {
 		return nil, nil, err
 	}
 	if key := s.def.KeyOf(in); key != ctx.Key() {
@@ -122,27 +129,23 @@ func (s *commandSet) create(
 	return in, in, nil
 }
 
-func (s *commandSet) read(
-	ctx concern.Context, instance proto.Message, _ []byte, _ func(proto.Message) error,
-) (proto.Message, proto.Message, error) {
+func (s *commandSet) read(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx)
 	}
 	return instance, instance, nil
 }
 
-func (s *commandSet) update(
-	ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error,
-) (proto.Message, proto.Message, error) {
+func (s *commandSet) update(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx)
 	}
 	change := &rkcyv1.UpdatePayload{}
-	if err := decode("payload of update", payload, change, bind); err != nil {
+	if err := raw.decode("payload", txn.CommandUpdate, change); err != nil {
 		return nil, nil, err
 	}
 	in := s.def.New()
-	if err := decode("value of update", change.GetValue(), in, func(proto.Message) error { return nil }); err != nil {
+	if err := (payload{value: change.GetValue()}).decode("value", txn.CommandUpdate, in); err != nil {
 		return nil, nil, err
 	}
 	after := proto.Clone(instance)
@@ -187,9 +190,7 @@ func setPath(dst, src protoreflect.Message, path string) error {
 	return nil
 }
 
-func (s *commandSet) delete(
-	ctx concern.Context, instance proto.Message, _ []byte, _ func(proto.Message) error,
-) (proto.Message, proto.Message, error) {
+func (s *commandSet) delete(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
 	if instance == nil {
 		return nil, nil, s.missing(ctx)
 	}
@@ -201,13 +202,13 @@ func (s *commandSet) delete(
 	return nil, instance, nil
 }
 
-func (s *commandSet) own(own concern.Command) func(concern.Context, proto.Message, []byte, func(proto.Message) error) (proto.Message, proto.Message, error) {
-	return func(ctx concern.Context, instance proto.Message, payload []byte, bind func(proto.Message) error) (proto.Message, proto.Message, error) {
+func (s *commandSet) own(own concern.Command) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return func(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
 		if instance == nil {
 			return nil, nil, s.missing(ctx)
 		}
 		in := own.NewPayload()
-		if err := decode("payload of "+own.Name, payload, in, bind); err != nil {
+		if err := raw.decode("payload", own.Name, in); err != nil {
 			return nil, nil, err
 		}
 		given := instance

@@ -108,16 +108,13 @@ func (c *committer) close() {
 func (c *committer) commit(b *batch) error {
 	s := &sending{batch: b, copies: b.copies()}
 	if !b.isEmpty() {
-		value, err := b.marshal(c.buffer[:0])
-		if err != nil {
-			return err
-		}
+		value := b.marshal(c.buffer[:0])
 		s.bytes = min(int64(len(value)), sendingBytes)
 		if c.room.Acquire(c.ctx, s.bytes) != nil {
 			return c.failure()
 		}
 		failpoint.Hit(failpoint.CommitBefore)
-		if _, err = c.journal.Append(c.ctx, value); err != nil {
+		if _, err := c.journal.Append(c.ctx, value); err != nil {
 			return err
 		}
 		failpoint.Hit(failpoint.CommitAfter)

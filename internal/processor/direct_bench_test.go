@@ -26,11 +26,11 @@ func BenchmarkDirectRead(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	m := newMirror()
+	m := newMirror(map[string]*entry{})
 	keys := make([]string, 1000)
 	for i := range keys {
 		keys[i] = fmt.Sprint("key-", i)
-		m.set(keys[i], &rkcyv1.Instance{Value: make([]byte, 200), Version: 1})
+		m.entries[keys[i]] = &entry{mirrored: mirrored{committed: &rkcyv1.Instance{Value: make([]byte, 200), Version: 1}}}
 	}
 	p.mirrors.open(kafka.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m, worker: w})
 	for _, size := range []int{1, 100} {

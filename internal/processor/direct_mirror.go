@@ -10,25 +10,30 @@ import (
 
 // mirror is what direct reads see of a partition: the committed value of each
 // instance in the cache. The engine's goroutine writes it, any other may read.
-// Values are never changed in place, so only pointers are kept twice.
+// Values are never changed in place.
 //
-// What the engine has built and not committed is not in values, but it is
-// known: unlanded has the instances that batches being built or in flight have
-// changed, holds the transactions that may write an instance. Both are entered
-// before the batch that makes them true is written to the journal, so they are
-// there before anybody can have seen its effects. A nil mirror does nothing.
+// What the engine has built and not committed is not visible, but it is
+// known: an entry names the last such batch that changed it, and holds has the
+// transactions that may write an instance. Both are noted before the batch is written to the
+// journal, so before anybody can have seen its effects.
 type mirror struct {
-	mu     sync.Mutex
-	values map[string]*rkcyv1.Instance
-	// uncommitted has the number of the last batch that changed an instance.
-	uncommitted map[string]uint64
-	holds       map[mirrorHold]struct{}
+	mu sync.Mutex
+	// entries is the map of the partition's instances; nil once the mirror is closed. The engine reads it
+	// without the lock, since nobody else writes it.
+	entries map[string]*entry
+	holds   map[mirrorHold]struct{}
 	// held counts the holds of an instance.
 	held map[string]int
 	// removed counts instances that left the cache, or that other programs have changed.
 	removed uint64
 	changed chan struct{} // closed when the above change; nil if nobody waits
-	closed  bool
+}
+
+// mirrored is the part of an entry that the mirror's lock guards.
+type mirrored struct {
+	committed *rkcyv1.Instance // nil: direct reads ask the database
+	// awaits is 1 + the number of the last batch that changed it, until that is committed; else 0.
+	awaits uint64
 }
 
 type mirrorHold struct {
@@ -36,27 +41,33 @@ type mirrorHold struct {
 	id  txn.ID
 }
 
-func newMirror() *mirror {
-	return &mirror{values: map[string]*rkcyv1.Instance{}, uncommitted: map[string]uint64{}, holds: map[mirrorHold]struct{}{}, held: map[string]int{}}
+func newMirror(entries map[string]*entry) *mirror {
+	return &mirror{entries: entries, holds: map[mirrorHold]struct{}{}, held: map[string]int{}}
 }
 
-// set notes a committed value.
-func (m *mirror) set(key string, value *rkcyv1.Instance) {
-	if m == nil {
-		return
-	}
+// set notes a committed value; nil if there is none any more.
+func (m *mirror) set(en *entry, value *rkcyv1.Instance) {
 	m.mu.Lock()
-	m.values[key] = value
+	if value == nil && en.committed != nil {
+		m.removed++
+	}
+	en.committed = value
 	m.mu.Unlock()
 }
 
-// renew replaces a committed value, if there is one.
-func (m *mirror) renew(key string, with func(*rkcyv1.Instance) *rkcyv1.Instance) {
+// add puts an entry into the map of its partition.
+func (m *mirror) add(en *entry) {
 	m.mu.Lock()
-	defer m.mu.Unlock()
-	if value := m.values[key]; value != nil {
-		m.values[key] = with(value)
-	}
+	en.part.instances[en.key] = en
+	m.mu.Unlock()
+}
+
+// remove takes an entry out of the map of its partition.
+func (m *mirror) remove(en *entry) {
+	m.set(en, nil)
+	m.mu.Lock()
+	delete(en.part.instances, en.key)
+	m.mu.Unlock()
 }
 
 // invalidateLoads notes that what reads have loaded meanwhile may not be true any more.
@@ -66,23 +77,10 @@ func (m *mirror) invalidateLoads() {
 	m.mu.Unlock()
 }
 
-// remove notes that an instance left the cache.
-func (m *mirror) remove(key string) {
-	if m == nil {
-		return
-	}
-	m.mu.Lock()
-	if m.values[key] != nil {
-		delete(m.values, key)
-		m.removed++
-	}
-	m.mu.Unlock()
-}
-
 // change notes that a batch which is not committed changes an instance.
-func (m *mirror) change(key string, batch uint64) {
+func (m *mirror) change(en *entry, batch uint64) {
 	m.mu.Lock()
-	m.uncommitted[key] = batch
+	en.awaits = batch + 1
 	m.mu.Unlock()
 }
 
@@ -118,9 +116,8 @@ func (m *mirror) commit(batch uint64, changed []*entry, values []*rkcyv1.Instanc
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i, en := range changed {
-		m.values[en.key] = values[i]
-		if m.uncommitted[en.key] == batch {
-			delete(m.uncommitted, en.key)
+		if en.committed = values[i]; en.awaits == batch+1 {
+			en.awaits = 0
 		}
 	}
 	m.wake()
@@ -131,14 +128,14 @@ func (m *mirror) commit(batch uint64, changed []*entry, values []*rkcyv1.Instanc
 func (m *mirror) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.closed, m.values = true, map[string]*rkcyv1.Instance{}
+	m.entries = nil
 	m.wake()
 }
 
 func (m *mirror) isClosed() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.closed
+	return m.entries == nil
 }
 
 func (m *mirror) wake() {
@@ -166,11 +163,13 @@ type seen struct {
 func (m *mirror) look(key string, session bool, after []txn.ID) seen {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	s := seen{value: m.values[key], removed: m.removed, closed: m.closed}
-	if !session || m.closed {
+	s, pending := seen{removed: m.removed, closed: m.entries == nil}, false
+	if en := m.entries[key]; en != nil {
+		s.value, pending = en.committed, en.awaits != 0
+	}
+	if !session || s.closed {
 		return s
 	}
-	_, pending := m.uncommitted[key]
 	for i := 0; i < len(after) && !pending; i++ {
 		_, pending = m.holds[mirrorHold{key, after[i]}]
 	}
@@ -203,9 +202,8 @@ func within(ids []txn.ID, span time.Duration) bool {
 // stillMissing reports whether an instance has been out of the cache since a
 // look found it missing, so that what the database had then is still true.
 func (m *mirror) stillMissing(key string, removed uint64) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.values[key] == nil && m.removed == removed && !m.closed
+	s := m.look(key, false, nil)
+	return s.value == nil && s.removed == removed && !s.closed
 }
 
 // valuesOf returns what entries hold now.

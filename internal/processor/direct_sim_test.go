@@ -52,7 +52,9 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 			p.mirror.release(key, id)
 		}
 		if s.readsPastCommits {
-			clear(p.mirror.uncommitted)
+			for _, en := range p.instances {
+				en.awaits = 0
+			}
 		}
 		look := p.mirror.look(key, true, []txn.ID{id})
 		if look.wait != nil {

@@ -160,7 +160,7 @@ func TestDirectReadRefusals(t *testing.T) {
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
 	w := &worker{}
-	s := &served{mirror: newMirror(), worker: w}
+	s := &served{mirror: newMirror(map[string]*entry{}), worker: w}
 	refused := func() bool {
 		f := s.answer("list", "k", value)
 		return f.Instance == nil && txn.AsError(f.Err).Details[DetailNotOwner] == "true"
@@ -193,8 +193,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 // A session that names as many transactions as it can may have had more, unless they are of a
 // longer time than a marker needs.
 func TestCrowdedSession(t *testing.T) {
-	m := newMirror()
-	m.set("k", &rkcyv1.Instance{Version: 1})
+	m := newMirror(map[string]*entry{"k": {mirrored: mirrored{committed: &rkcyv1.Instance{Version: 1}}}})
 	m.hold("k", txn.ID{1})
 	for apart, unsure := range map[time.Duration]bool{time.Millisecond: true, 2 * time.Second: false} {
 		after := make([]txn.ID, MaxSession)
@@ -228,14 +227,15 @@ func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
 // What a batch changes is not seen before it lands, also if the next one has
 // changed it again.
 func TestMirrorShowsWhatHasLanded(t *testing.T) {
-	m := newMirror()
 	first, second, third := &rkcyv1.Instance{Version: 1}, &rkcyv1.Instance{Version: 2}, &rkcyv1.Instance{Version: 3}
-	m.set("k", first)
-	en := &entry{key: "k", instance: second}
-	m.change("k", 1)
+	p := newPartition(kafka.TopicPartition{}, nil)
+	m, en := p.mirror, &entry{part: p, key: "k", instance: second}
+	m.add(en)
+	m.set(en, first)
+	m.change(en, 1)
 	values := valuesOf([]*entry{en})
 	en.instance = third
-	m.change("k", 2)
+	m.change(en, 2)
 	if got := m.look("k", false, nil); got.value != first || got.wait != nil {
 		t.Errorf("eventual: %v", got)
 	}
@@ -262,7 +262,7 @@ func TestMirrorShowsWhatHasLanded(t *testing.T) {
 	if !m.stillMissing("other", 0) {
 		t.Error("nothing was removed")
 	}
-	m.remove("k")
+	m.remove(en)
 	if m.stillMissing("other", 0) {
 		t.Error("an instance left the cache, which may be any")
 	}

@@ -85,9 +85,13 @@ type engine struct {
 	// out is what the batch being built has to send, and how much that is.
 	out      effects
 	outBytes int
-	local    []localVisit // visits that stay with this worker
-	woken    []wake       // instances whose hold was released
-	wanted   []wake       // instances to load before the next batch
+	room     []byte // for the values of its records; each byte is used once
+	names    wire.Names
+	noResult *rkcyv1.StepResult // stands for every step that has not run
+	unused   []*input           // for decode
+	local    []localVisit       // visits that stay with this worker
+	woken    []wake             // instances whose hold was released
+	wanted   []wake             // instances to load before the next batch
 	// instances that timers wait for, likewise
 	wantedByTimers []instanceRef
 	ahead          []instanceRef // instances of visits that follow, likewise
@@ -145,7 +149,7 @@ func newEngine(cfg engineConfig) *engine {
 	cfg.claimWindowMs = cmp.Or(cfg.claimWindowMs, defaultClaimWindow.Milliseconds())
 	return &engine{
 		cfg: cfg, parts: map[kafka.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
-		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), sent: map[kafka.TopicPartition]uint64{},
+		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), sent: map[kafka.TopicPartition]uint64{}, noResult: &rkcyv1.StepResult{},
 	}
 }
 
@@ -206,11 +210,17 @@ func (e *engine) decode(r kafka.Record) *input {
 	if p == nil {
 		return nil
 	}
-	in := &input{part: p, record: r, repeated: p.repeats(&r)}
+	var in *input
+	if n := len(e.unused); n > 0 {
+		in, e.unused = e.unused[n-1], e.unused[:n-1]
+	} else {
+		in = &input{}
+	}
+	in.part, in.record, in.repeated = p, r, p.repeats(&r)
 	if in.repeated {
 		return in
 	}
-	pr, raw, err := wire.ProcessRecord(r.Value)
+	pr, raw, err := wire.ProcessRecord(r.Value, &e.names)
 	if err != nil {
 		in.fault = fmt.Errorf("not a process record: %w", err)
 		return in
@@ -254,6 +264,12 @@ func (e *engine) decode(r kafka.Record) *input {
 		in.fault = fmt.Errorf("a process record of a kind that is not known here")
 	}
 	return in
+}
+
+// recycle takes back an input that nobody refers to any more.
+func (e *engine) recycle(in *input) {
+	*in = input{}
+	e.unused = append(e.unused, in)
 }
 
 // checkPlace returns an error if a visit has come to a partition that is not its
@@ -325,9 +341,8 @@ func (e *engine) loaded(p *partition, key string, instance *rkcyv1.Instance) {
 // know takes in the committed state of an instance that was not in memory.
 func (e *engine) know(p *partition, key string, instance *rkcyv1.Instance) {
 	instance = p.complete(key, instance)
-	e.put(p, key, instance)
-	if instance.GetVersion() > 0 { // direct reads ask the database for the others
-		p.mirror.set(key, instance)
+	if en := e.put(p, key, instance); instance.GetVersion() > 0 { // direct reads ask the database for the others
+		p.mirror.set(en, instance)
 	}
 }
 
@@ -468,12 +483,11 @@ func (e *engine) drain() {
 	for {
 		switch {
 		case len(e.woken) > 0 && !e.isFull():
-			w := e.woken[0]
-			e.woken, e.from = e.woken[1:], nil
+			w := shift(&e.woken)
+			e.from = nil
 			e.wake(w.part, w.slot)
 		case len(e.local) > 0:
-			l := e.local[0]
-			e.local = e.local[1:]
+			l := shift(&e.local)
 			l.part.touched = true
 			e.cause = noCause()
 			e.measured, e.from = measured{l.visit, l.bytes}, l.from
@@ -482,6 +496,17 @@ func (e *engine) drain() {
 			return
 		}
 	}
+}
+
+// shift removes the first element of a queue, and returns it. The place of the last one is used again.
+func shift[T any](queue *[]T) (first T) {
+	q := *queue
+	if first, q[0] = q[0], first; len(q) == 1 {
+		*queue = q[:0]
+	} else {
+		*queue = q[1:]
+	}
+	return first
 }
 
 // advance takes a new watermark: the storage records up to this number are in the primary target.
@@ -520,10 +545,11 @@ func (e *engine) store(p *partition, instance *rkcyv1.Instance, change *rkcyv1.C
 	e.cache.change(en, func() { en.change = p.changes })
 	p.overlaid(p.changes, en)
 	p.changed = append(p.changed, en)
-	p.mirror.change(change.GetKey(), e.building)
+	p.mirror.change(en, e.building)
 	p.touched = true
 	e.stats.Changes++
-	r := e.record(p.concern.topics.Storage, p.tp.Partition, []byte(change.GetKey()), e.marshal(change))
+	key := e.use(append(e.spare(), change.GetKey()...), nil)
+	r := e.record(p.concern.topics.Storage, p.tp.Partition, key, e.use(wire.AppendChange(e.spare(), change)))
 	r.Number = p.changes
 	e.out.changes = append(e.out.changes, r)
 }

@@ -82,9 +82,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 		clear(e.sent)
 	}
 	b := &batch{number: e.building, effects: e.out}
-	// Growing these lists anew for each batch would cost more than a copy does.
-	b.changes, b.answers = slices.Clone(e.out.changes), slices.Clone(kafka.Pack(e.out.answers))
-	clear(e.out.changes)
+	b.answers = slices.Clone(kafka.Pack(e.out.answers))
 	clear(e.out.answers)
 	f := flight{number: e.building}
 	for _, p := range e.order {
@@ -97,7 +95,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 			// where it did not move.
 			b.parts = append(b.parts, p.place())
 			f.parts = append(f.parts, flightPart{partition: p, changed: p.changed, values: valuesOf(p.changed)})
-			p.changed = nil
+			p.changed = like(p.changed)
 		}
 		if checkpoint {
 			b.positions = append(b.positions, p.place())
@@ -115,11 +113,14 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 	}
 	clear(e.failed)
 	e.cache.forgetAbsent()
-	e.out, e.outBytes = effects{changes: e.out.changes[:0], answers: e.out.answers[:0]}, 0
+	e.out, e.outBytes = effects{changes: like(b.changes), answers: e.out.answers[:0], replies: like(b.replies)}, 0
 	e.flights = append(e.flights, f)
 	e.building++
 	return b
 }
+
+// like returns an empty list for the next batch, which is probably as large as the last one.
+func like[T any](last []T) []T { return make([]T, 0, min(len(last)+len(last)/4, 1024)) }
 
 func (p *partition) place() batchPart { return batchPart{p.tp, p.next, p.epoch, p.changes} }
 
@@ -162,15 +163,33 @@ func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.Proce
 	e.out.messages = append(e.out.messages, m)
 }
 
-// marshal serializes a message that the engine made itself. Its strings were
-// decoded from valid messages, so it cannot fail.
-func (e *engine) marshal(m proto.Message) []byte { return e.marshalWithRoom(m, 0) }
+// marshal serializes a message that the engine made itself.
+func (e *engine) marshal(m proto.Message) []byte { return serialized(proto.Marshal(m)) }
 
-// marshalWithRoom leaves capacity for so many more bytes.
-func (e *engine) marshalWithRoom(m proto.Message, room int) []byte {
-	raw, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(make([]byte, 0, proto.Size(m)+room), m)
+// serialized returns a message that the engine made itself. Its strings were decoded from valid messages, so
+// there is no error.
+func serialized(raw []byte, err error) []byte {
 	if err != nil {
-		panic(fmt.Sprintf("processor: cannot serialize a %T: %v", m, err))
+		panic(fmt.Sprintf("processor: cannot serialize a record: %v", err))
 	}
 	return raw
+}
+
+// roomBytes is how much is allocated at once for changes and responses. They are dropped together, after their round.
+const roomBytes = 16 << 10
+
+// spare returns an empty buffer to append to. Pass the result to use.
+func (e *engine) spare() []byte {
+	if cap(e.room) < roomBytes/16 {
+		e.room = make([]byte, 0, roomBytes)
+	}
+	return e.room
+}
+
+// use returns what was appended to spare, and makes sure that nothing overwrites it.
+func (e *engine) use(raw []byte, err error) []byte {
+	if len(raw) <= cap(e.room) {
+		e.room = e.room[len(raw):len(raw)]
+	}
+	return slices.Clip(serialized(raw, err))
 }

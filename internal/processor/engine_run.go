@@ -199,10 +199,9 @@ func (e *engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
 	}
 	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
 	copy(results, v.GetResults())
-	none := &rkcyv1.StepResult{} // a step that runs gets one of its own
 	for i, r := range results {
 		if r == nil {
-			results[i] = none
+			results[i] = e.noResult // a step that runs gets one of its own
 		}
 	}
 	return results
@@ -295,9 +294,7 @@ func (e *engine) step(
 	}()
 	e.cfg.watchdog.begin(ctx, c.name)
 	defer e.cfg.watchdog.end()
-	return c.run(ctx, instance, s.GetPayload(), func(payload proto.Message) error {
-		return txnplan.ApplyInputs(payload, s.GetInputs(), results)
-	})
+	return c.run(ctx, instance, payload{s.GetPayload(), s.GetInputs(), results})
 }
 
 // stepError adds to an error which step it came from.

@@ -80,13 +80,15 @@ func (e *engine) rejectSaga(p *partition, v *rkcyv1.Visit, failure *txn.Error) {
 // it has there.
 func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.TopicPartition) {
 	e.about(v)
-	m := &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, Cut: e.cut}
+	marker := func() *rkcyv1.Marker { // one that stays here is not allocated
+		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, Cut: e.cut}
+	}
 	for _, at := range t.Settle {
 		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() {
-			e.settleAt(p, m)
+			e.settleAt(p, marker())
 			continue
 		}
-		e.pass(at.GetTopic(), at.GetPartition(), m.GetTxnId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: m}})
+		e.pass(at.GetTopic(), at.GetPartition(), v.GetTxn().GetId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: marker()}})
 	}
 	if t.Response != nil {
 		e.stats.ended(t.Response)
@@ -116,15 +118,16 @@ func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 	default:
 		raw = e.marshal(t)
 	}
-	value := e.marshalWithRoom(r, len(raw)+around)
-	logged := value
+	logged, err := wire.AppendResponse(e.spare(), r)
+	size := len(logged)
 	if raw != nil {
-		logged = wire.AppendTxn(value, raw)
+		logged = wire.AppendTxn(logged, raw)
 	}
+	logged = e.use(logged, err)
 	a := e.record(e.cfg.responseTopic, to.GetPartition(), r.GetTxnId(), logged)
 	a.Packs = true
 	e.out.answers = append(e.out.answers, a)
-	e.out.replies = append(e.out.replies, reply{to.GetEdge(), slices.Clip(value)})
+	e.out.replies = append(e.out.replies, reply{to.GetEdge(), logged[:size:size]})
 }
 
 // tellHome tells the partition that has the idempotency key how a transaction
@@ -155,15 +158,15 @@ func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) {
 			continue
 		}
 		p.touched = true
-		if !h.fresh {
-			p.state.set(holdKey(id, h.attempt, h.visit), nil)
-		}
-		h.fresh = false
 		if commit && h.change != nil {
 			e.keepOthers(p, h)
 			e.store(p, h.pending, h.change, m.GetCut())
 		}
-		p.mirror.release(h.key, id)
+		if !h.fresh {
+			p.state.set(holdKey(id, h.attempt, h.visit), nil)
+			p.mirror.release(h.key, id)
+		}
+		h.fresh = false
 		s := p.slots[h.key]
 		s.queue.Release(id)
 		e.woken = append(e.woken, wake{p, s})

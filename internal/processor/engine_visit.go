@@ -26,7 +26,7 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 	// still be on its way here when a visit that did not hop overtakes it.
 	for _, h := range p.holds[id] {
 		if h.attempt < v.GetAttempt() {
-			e.settleAt(p, &rkcyv1.Marker{TxnId: id[:], Attempt: h.attempt})
+			e.settleAt(p, &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: h.attempt})
 			break
 		}
 	}
@@ -271,7 +271,7 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 			}
 		}
 		change = &rkcyv1.Change{
-			Key: key, After: pending, TxnId: id[:], Attempt: v.GetAttempt(), Visit: v.GetVisit(),
+			Key: key, After: pending, TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Visit: v.GetVisit(),
 			EffectiveTimeMs: v.GetTxn().GetEffectiveTimeMs(),
 		}
 		change.Events = slices.Concat(own.events(), did.events)
@@ -439,7 +439,6 @@ func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, 
 	h.write = h.write || write
 	if write {
 		h.pending, h.change = pending, change
-		p.mirror.hold(key, id)
 	}
 	e.slot(p, key).queue.Grant(protocol.Request{Age: age, Write: write})
 	e.recordHold(p, h)
@@ -469,6 +468,7 @@ func (p *partition) saveHold(h *hold) {
 	access := rkcyv1.Access_ACCESS_READ
 	if h.write {
 		access = rkcyv1.Access_ACCESS_WRITE
+		p.mirror.hold(h.key, h.id)
 	}
 	p.state.set(holdKey(h.id, h.attempt, h.visit), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{
 		TxnId: h.id[:], Attempt: h.attempt, Visit: h.visit, Key: h.key, Access: access, Pending: h.pending,

@@ -4,47 +4,60 @@ import (
 	"fmt"
 	"slices"
 
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// marshal appends the batch as its journal has it.
-func (b *batch) marshal(to []byte) ([]byte, error) {
-	c := &rkcyv1.Commit{}
-	topics := map[string]uint32{}
-	index := func(topic string) uint32 {
-		i, known := topics[topic]
-		if !known {
-			i = uint32(len(topics)) //nolint:gosec // few
-			topics[topic] = i
-			c.Topics = append(c.Topics, topic)
+// marshal appends the batch as its journal has it, an rkcyv1.Commit.
+func (b *batch) marshal(to []byte) []byte {
+	w := wire.Writer{Bytes: to}
+	var topics []string
+	index := func(topic string) uint64 {
+		i := slices.Index(topics, topic)
+		if i < 0 {
+			i, topics = len(topics), append(topics, topic)
 		}
-		return i
-	}
-	list := func(records []kafka.Record) []*rkcyv1.CommittedRecord {
-		all := make([]rkcyv1.CommittedRecord, len(records))
-		out := make([]*rkcyv1.CommittedRecord, len(records))
-		for i := range records {
-			r := &records[i]
-			out[i] = &all[i]
-			out[i].Topic, out[i].Partition, out[i].Key, out[i].Value, out[i].Number = index(r.Topic), r.Partition, r.Key, r.Value, r.Number
-			for _, h := range r.Headers {
-				out[i].Headers = append(out[i].Headers, &rkcyv1.PackedHeader{Key: h.Key, Value: h.Value})
-			}
-		}
-		return out
+		return uint64(i) //nolint:gosec // not negative
 	}
 	for _, p := range b.parts {
-		c.Partitions = append(c.Partitions, &rkcyv1.CommittedPartition{Topic: index(p.tp.Topic), Partition: p.tp.Partition, Next: p.next, Changes: p.number})
+		start := w.Begin(1)
+		w.Number(1, index(p.tp.Topic))
+		w.Number(2, uint64(p.tp.Partition)) //nolint:gosec // as protobuf does it
+		w.Number(3, uint64(p.next))         //nolint:gosec // the same
+		w.Number(4, p.number)
+		w.End(start)
 	}
-	c.State, c.Changes, c.Messages, c.Answers = list(b.state), list(b.changes), list(b.messages), list(b.answers)
-	raw, err := proto.MarshalOptions{}.MarshalAppend(to, c)
-	if err != nil {
-		return nil, fmt.Errorf("a batch cannot be serialized: %w", err)
+	list := func(field protowire.Number, records []kafka.Record) {
+		for i := range records {
+			r, start := &records[i], w.Begin(field)
+			w.Number(1, index(r.Topic))
+			w.Number(2, uint64(r.Partition)) //nolint:gosec // the same
+			w.Data(3, r.Key)
+			w.Data(4, r.Value)
+			for _, h := range r.Headers {
+				header := w.Begin(5)
+				w.Text(1, h.Key)
+				w.Data(2, h.Value)
+				w.End(header)
+			}
+			w.Number(6, r.Number)
+			w.End(start)
+		}
 	}
-	return raw, nil
+	list(3, b.state)
+	list(4, b.changes)
+	list(5, b.messages)
+	list(6, b.answers)
+	for _, topic := range topics {
+		start := w.Begin(2) // not Text, which would leave out an empty name and so shift the others
+		w.Bytes = append(w.Bytes, topic...)
+		w.End(start)
+	}
+	return w.Bytes
 }
 
 // tail is what a journal has of one writer from some offset on: what may not have been sent.

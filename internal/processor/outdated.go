@@ -131,12 +131,12 @@ func (e *engine) renew(p *partition, en *entry, row *rkcyv1.Instance) {
 	}
 	switch {
 	case en.change > 0:
-		p.mirror.renew(en.key, func(value *rkcyv1.Instance) *rkcyv1.Instance { return set.adopt(value, row) })
+		p.mirror.set(en, set.adopt(en.committed, row))
 		e.put(p, en.key, set.adopt(en.instance, row))
 	case row.GetVersion() > 0:
 		e.know(p, en.key, row)
 	default:
-		p.mirror.remove(en.key)
+		p.mirror.set(en, nil)
 		e.put(p, en.key, row)
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -47,9 +46,7 @@ func (c *outsideCall) run(ctx context.Context, timeout time.Duration) (out *call
 		return out
 	}
 	in := c.command.own.NewPayload()
-	if out.err = decode("payload of "+c.command.name, c.step.GetPayload(), in, func(m proto.Message) error {
-		return txnplan.ApplyInputs(m, c.step.GetInputs(), c.results)
-	}); out.err != nil {
+	if out.err = (payload{c.step.GetPayload(), c.step.GetInputs(), c.results}).decode("payload", c.command.name, in); out.err != nil {
 		return out
 	}
 	call := c.call

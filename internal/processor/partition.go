@@ -141,11 +141,12 @@ type parked struct {
 }
 
 func newPartition(tp kafka.TopicPartition, c *servedConcern) *partition {
+	instances := map[string]*entry{}
 	return &partition{
 		tp:          tp,
 		self:        &rkcyv1.Participant{Topic: tp.Topic, Partition: tp.Partition},
 		concern:     c,
-		instances:   map[string]*entry{},
+		instances:   instances,
 		slots:       map[string]*slot{},
 		holds:       map[txn.ID][]*hold{},
 		senders:     senders{},
@@ -157,7 +158,7 @@ func newPartition(tp kafka.TopicPartition, c *servedConcern) *partition {
 		undelivered: map[string]map[string]*rkcyv1.Related{},
 		unwritten:   map[string]*childUpdates{},
 		outdated:    map[string]bool{},
-		mirror:      newMirror(),
+		mirror:      newMirror(instances),
 	}
 }
 

@@ -32,6 +32,7 @@ type restorer struct {
 	// snapshots have the keys that are missing of each, by stamp.
 	snapshots map[uint64]*snapshotRead
 	changes   kafka.Sequence
+	last      rkcyv1.Change // reused
 	parked    []*parked
 	entries   []*rkcyv1.Entry
 	cancels   []*rkcyv1.Cancel
@@ -54,10 +55,11 @@ func newRestorer(p *partition, watermark uint64) *restorer {
 	return r
 }
 
-// reserve makes room for instances before any is read. Growing the maps takes a seventh of a large takeover.
+// reserve makes room for instances before any is read. Growing the map takes a seventh of a large takeover.
 func (r *restorer) reserve(instances int64) {
 	n := max(instances, 0)
-	r.p.instances, r.p.mirror.values, r.p.overlay = make(map[string]*entry, n), make(map[string]*rkcyv1.Instance, n), make([]overlayItem, 0, n)
+	r.p.instances, r.p.overlay = make(map[string]*entry, n), make([]overlayItem, 0, n)
+	r.p.mirror = newMirror(r.p.instances)
 }
 
 // stateRecord takes one record of the state partition. Of one key the newest counts, in
@@ -141,8 +143,8 @@ func (r *restorer) change(rec kafka.Record) error {
 	if !r.changes.Take(&rec) {
 		return nil
 	}
-	c, err := wire.Change(rec.Value)
-	if err != nil {
+	c := &r.last
+	if err := wire.ChangeInto(c, rec.Value); err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	after := c.GetAfter()
@@ -152,7 +154,7 @@ func (r *restorer) change(rec kafka.Record) error {
 	// A copy, since the record around it is as large again and would stay.
 	after.Value = bytes.Clone(after.GetValue())
 	en := r.cache.put(r.p, c.GetKey(), after)
-	r.p.mirror.set(c.GetKey(), after)
+	r.p.mirror.set(en, after)
 	r.p.changes = rec.Number
 	r.cache.change(en, func() { en.change = rec.Number })
 	r.p.overlaid(rec.Number, en)

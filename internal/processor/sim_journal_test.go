@@ -58,8 +58,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 		return true
 	}
 	if !b.isEmpty() {
-		value, err := b.marshal(nil)
-		s.must(err)
+		value := b.marshal(nil)
 		counts, at := s.counts(w.journal, w.writer), int64(len(s.journals[w.journal]))
 		s.journals[w.journal] = append(s.journals[w.journal], journaled{'r', w.writer, value})
 		if counts {

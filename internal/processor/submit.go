@@ -130,19 +130,19 @@ func (w *worker) moreSubmitted(all []*submission) []*submission {
 }
 
 // decodeSubmitted adds what was submitted to the inputs. The last input of a submission has it.
-func (w *worker) decodeSubmitted(inputs []*input, s *submission) []*input {
+func (w *worker) decodeSubmitted(s *submission) {
 	w.builtBytes += len(s.record.Value)
 	s.asksOnly = true
-	for _, r := range s.record.Unpack() {
+	w.unpacked = s.record.UnpackTo(w.unpacked[:0])
+	for _, r := range w.unpacked {
 		in := w.engine.decode(r)
 		if in == nil {
 			s.end(nil, kafka.ErrNotTaken)
-			return inputs
+			return
 		}
-		inputs, s.asksOnly = append(inputs, in), s.asksOnly && in.other.GetAskPosition() != nil
+		w.inputs, s.asksOnly = append(w.inputs, in), s.asksOnly && in.other.GetAskPosition() != nil
 	}
-	inputs[len(inputs)-1].submission = s
-	return inputs
+	w.inputs[len(w.inputs)-1].submission = s
 }
 
 // refuse drops the inputs of some partitions, nil for all of them and what the batch being built has

@@ -73,7 +73,8 @@ type worker struct {
 	flight            chan commitResult
 	built, builtBytes int
 	// inputs are records that wait for the next batch, since this one is full.
-	inputs []*input
+	inputs   []*input
+	unpacked []kafka.Record // reused
 	// submissions come from edges, taken are those in the batch being built.
 	submissions chan []*submission
 	taken       []*submission
@@ -290,31 +291,29 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 	w.takeWatermarks()
 	w.takeChanged()
 	w.takeOffers()
-	var inputs []*input
-	for _, r := range records {
-		if r.Next() == r.Offset && w.engine.repeats(&r) {
+	for i := range records {
+		r := &records[i]
+		if r.Next() == r.Offset && w.engine.repeats(r) {
 			continue // most are copies of what came directly; the last of a pack stands for all
 		}
-		if in := w.engine.decode(r); in != nil {
-			inputs = append(inputs, in)
+		if in := w.engine.decode(*r); in != nil {
+			w.inputs = append(w.inputs, in)
 			w.builtBytes += len(r.Value)
 		}
 	}
 	for _, s := range direct {
-		inputs = w.decodeSubmitted(inputs, s)
+		w.decodeSubmitted(s)
 	}
-	// What waits from the last batch may have left the cache with it.
-	w.inputs = append(w.inputs, inputs...)
-	w.load(w.inputs)
+	w.load(w.inputs) // also for those that wait from the last batch, which may have evicted their instances
 	w.engine.begin(w.cfg.Now(), w.cfg.ConfigSet())
 	for _, r := range w.answers {
 		w.engine.called(r)
 	}
 	w.answers = nil
+	within := false // a pack: records that share an offset are worked on together
 	for n, in := range w.inputs {
-		// Records that share an offset are worked on together.
-		if w.engine.isFull() && (n == 0 || w.inputs[n-1].record.Next() > w.inputs[n-1].record.Offset) {
-			w.inputs = slices.Clone(w.inputs[n:])
+		if w.engine.isFull() && !within {
+			w.inputs = slices.Delete(w.inputs, 0, n)
 			return
 		}
 		w.engine.process(in)
@@ -326,8 +325,10 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 		default:
 			w.taken = append(w.taken, s)
 		}
+		within = in.record.Next() == in.record.Offset
+		w.engine.recycle(in)
 	}
-	w.inputs = nil
+	w.inputs = w.inputs[:0]
 }
 
 // commitResult is what became of a batch.

@@ -137,7 +137,7 @@ func (w *worker) read(ctx context.Context, tp kafka.TopicPartition, c checkpoint
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
 	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
 	changes := max(ends[storage]-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if an operator has set the offset
-	r.reserve(min(changes, w.cfg.OverlayBytes/int64(2*entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
+	r.reserve(min(changes, w.cfg.OverlayBytes/int64(entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
 	if _, err := reader.ReadUntil(ctx, state, kafka.OffsetBeginning, max(ends[state], c.stateEnd), r.stateRecord); err != nil {
 		return nil, fmt.Errorf("state: %w", err)
 	}

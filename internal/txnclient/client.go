@@ -16,7 +16,6 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnctx"
@@ -307,22 +306,25 @@ type firstRecord struct {
 // firstRecord makes the record that starts a transaction: its first visit, or
 // the claim of its idempotency key.
 func (c *Client) firstRecord(ctx context.Context, t *rkcyv1.Transaction) (r firstRecord, err error) {
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1, Cut: c.cut.Load()}
 	if t.Idempotency, err = txnctx.ClaimOf(ctx, t); err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
 	}
-	concern, key := protocol.Instance(v)
+	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
 	if t.GetIdempotency() != nil {
-		v.Claim, concern, key = true, c.cfg.Router.IdempotencyHome(), protocol.HomeKey(t.GetIdempotency().GetKey())
+		concern, key = c.cfg.Router.IdempotencyHome(), protocol.HomeKey(t.GetIdempotency().GetKey())
 	}
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
 		return r, err
 	}
-	if v.GetClaim() {
+	if t.GetIdempotency() != nil {
 		t.Idempotency.Home = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
-	r.value, err = proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
+	size := 96 + len(t.GetRequest()) + len(t.GetCaller()) // a guess
+	for _, s := range t.GetSteps() {
+		size += 16 + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload())
+	}
+	r.value, err = wire.AppendFirstVisit(make([]byte, 0, size), t, c.cut.Load())
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}

@@ -43,6 +43,9 @@ type plannedVisit struct {
 // after has the steps that were said to come before a step, by its index.
 // router, where there is one, is for large transactions.
 func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Router) []*rkcyv1.VisitPlan {
+	if len(steps) == 1 {
+		return []*rkcyv1.VisitPlan{{Steps: []uint32{0}}}
+	}
 	type instance struct{ concern, key string }
 	visits := make([]plannedVisit, 0, 4)
 	visitOf := make([]int, len(steps))

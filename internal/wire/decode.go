@@ -34,6 +34,25 @@ func (r *reader) text(of proto.Message, known ...string) string {
 	return string(r.bytes)
 }
 
+// Names remembers the names of Concerns, commands and requests, so that each is allocated once. The zero value is
+// ready. It is used by one goroutine.
+type Names [256]string
+
+// name is text for a field that has few different values.
+func (r *reader) name(of proto.Message, names *Names) string {
+	hash := uint8(0)
+	for _, b := range r.bytes[:min(len(r.bytes), maxName)] {
+		hash = hash*31 + b
+	}
+	name := r.text(of, names[hash])
+	if r.err == nil && len(name) <= maxName {
+		names[hash] = name
+	}
+	return name
+}
+
+const maxName = 128
+
 // count returns how many fields with the current tag follow each other, the current one included.
 func (r *reader) count() int {
 	n, ahead := 1, reader{rest: r.rest}
@@ -65,7 +84,17 @@ func ensure[T any](field **T) *T {
 // Change returns what proto.Unmarshal makes of a storage record, or an error. It shares bytes with raw,
 // which must not be written to afterwards.
 func Change(raw []byte) (*rkcyv1.Change, error) {
-	c, r := &rkcyv1.Change{}, reader{rest: raw}
+	c := &rkcyv1.Change{}
+	if err := ChangeInto(c, raw); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// ChangeInto is Change for callers that reuse the message. It overwrites c, but nothing that c refers to.
+func ChangeInto(c *rkcyv1.Change, raw []byte) error {
+	*c = rkcyv1.Change{}
+	r := reader{rest: raw}
 	for r.next() {
 		switch r.tag {
 		case 1<<3 | sized:
@@ -89,9 +118,9 @@ func Change(raw []byte) (*rkcyv1.Change, error) {
 		}
 	}
 	if r.err != nil {
-		return nil, fmt.Errorf("not a change: %w", r.err)
+		return fmt.Errorf("not a change: %w", r.err)
 	}
-	return c, nil
+	return nil
 }
 
 func instance(raw []byte, in *rkcyv1.Instance) error {
@@ -159,21 +188,26 @@ func result(raw []byte, out *rkcyv1.StepResult) error {
 
 // ProcessRecord returns what proto.Unmarshal makes of a record of a process topic, or an error. It shares nothing with
 // raw, since a visit may wait for months. txn, unless it is nil, is the part of raw that has the transaction of a visit.
-func ProcessRecord(raw []byte) (record *rkcyv1.ProcessRecord, txn []byte, err error) {
-	record = &rkcyv1.ProcessRecord{}
+func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn []byte, err error) {
 	r := reader{rest: raw}
 	if !r.next() || r.tag != 1<<3|sized || len(r.rest) > 0 {
+		record = &rkcyv1.ProcessRecord{}
 		return record, nil, proto.Unmarshal(raw, record)
 	}
-	v := &rkcyv1.Visit{}
-	record.Kind = &rkcyv1.ProcessRecord_Visit{Visit: v}
+	all := &struct {
+		record rkcyv1.ProcessRecord
+		kind   rkcyv1.ProcessRecord_Visit
+		visit  rkcyv1.Visit
+	}{}
+	record, v := &all.record, &all.visit
+	record.Kind, all.kind.Visit = &all.kind, v
 	for r.rest = r.bytes; r.next(); {
 		switch r.tag {
 		case 1<<3 | sized:
 			if txn = r.bytes; v.Txn != nil { // it comes in pieces
 				txn = nil
 			}
-			r.err = transaction(r.bytes, ensure(&v.Txn))
+			r.err = transaction(r.bytes, ensure(&v.Txn), names)
 		case 2<<3 | varint:
 			v.Attempt = uint32(r.number)
 		case 10<<3 | varint:
@@ -185,7 +219,7 @@ func ProcessRecord(raw []byte) (record *rkcyv1.ProcessRecord, txn []byte, err er
 	return record, txn, r.err
 }
 
-func transaction(raw []byte, t *rkcyv1.Transaction) error {
+func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 	var steps []rkcyv1.Step
 	var visits []rkcyv1.VisitPlan
 	var last, before *rkcyv1.Step
@@ -204,12 +238,12 @@ func transaction(raw []byte, t *rkcyv1.Transaction) error {
 			r.err = replyTo(r.bytes, ensure(&t.ReplyTo))
 		case 7<<3 | sized:
 			s := add(&r, &t.Steps, &steps)
-			r.err = step(r.bytes, s, last, before)
+			r.err = step(r.bytes, s, last, before, names)
 			last, before = s, last
 		case 8<<3 | sized:
 			r.err = plan(r.bytes, add(&r, &t.Visits, &visits))
 		case 14<<3 | sized:
-			t.Request = r.text(t)
+			t.Request = r.name(t, names)
 		default:
 			r.other(t)
 		}
@@ -239,6 +273,7 @@ func plan(raw []byte, p *rkcyv1.VisitPlan) error {
 			r.other(p)
 			continue
 		}
+		p.Steps = slices.Grow(p.Steps, len(r.bytes))
 		for _, step := range r.bytes {
 			p.Steps = append(p.Steps, uint32(step))
 		}
@@ -246,19 +281,21 @@ func plan(raw []byte, p *rkcyv1.VisitPlan) error {
 	return r.err
 }
 
-// step decodes s. It often has texts in common with a and b, the steps before it.
-func step(raw []byte, s, a, b *rkcyv1.Step) error {
+// step decodes s. It often has the key of a or b, the steps before it.
+func step(raw []byte, s, a, b *rkcyv1.Step, names *Names) error {
 	r := reader{rest: raw}
 	for r.next() {
 		switch r.tag {
 		case 1<<3 | sized:
-			s.Concern = r.text(s, a.GetConcern(), b.GetConcern())
+			s.Concern = r.name(s, names)
 		case 2<<3 | sized:
 			s.Key = r.text(s, a.GetKey(), b.GetKey())
 		case 3<<3 | sized:
-			s.Command = r.text(s, a.GetCommand(), b.GetCommand())
+			s.Command = r.name(s, names)
 		case 4<<3 | sized:
 			s.Payload = bytes.Clone(r.bytes)
+		case 5<<3 | varint:
+			s.Access = rkcyv1.Access(r.number)
 		default:
 			r.other(s)
 		}

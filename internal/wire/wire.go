@@ -1,4 +1,4 @@
-// Package wire reads serialized protobuf messages where proto.Unmarshal or reflection would cost too much: on the path
+// Package wire reads and writes protobuf messages where the library or reflection would cost too much: on the path
 // of every transaction. Fuzz tests compare each function with the library.
 package wire
 

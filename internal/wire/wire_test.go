@@ -73,6 +73,7 @@ func seed(f *testing.F) {
 
 // What the decoders make of any bytes is what protobuf makes of them.
 func FuzzDecode(f *testing.F) {
+	var names wire.Names
 	seed(f)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		check := func(got proto.Message, err error) {
@@ -84,7 +85,7 @@ func FuzzDecode(f *testing.F) {
 		check(wire.Change(raw))
 		check(wire.Response(raw))
 		own := bytes.Clone(raw)
-		record, txn, err := wire.ProcessRecord(own)
+		record, txn, err := wire.ProcessRecord(own, &names)
 		txn = bytes.Clone(txn)
 		clear(own) // nothing is shared
 		if check(record, err); err == nil && txn != nil {

@@ -206,6 +206,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 	if !b.notBefore.IsZero() {
 		t.NotBeforeMs = b.notBefore.UnixMilli()
 	}
+	steps := make([]rkcyv1.Step, len(b.steps))
 	for i, s := range b.steps {
 		if s.Within > 0 && !txnplan.IsSaga(t) {
 			faults = append(faults, fmt.Errorf("step %d (%s %s) calls another service, which nobody can take back or wait for under a lock; "+
@@ -221,7 +222,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 			faults = append(faults, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
 			continue
 		}
-		t.Steps[i] = &rkcyv1.Step{
+		t.Steps[i], steps[i] = &steps[i], rkcyv1.Step{
 			Concern: s.Concern, Key: s.Key, Command: s.Command, Payload: payload, Access: s.Access, Inputs: b.inputs[i],
 			SkipWhen: b.conditions[i], NewKey: s.Command == CommandCreate && b.newKeys[s.Key],
 			Outside: s.Within > 0,

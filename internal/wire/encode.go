@@ -1,0 +1,186 @@
+//nolint:gosec // numbers are extended as protobuf does it
+package wire
+
+import (
+	"encoding/binary"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// The encoders write the usual fields in one pass. The library gets a message that has any other field.
+// TestEncodeEveryField fails if a new field is on neither list.
+
+// Writer appends fields to a serialized message. Like protobuf, it leaves out zero values.
+type Writer struct {
+	Bytes []byte
+	err   error
+}
+
+// Number appends an integer field that is not zigzag-encoded or fixed.
+func (w *Writer) Number(field protowire.Number, n uint64) {
+	if n != 0 {
+		w.Bytes = binary.AppendUvarint(w.tag(field, varint), n)
+	}
+}
+
+// Data appends a field of bytes.
+func (w *Writer) Data(field protowire.Number, value []byte) {
+	if len(value) > 0 {
+		w.Bytes = append(binary.AppendUvarint(w.tag(field, sized), uint64(len(value))), value...)
+	}
+}
+
+// Text appends a string, which must be valid UTF-8.
+func (w *Writer) Text(field protowire.Number, value string) {
+	if len(value) > 0 {
+		w.Bytes = append(binary.AppendUvarint(w.tag(field, sized), uint64(len(value))), value...)
+	}
+}
+
+// Begin starts a field that is a message. Pass its result to End once the message is written.
+func (w *Writer) Begin(field protowire.Number) (start int) {
+	w.Bytes = append(w.tag(field, sized), 0)
+	return len(w.Bytes)
+}
+
+// End puts the length before a message.
+func (w *Writer) End(start int) {
+	size := len(w.Bytes) - start
+	if more := protowire.SizeVarint(uint64(size)) - 1; more > 0 {
+		w.Bytes = append(w.Bytes, make([]byte, more)...)
+		copy(w.Bytes[start+more:], w.Bytes[start:])
+	}
+	binary.PutUvarint(w.Bytes[start-1:], uint64(size))
+}
+
+func (w *Writer) tag(field protowire.Number, kind uint64) []byte {
+	return binary.AppendUvarint(w.Bytes, uint64(field)<<3|kind)
+}
+
+func (w *Writer) fixed(field protowire.Number, n uint64) {
+	if n != 0 {
+		w.Bytes = binary.LittleEndian.AppendUint64(w.tag(field, fixed64), n)
+	}
+}
+
+// unusual has the library write m if rare is true, or if m has unknown fields. It reports whether it did.
+func (w *Writer) unusual(m proto.Message, rare bool) bool {
+	if !rare && len(m.ProtoReflect().GetUnknown()) == 0 {
+		return false
+	}
+	if w.err == nil {
+		w.Bytes, w.err = proto.MarshalOptions{}.MarshalAppend(w.Bytes, m)
+	}
+	return true
+}
+
+// AppendChange appends what proto.Marshal makes of a change, or returns its error.
+func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
+	w := Writer{Bytes: to}
+	if w.unusual(c, c.After == nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
+		return w.Bytes, w.err
+	}
+	w.Text(1, c.Key)
+	after := w.Begin(2)
+	if !w.unusual(c.After, len(c.After.Related) > 0) {
+		w.Data(1, c.After.Value)
+		w.Number(2, c.After.Version)
+	}
+	w.End(after)
+	w.Data(3, c.TxnId)
+	w.Number(4, uint64(c.Attempt))
+	w.Number(5, uint64(c.Visit))
+	w.Number(6, uint64(c.EffectiveTimeMs))
+	w.Number(7, c.Cut)
+	return w.Bytes, w.err
+}
+
+// AppendResponse is like AppendChange, for a record of the response topic.
+func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
+	w := Writer{Bytes: to}
+	if w.unusual(r, r.Error != nil || r.Partition != nil || r.Settled || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Txn) > 0) {
+		return w.Bytes, w.err
+	}
+	w.Data(1, r.TxnId)
+	w.fixed(2, r.Edge)
+	for _, result := range r.Results {
+		start := w.Begin(4)
+		if !w.unusual(result, result == nil || result.Skipped) {
+			w.Data(1, result.Value)
+			w.Number(2, result.Version)
+		}
+		w.End(start)
+	}
+	w.Number(5, uint64(r.Attempts))
+	w.Number(9, r.Cut)
+	return w.Bytes, w.err
+}
+
+// AppendFirstVisit appends the ProcessRecord that starts a transaction, or returns the error of proto.Marshal.
+// The record claims the idempotency key, if the transaction has one.
+func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, error) {
+	w := Writer{Bytes: to}
+	visit := w.Begin(1)
+	txn := w.Begin(1)
+	w.transaction(t)
+	w.End(txn)
+	w.Number(2, 1)
+	if t.Idempotency != nil {
+		w.Number(6, 1)
+	}
+	w.Number(10, cut)
+	w.End(visit)
+	return w.Bytes, w.err
+}
+
+func (w *Writer) transaction(t *rkcyv1.Transaction) {
+	rare := t.ReplyTo == nil || t.Idempotency != nil || len(t.Headers) > 0 || t.NotBeforeMs != 0 || t.SubmittedSteps|t.Wire != 0
+	if w.unusual(t, rare || !utf8.ValidString(t.Request) || !utf8.ValidString(t.Caller)) {
+		return
+	}
+	w.Data(1, t.Id)
+	w.Number(2, uint64(t.SubmitTimeMs))
+	w.Number(3, uint64(t.DeadlineMs))
+	w.Number(4, uint64(t.EffectiveTimeMs))
+	w.Number(5, uint64(t.Mode))
+	start := w.Begin(6)
+	if !w.unusual(t.ReplyTo, false) {
+		w.Number(1, uint64(t.ReplyTo.Partition))
+		w.fixed(2, t.ReplyTo.Edge)
+	}
+	w.End(start)
+	for _, s := range t.Steps {
+		start := w.Begin(7)
+		w.step(s)
+		w.End(start)
+	}
+	for _, p := range t.Visits {
+		start := w.Begin(8)
+		if !w.unusual(p, len(p.GetSteps()) == 0) {
+			packed := w.Begin(1)
+			for _, step := range p.Steps {
+				w.Bytes = binary.AppendUvarint(w.Bytes, uint64(step))
+			}
+			w.End(packed)
+		}
+		w.End(start)
+	}
+	w.Text(14, t.Request)
+	w.Text(15, t.Caller)
+}
+
+func (w *Writer) step(s *rkcyv1.Step) {
+	rare := s == nil || len(s.Inputs)+len(s.SkipWhen)+len(s.Compensation) > 0 || s.Precondition != nil || s.CompensateWithResult || s.NewKey || s.Outside
+	if w.unusual(s, rare || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Key) || !utf8.ValidString(s.Command)) {
+		return
+	}
+	w.Text(1, s.Concern)
+	w.Text(2, s.Key)
+	w.Text(3, s.Command)
+	w.Data(4, s.Payload)
+	w.Number(5, uint64(s.Access))
+}
