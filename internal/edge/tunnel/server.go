@@ -98,7 +98,7 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen at %s: %w", cfg.Listen, err)
 	}
 	s := &Server{cfg: cfg, handler: h, listener: l}
-	s.grpc = grpc.NewServer(grpc.Creds(creds),
+	s.grpc = grpc.NewServer(grpc.Creds(creds), grpc.ForceServerCodecV2(newCodec()),
 		grpc.MaxRecvMsgSize(maxRequestBytes), grpc.MaxSendMsgSize(math.MaxInt32), grpc.MaxHeaderListSize(64<<10),
 		grpc.MaxConcurrentStreams(uint32(min(cfg.MaxInFlight, math.MaxInt32))), //nolint:gosec // bounded
 		grpc.StaticStreamWindowSize(windowBytes), grpc.StaticConnWindowSize(windowBytes), grpc.NumStreamWorkers(streamWorkers),
@@ -224,9 +224,6 @@ func (s *Server) Result(in *edgev1.TunnelResultRequest, stream grpc.ServerStream
 	return stream.Send(&edgev1.TunnelResultResponse{Response: response})
 }
 
-// submitChunkBytes keeps messages below 32 KiB. For each larger one, gRPC clears a buffer of 1 MiB on both sides.
-const submitChunkBytes = 28 << 10
-
 // Submit implements edgev1.TunnelServiceServer.
 func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStreamingServer[edgev1.TunnelSubmitResponse]) error {
 	answers, refused, err := s.handler.Submit(stream.Context(), in)
@@ -235,7 +232,7 @@ func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStream
 	}
 	out, size := &edgev1.TunnelSubmitResponse{Refused: refused}, 0
 	for _, a := range answers {
-		if size += len(a); size > submitChunkBytes && len(out.GetAnswers()) > 0 {
+		if size += len(a); size > chunkBytes && len(out.GetAnswers()) > 0 {
 			if err := stream.Send(out); err != nil {
 				return err
 			}
