@@ -41,6 +41,31 @@ type client struct {
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
 	fault    error // of the reader; read after wg
+
+	mu     sync.Mutex
+	nodes  []string // addresses of their tunnels
+	owners map[kafka.TopicPartition]int
+}
+
+// ownerOf returns the node to ask for a partition; with wrong, the next one from now on. An edge learns that by gossip.
+func (c *client) ownerOf(tp kafka.TopicPartition, wrong bool) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if wrong {
+		c.owners[tp]++
+	}
+	return c.nodes[c.owners[tp]%len(c.nodes)]
+}
+
+// meet returns the configuration of one more node, which the client asks, too.
+func (c *client) meet(cfg nodeConfig) (_ nodeConfig, err error) {
+	if c.tunnel != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		cfg.Tunnel, err = freeAddr()
+		c.nodes = append(c.nodes, cfg.Tunnel)
+	}
+	return cfg, err
 }
 
 func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*client, error) {
@@ -57,7 +82,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	// drops what is not for it, should that be the same.
 	slot := kafka.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
-	c := &client{edge: binary.BigEndian.Uint64(id[:])}
+	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[kafka.TopicPartition]int{}}
 	deliver := func(answer []byte) {
 		if err := c.client.Deliver(answer); err != nil {
 			logger.Error("response", "error", err)
@@ -65,13 +90,18 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	}
 	var owner kafka.Owner
 	if cfg.Tunnel != "" {
-		find := func(string) (string, bool) { return cfg.Tunnel, true }
+		c.nodes = []string{cfg.Tunnel}
+		find := func(addr string) (string, bool) { return addr, true }
 		if c.tunnel, err = tunnel.NewClient(tunnel.Config{Name: platformName}, find); err != nil {
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
-		owner = func(_ context.Context, r kafka.Record) error { // the node owns all partitions
-			refused, err := direct.Submit("node", node.TunnelRecord(r))
+		owner = func(_ context.Context, r kafka.Record) error {
+			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			refused, err := direct.Submit(c.ownerOf(tp, false), node.TunnelRecord(r))
+			if refused || err != nil {
+				c.ownerOf(tp, true)
+			}
 			return choose(refused, kafka.ErrNotTaken, err)
 		}
 	}

@@ -19,7 +19,13 @@ const (
 )
 
 // characterID returns the id of character i, as long as a generated one.
-func characterID(i int) string { return fmt.Sprintf("00000000-0000-7000-8000-%012d", i) }
+func characterID(i int) string {
+	id := []byte("00000000-0000-7000-8000-000000000000") // Sprintf would take 4 % of the callers' time
+	for at := len(id) - 1; i > 0; at, i = at-1, i/10 {
+		id[at] += byte(i % 10)
+	}
+	return string(id)
+}
 
 // playerID returns the id of the player of character i, where players are not
 // created.

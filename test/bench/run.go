@@ -335,7 +335,7 @@ func (r *runner) nodeConfigOf(ctx context.Context, environment, kind, bootstrap 
 // with starts a node and a client of it, for f.
 func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g *gameRun) error) (err error) {
 	g := &gameRun{runner: r, kind: kind}
-	if !r.o.LogOnly && cfg.Roles.Edge {
+	if !r.o.LogOnly {
 		if cfg.Tunnel, err = freeAddr(); err != nil {
 			return err
 		}

@@ -51,6 +51,10 @@ func (r *runner) processes(ctx context.Context, kind, bootstrap string) (err err
 			}
 		}()
 		join := func() error {
+			cfg, err := g.client.meet(cfg)
+			if err != nil {
+				return err
+			}
 			c, err := startChild("node", cfg, nil)
 			if err == nil {
 				others = append(others, c)

@@ -31,6 +31,14 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 	if err := errors.Join(r.writeChanges(ctx, cfg, r.o.Takeover, 1), positions(ctx, cfg)); err != nil {
 		return err
 	}
+	// A former owner leaves the checkpoints that a real takeover begins with.
+	former, err := startChild("node", cfg, nil)
+	if err != nil {
+		return err
+	}
+	if err := former.stop(); err != nil {
+		return err
+	}
 	client, err := newClient(ctx, cfg, r.logger)
 	if err != nil {
 		return err
