@@ -73,6 +73,9 @@ ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDE
 
 // fresh leaves out what a processor has sent again, and is there already.
 func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) {
+	if !slices.ContainsFunc(list, func(r recorded) bool { return r.again }) {
+		return list, nil
+	}
 	type end struct {
 		id    txn.ID
 		stuck bool // it may end again
@@ -86,9 +89,6 @@ func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) 
 		} else {
 			known[endOf(r.entry)] = true
 		}
-	}
-	if len(ids) == 0 {
-		return list, nil
 	}
 	var transactions []byte
 	if err := t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms && $1", []any{ids}, []any{&transactions}, func() error {

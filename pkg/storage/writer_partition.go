@@ -91,7 +91,7 @@ func (p *writerPartition) written(b Batch) {
 
 // forget drops what is pending.
 func (p *writerPartition) forget() {
-	p.pending, p.marks, p.bytes, p.most, p.traced, p.oldest = nil, nil, 0, 0, nil, time.Time{}
+	p.pending, p.marks, p.bytes, p.most, p.traced, p.oldest = nil, p.marks[:0], 0, 0, nil, time.Time{}
 }
 
 // take adds a record to what is pending.

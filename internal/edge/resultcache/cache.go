@@ -75,7 +75,7 @@ func final(response *rkcyv1.Response) bool {
 // Answered notes a response.
 func (r *Cache) Answered(response *rkcyv1.Response) {
 	id, err := protocol.IDFromBytes(response.GetTxnId())
-	if err != nil || !final(response) {
+	if err != nil || !final(response) || r.has(id) { // most come twice: directly, and through the log
 		return
 	}
 	raw, err := proto.Marshal(response)
@@ -101,6 +101,12 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 		delete(r.ended, oldest)
 		r.queue = r.queue[1:]
 	}
+}
+
+func (r *Cache) has(id txn.ID) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.ended[id] != nil
 }
 
 // Find returns how a transaction ended, nil if it is not known here.
