@@ -55,8 +55,8 @@ fuzz: ## every fuzz target for FUZZTIME (20s); FUZZ=Restore for those with that 
 	./test/integration/fuzz.sh $(FUZZTIME) $(FUZZ)
 
 .PHONY: chaos
-chaos: ## the fault suite on Apache Kafka and PostgreSQL, with SEED; CHAOSFLAGS='-run TestChaos/zombie' for one, see docs/faults.md
-	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -timeout 60m $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
+chaos: ## the fault suite on Apache Kafka (or BROKER=embedded) and PostgreSQL, with SEED; CHAOSFLAGS='-run TestChaos/zombie' for one, see docs/faults.md
+	RKCY_CHAOS=$(or $(BROKER),all) $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -timeout 60m $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
 
 SOAK ?= 15m
 

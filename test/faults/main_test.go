@@ -15,7 +15,7 @@ import (
 )
 
 // EnvChaos runs the suite where it is set; else only the tests that need no servers
-// run.
+// run. With the value "embedded", scenarios share the embedded broker instead of Apache Kafka.
 const EnvChaos = "RKCY_CHAOS"
 
 var (
@@ -27,8 +27,8 @@ func TestMain(m *testing.M) {
 	Child()
 	flag.Parse()
 	code := devpostgres.Main(m)
-	if apache.cluster != nil {
-		if err := apache.cluster.Close(); err != nil {
+	if common.stop != nil {
+		if err := common.stop(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			code = max(code, 1)
 		}
@@ -36,28 +36,39 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// apache is the one broker that scenarios share which do no harm to it.
-var apache struct {
-	once    sync.Once
-	cluster *devbroker.Kafka
-	at      string
-	err     error
+// common is the one broker that scenarios share which do no harm to it.
+var common struct {
+	once sync.Once
+	at   string
+	stop func() error // nil: it is not ours
+	err  error
 }
 
 func broker(t testing.TB) string {
 	t.Helper()
-	apache.once.Do(func() {
-		if apache.at = os.Getenv(devbroker.EnvKafka); apache.at != "" {
-			return
-		}
-		if apache.cluster, apache.err = devbroker.StartKafka(context.Background(), devbroker.KafkaConfig{HeapMB: 384}); apache.err == nil {
-			apache.at = apache.cluster.Bootstrap()
-		}
-	})
-	if apache.err != nil {
-		t.Fatal(apache.err)
+	common.once.Do(func() { common.at, common.stop, common.err = startBroker(context.Background()) })
+	if common.err != nil {
+		t.Fatal(common.err)
 	}
-	return apache.at
+	return common.at
+}
+
+func startBroker(ctx context.Context) (at string, stop func() error, err error) {
+	if os.Getenv(EnvChaos) == "embedded" {
+		b, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{})
+		if err != nil {
+			return "", nil, err
+		}
+		return b.Bootstrap(), func() error { b.Close(); return nil }, nil
+	}
+	if at := os.Getenv(devbroker.EnvKafka); at != "" {
+		return at, nil, nil
+	}
+	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{HeapMB: 384})
+	if err != nil {
+		return "", nil, err
+	}
+	return k.Bootstrap(), k.Close, nil
 }
 
 // scenario is one kind of harm.

@@ -90,10 +90,11 @@ var all = []slice{
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
 	}}},
-	{"faults-processes", "processes are killed, frozen and replaced", chaos("-run", processes)},
-	{"faults-brokers", "brokers fail", chaos("-run", brokers)},
-	{"faults-networks", "networks fail, and records come late or twice", chaos("-run", networks)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("-skip", processes+"|"+brokers+"|"+networks)},
+	{"faults-processes", "processes are killed, frozen and replaced", chaos("all", "-run", processes)},
+	{"faults-embedded", "the same on the embedded broker", chaos("embedded", "-run", processes)},
+	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
+	{"faults-networks", "networks fail, and records come late or twice", chaos("all", "-run", networks)},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", processes+"|"+brokers+"|"+networks)},
 	{"deployment", "known faults of dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 }
 
@@ -106,8 +107,8 @@ const (
 	networks  = "late-append|unguarded|networks|duplicates"
 )
 
-func chaos(flag, scenarios string) []call {
-	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=all"}, flags: []string{"-duration=6s"}, choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
+func chaos(mode, flag, scenarios string) []call {
+	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: []string{"-duration=6s"}, choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
 }
 
 // title says what a call tests, for people.
