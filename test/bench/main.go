@@ -1,7 +1,7 @@
 // Command bench measures the platform on the rpg example beside what people
 // would write by hand, in one run on one machine, and prints the ratios.
 //
-//	make bench                       everything, under 15 minutes
+//	make bench                       everything, about 30 minutes
 //	make bench BENCHFLAGS=-quick     everything, small: under 2 minutes
 //	make bench-compare               the last run against the recorded one
 //
