@@ -37,6 +37,8 @@ type site struct {
 	Name      string
 	Roles     node.Roles
 	Session   time.Duration
+	// ClientID is what brokers call the process; "" is the default. A group gives partition 0 to the first by name.
+	ClientID string
 	// CacheBytes bounds the processor's cache; 0 is the default.
 	CacheBytes int64
 	// Assignment is how processors get their partitions; "" is the default.
@@ -78,6 +80,9 @@ func (s site) platform() platformfile.Config {
 			CacheBytes: new(strconv.FormatInt(cmp.Or(s.CacheBytes, defaults.CacheBytes), 10)), Assignment: new(cmp.Or(s.Assignment, platformv1.Default_Processor_Assignment)),
 		},
 	}}
+	if s.ClientID != "" {
+		cfg.Kafka.Extra["client.id"] = s.ClientID
+	}
 	for _, c := range concerns {
 		cfg.Concerns = append(cfg.Concerns, &platformv1.Concern{Name: new(c), Partitions: new(int32(partitions))})
 	}

@@ -77,13 +77,18 @@ func unguarded(t *testing.T) {
 			a := shared(t)
 			without := func(s *site) { s.Off = []failpoint.Switch{c.off} }
 			edge := a.launch("edge", edger)
-			steady := a.launch("steady", processor, without).await()
+			steady := a.launch("steady", processor, without, func(s *site) { s.ClientID = "steady" }).await()
 			l := startLoad(t, edge)
 			rng := source(6)
 			// Most rounds do no harm: nothing went from one process to the other just then.
 			var f *feed
 			for rounds := 0; f == nil || len(f.faults) == 0 && rounds < 25; rounds++ {
 				victim := a.launch("victim", processor, without, func(s *site) {
+					// Names decide who gets partition 0. Without a seal that must be steady: else it would claim the
+					// victim's journal, which ends a writer, too. The other cases try both.
+					if s.ClientID = "victim"; c.off != failpoint.JournalSeal && rounds%2 == 0 {
+						s.ClientID = "first-victim"
+					}
 					at := map[failpoint.Name]int{c.point: 5 + rng.IntN(20)}
 					if c.freeze {
 						s.FreezeAt = at
