@@ -302,9 +302,8 @@ func (r *rig) check(target storagetest.Target) {
 	for p, sent := range r.sent {
 		if len(byPartition[p]) != len(sent) {
 			r.Errorf("partition %d: %d changes applied, %d sent", p, len(byPartition[p]), len(sent))
-			continue
 		}
-		for i := range sent {
+		for i := range min(len(sent), len(byPartition[p])) {
 			if !proto.Equal(sent[i], byPartition[p][i]) {
 				r.Errorf("partition %d: change %d is %v, want %v", p, i, byPartition[p][i], sent[i])
 				break
