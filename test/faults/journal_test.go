@@ -82,7 +82,7 @@ func unguarded(t *testing.T) {
 			rng := source(6)
 			// Most rounds do no harm: nothing went from one process to the other just then.
 			var f *feed
-			for rounds := 0; f == nil || len(f.faults) == 0 && rounds < 25; rounds++ {
+			for rounds := 0; f == nil || len(f.faults) == 0 && rounds < 60; rounds++ {
 				victim := a.launch("victim", processor, without, func(s *site) {
 					// Names decide who gets partition 0. Without a seal that must be steady: else it would claim the
 					// victim's journal, which ends a writer, too. The other cases try both.
