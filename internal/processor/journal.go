@@ -3,6 +3,7 @@ package processor
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
@@ -40,7 +41,7 @@ func (b *batch) marshal(to []byte) []byte {
 			w.Data(4, r.Value)
 			for _, h := range r.Headers {
 				header := w.Begin(5)
-				w.Text(1, h.Key)
+				w.Text(1, strings.ToValidUTF8(h.Key, "?")) // else nobody could read the commit
 				w.Data(2, h.Value)
 				w.End(header)
 			}

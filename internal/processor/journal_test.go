@@ -172,3 +172,12 @@ func TestRoundsKeepOrder(t *testing.T) {
 		}
 	}
 }
+
+// A record of another program may have any bytes as the key of a header. The next owner must still be able to read the commit.
+func TestCommitWithOddHeaderIsReadable(t *testing.T) {
+	b := &batch{effects: effects{messages: []kafka.Record{{Topic: "t", Value: []byte("v"), Headers: []kafka.Header{{Key: "\xff"}}}}}}
+	left := newTail(1)
+	if err := left.add(b.marshal(nil)); err != nil || len(left.messages) != 1 || string(left.messages[0].Value) != "v" {
+		t.Errorf("%v, %v", left.messages, err)
+	}
+}
