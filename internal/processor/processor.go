@@ -280,6 +280,8 @@ type Status struct {
 	Sending int
 	// Waiting is at most a second old.
 	Waiting Waiting
+	// Stalls lists the owned partitions that cannot make progress.
+	Stalls []Stall
 }
 
 // Status returns the sum over all workers. Safe for concurrent use.
@@ -288,6 +290,7 @@ func (p *Processor) Status() Status {
 	defer p.mu.Unlock()
 	var sum Status
 	for _, w := range p.workers {
+		sum.Stalls = append(sum.Stalls, w.currentStalls(time.Now())...)
 		s := w.status.Load()
 		if s == nil {
 			continue

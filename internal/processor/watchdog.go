@@ -31,6 +31,16 @@ type watchdog struct {
 	calls   uint64
 	// blocked says that the one that runs is late.
 	blocked atomic.Bool
+	// late is the call for which blocked was last set, and lateSince when it was first seen.
+	late      runningHandler
+	lateSince time.Time
+}
+
+// blockedHandler returns the running handler if it is late.
+func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.late, d.lateSince, d.late.number != 0 && d.late.number == d.running.number
 }
 
 // begin is called before a handler runs, end behind it. Both do nothing on nil.
@@ -75,6 +85,9 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience time
 			continue
 		}
 		if at.number != 0 && now.Sub(since) >= patience && !d.blocked.Swap(true) {
+			d.mu.Lock()
+			d.late, d.lateSince = at, since
+			d.mu.Unlock()
 			logger.Error("a handler does not come back; its worker's partitions stand still until it does or the process is killed",
 				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
 		}

@@ -62,6 +62,8 @@ type worker struct {
 	recorder  *stepRecorder
 	waiting   Waiting
 	looked    time.Time // when waiting was
+	stalls     stallSet
+	failures   commitFailures
 
 	// paused are the partitions that are not to be worked on.
 	paused *PauseSet
@@ -584,6 +586,7 @@ func (w *worker) publish() {
 	}
 	if now := time.Now(); now.Sub(w.looked) >= waitingInterval {
 		w.waiting, w.looked = w.engine.waiting(), now
+		w.observeConditions(now)
 	}
 	s.Waiting = w.waiting
 	w.status.Store(&s)

@@ -3,6 +3,7 @@ package processor
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
@@ -11,6 +12,7 @@ import (
 // known or effects that may not have arrived, and takes the partitions over from itself.
 func (w *worker) startAgain(why error) {
 	w.counts.Lost++
+	w.failures.add(why, time.Now())
 	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", why)
 	w.giveUp()
 	tps := w.ownedPartitions()

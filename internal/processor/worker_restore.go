@@ -32,6 +32,7 @@ func (w *worker) restore(tp kafka.TopicPartition) {
 	w.wg.Add(1)
 	go func() {
 		defer w.wg.Done()
+		defer w.stalls.clear(tp, stallRestoreFailing, stallDataLoss)
 		for attempt := 0; ; attempt++ {
 			at, err := released, error(nil)
 			if !own {
@@ -52,6 +53,7 @@ func (w *worker) restore(tp kafka.TopicPartition) {
 			case ctx.Err() != nil:
 				return
 			}
+			w.stalls.set(restoreCondition(tp, err), time.Now())
 			w.cfg.Logger.Warn("restore failed; it starts again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			select {
 			case <-time.After(min(time.Duration(100<<min(attempt, 6))*time.Millisecond, 5*time.Second)):

@@ -1,0 +1,51 @@
+package processor
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
+	var s stallSet
+	tp, start := kafka.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
+	derived := []condition{{tp: tp, reason: stallDatabaseBehind, grace: stallGrace}}
+	s.set(restoreCondition(tp, errors.New("first")), start)
+	s.setDerived(derived, start)
+	if got := s.lasting(start.Add(stallGrace - 1)); len(got) != 0 {
+		t.Fatalf("within the grace period: %v", got)
+	}
+	now := start.Add(stallGrace)
+	s.set(restoreCondition(tp, errors.New("second")), now)
+	s.setDerived(derived, now)
+	if got := s.lasting(now); len(got) != 2 {
+		t.Fatalf("after the grace period: %v, want both conditions", got)
+	}
+	s.setDerived(nil, now)
+	if got := s.lasting(now); len(got) != 1 || got[0].cause != "the restore keeps failing: second" || !got[0].since.Equal(start) {
+		t.Fatalf("after the derived condition ended: %v, want the latest error with the first start time", got)
+	}
+	s.clear(tp, stallRestoreFailing)
+	s.setDerived(derived, now)
+	if got := s.lasting(now); len(got) != 0 {
+		t.Fatalf("a condition that returns must start a new grace period: %v", got)
+	}
+}
+
+func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
+	var f commitFailures
+	owned, now := []kafka.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
+	for i := 1; i <= failedCommitsLimit; i++ {
+		f.add(errors.New("rejected"), now)
+		now = now.Add(time.Minute) // a slow restore does not end the series
+		f.conditions(owned, true, now)
+		if got := f.conditions(owned, false, now.Add(time.Second)); (len(got) == 1) != (i == failedCommitsLimit) {
+			t.Fatalf("after %d failures: %v", i, got)
+		}
+	}
+	if got := f.conditions(owned, false, now.Add(failedCommitsReset)); len(got) != 0 {
+		t.Fatalf("after the worker recovered: %v", got)
+	}
+}
