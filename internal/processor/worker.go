@@ -62,8 +62,8 @@ type worker struct {
 	recorder  *stepRecorder
 	waiting   Waiting
 	looked    time.Time // when waiting was
-	stalls     stallSet
-	failures   commitFailures
+	stalls    stallSet
+	failures  commitFailures
 
 	// paused are the partitions that are not to be worked on.
 	paused *PauseSet
