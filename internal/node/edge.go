@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/quantity"
@@ -103,23 +102,12 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, parts
 		return fmt.Errorf("edge: %w", err)
 	}
 	defer producer.Close()
-	memory := resultcache.NewRepeats(n.results, func() { n.counts.resultCacheHits.Add(1) })
-	if n.cfg.Store.Dir != "" {
-		label, err := n.label(ctx, router.Names())
-		if err != nil {
-			return fmt.Errorf("edge: %w", err)
-		}
-		memory.Of(label)
-	}
 	g := &gate{Router: router, presence: n.presence, limit: int(n.cfg.Platform.GetEdge().GetMaxInFlight())}
 	client, err := txnclient.New(txnclient.Config{
 		Router: g, Sender: producer, ReplyPartition: slot, EdgeID: n.presence.edge,
 		MaxPerInstance: int(n.cfg.Platform.GetEdge().GetMaxInFlight()) / 4,
 		DefaultTimeout: quantity.Duration(n.cfg.Platform.GetEdge().GetDefaultTimeout()), Logger: n.cfg.Logger, Now: n.cfg.Now,
-		Submitted: n.results.Submitted, Memory: memory, Answered: func(r *rkcyv1.Response) {
-			n.results.Answered(r)
-			memory.Took(r)
-		},
+		Submitted: n.results.Submitted, Answered: n.results.Answered,
 	})
 	if err != nil {
 		return err

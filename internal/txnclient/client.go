@@ -54,8 +54,6 @@ type Config struct {
 	// waits for any more. They must not block, or change what they get.
 	Submitted func(txn.ID)
 	Answered  func(*rkcyv1.Response)
-	// Memory, where set, remembers what became of idempotency keys.
-	Memory Memory
 	// Now is the clock. Default time.Now.
 	Now func() time.Time
 }
@@ -136,7 +134,6 @@ type instance struct {
 // prepared is a transaction that is ready to be submitted.
 type prepared struct {
 	id    txn.ID
-	claim *rkcyv1.Idempotency // nil: it has no idempotency key
 	first firstRecord
 	// changes are the instances that it may change.
 	changes []instance
@@ -171,7 +168,7 @@ func (c *Client) prepare(ctx context.Context, b *txn.Builder, waits bool) (conte
 		txnctx.NoteRequest(ctx, t)
 		noteID(ctx, p.id)
 		p.first, err = c.firstRecord(ctx, t)
-		p.claim, p.changes = t.GetIdempotency(), c.changedBy(t)
+		p.changes = c.changedBy(t)
 	}
 	return ctx, cancel, p, err
 }
@@ -192,9 +189,6 @@ func (c *Client) send(ctx context.Context, p prepared) error {
 	r := p.first
 	if c.cfg.Submitted != nil {
 		c.cfg.Submitted(p.id)
-	}
-	if c.cfg.Memory != nil && p.claim != nil {
-		c.cfg.Memory.Claimed(p.id, p.claim)
 	}
 	if err := c.cfg.Sender.Send(ctx, r.topic, r.partition, []byte(r.key), r.value); err != nil {
 		if ctx.Err() != nil {
@@ -252,9 +246,6 @@ func (c *Client) run(ctx context.Context, b *txn.Builder, enough <-chan time.Tim
 	defer cancel()
 	if err != nil {
 		return nil, txn.ID{}, err
-	}
-	if result := c.remembered(ctx, b, p); result != nil {
-		return result, result.ID, nil
 	}
 	id := p.id
 	answer, err := c.enter(p)

@@ -501,66 +501,6 @@ func TestClientRunFor(t *testing.T) {
 	})
 }
 
-// keptClaims is a Memory that says what a test sets.
-type keptClaims struct {
-	claimed []txn.ID
-	says    *rkcyv1.Response
-}
-
-func (m *keptClaims) Claimed(id txn.ID, _ *rkcyv1.Idempotency)      { m.claimed = append(m.claimed, id) }
-func (m *keptClaims) Repeated(*rkcyv1.Idempotency) *rkcyv1.Response { return m.says }
-
-// What is remembered of a key is answered and not sent; what is not, or is no answer
-// to the request, goes to the log. Without a key nobody is asked.
-func TestMemory(t *testing.T) {
-	first := txn.NewID()
-	good := &rkcyv1.Response{TxnId: first[:], Attempts: 2, Results: []*rkcyv1.StepResult{{Version: 7}}}
-	for name, c := range map[string]struct {
-		key, kept bool
-		says      *rkcyv1.Response
-	}{
-		"kept":       {key: true, kept: true, says: good},
-		"nothing":    {key: true},
-		"no key":     {says: good},
-		"a failure":  {key: true, says: &rkcyv1.Response{TxnId: first[:], Error: &rkcyv1.Error{Code: errcode.Aborted}, Results: good.Results}},
-		"too short":  {key: true, says: &rkcyv1.Response{TxnId: first[:]}},
-		"of nothing": {key: true, says: &rkcyv1.Response{Results: good.Results}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			m := &keptClaims{says: c.says}
-			log := &homeLog{}
-			client, _ := newTestClient(t, func(cfg *Config) { cfg.Sender, cfg.Memory = log, m })
-			ctx, cancel := context.WithCancel(t.Context())
-			if c.key {
-				var err error
-				if ctx, err = txn.WithIdempotency(ctx, "K", nil); err != nil {
-					t.Fatal(err)
-				}
-			}
-			var submitted []txn.ID
-			ctx = WithSubmitted(ctx, func(id txn.ID) {
-				submitted = append(submitted, id)
-				cancel() // nobody answers
-			})
-			b := txn.New()
-			txn.Add(b, txntest.Thing("x", "k"))
-			r, err := client.Run(ctx, b)
-			if c.kept {
-				if err != nil || r.ID != first || !r.Repeated || r.Version(0) != 7 || len(log.visits) != 0 || len(m.claimed) != 0 || submitted[0] != first {
-					t.Errorf("%+v, %v, sent %d", r, err, len(log.visits))
-				}
-				return
-			}
-			if txn.CodeOf(err) != errcode.Cancelled || len(log.visits) != 1 || submitted[0] == first {
-				t.Errorf("%v, %v, sent %d", r, err, len(log.visits))
-			}
-			if claimed := len(m.claimed) == 1 && m.claimed[0] == submitted[0]; claimed != c.key {
-				t.Errorf("claimed %v", m.claimed)
-			}
-		})
-	}
-}
-
 // tenPartitions has a partition for each last digit of a key.
 type tenPartitions struct{}
 

@@ -1,5 +1,5 @@
-// Package resultcache keeps the responses of an edge in memory and on disk, by transaction id and by
-// idempotency key. Losing them never changes a result: the log has them, too.
+// Package resultcache keeps the responses of an edge in memory and on disk, by transaction id.
+// Losing them never changes a result: the log has them, too.
 package resultcache
 
 import (

@@ -63,7 +63,7 @@ func (r *Cache) CloseStore(logger *slog.Logger) {
 // keep puts a response into the store.
 func (r *Cache) keep(id txn.ID, raw []byte) {
 	if s := r.store.Load(); s != nil {
-		s.Put(store.Result, id[:], raw)
+		s.Put(id[:], raw)
 	}
 }
 
@@ -73,7 +73,7 @@ func (r *Cache) kept(id txn.ID) *rkcyv1.Response {
 	if s == nil {
 		return nil
 	}
-	raw, ok := s.Get(store.Result, id[:])
+	raw, ok := s.Get(id[:])
 	if !ok {
 		return nil
 	}

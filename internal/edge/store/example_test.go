@@ -20,7 +20,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	s.Put(store.Result, []byte("0199f3a0"), []byte("committed"))
+	s.Put([]byte("0199f3a0"), []byte("committed"))
 	if err := s.Close(); err != nil { // writes what waits
 		log.Fatal(err)
 	}
@@ -28,9 +28,9 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer s.Close() //nolint:errcheck // of an example
-	value, ok := s.Get(store.Result, []byte("0199f3a0"))
+	value, ok := s.Get([]byte("0199f3a0"))
 	fmt.Println(string(value), ok)
-	_, ok = s.Get(store.Result, []byte("another"))
+	_, ok = s.Get([]byte("another"))
 	fmt.Println(ok)
 	// Output:
 	// committed true

@@ -32,21 +32,21 @@ func prefixOf(number uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{segmentTag}, number)
 }
 
-// keyOf is segment, kind, and the key with its length before it.
-func keyOf(number uint64, kind Kind, key []byte) []byte {
-	out := append(prefixOf(number), byte(kind))
+// keyOf returns the segment prefix followed by the length-prefixed key.
+func keyOf(number uint64, key []byte) []byte {
+	out := prefixOf(number)
 	return append(binary.AppendUvarint(out, uint64(len(key))), key...)
 }
 
-func parseKey(raw []byte) (number uint64, kind Kind, key []byte, ok bool) {
-	if len(raw) < 11 || raw[0] != segmentTag {
-		return 0, 0, nil, false
+func parseKey(raw []byte) (number uint64, key []byte, ok bool) {
+	if len(raw) < 10 || raw[0] != segmentTag {
+		return 0, nil, false
 	}
-	n, used := binary.Uvarint(raw[10:])
-	if used <= 0 || n != uint64(len(raw)-10-used) {
-		return 0, 0, nil, false
+	n, used := binary.Uvarint(raw[9:])
+	if used <= 0 || n != uint64(len(raw)-9-used) {
+		return 0, nil, false
 	}
-	return binary.BigEndian.Uint64(raw[1:9]), Kind(raw[9]), raw[10+used:], true
+	return binary.BigEndian.Uint64(raw[1:9]), raw[9+used:], true
 }
 
 // readSegments finds the segments of a database that was opened. There is always
@@ -60,7 +60,7 @@ func (s *Store) readSegments() ([]segment, error) {
 		defer it.Close()
 		for it.Rewind(); it.Valid(); it.Next() {
 			item := it.Item()
-			number, _, _, ok := parseKey(item.Key())
+			number, _, ok := parseKey(item.Key())
 			if !ok {
 				return errors.New("a key is not of this store")
 			}
@@ -121,7 +121,7 @@ func (s *Store) writeBatch(batch []put) {
 	w := s.db.NewWriteBatch()
 	defer w.Cancel()
 	for _, p := range batch {
-		key := keyOf(number, p.kind, p.key)
+		key := keyOf(number, p.key)
 		if err := w.SetEntry(badger.NewEntry(key, p.value).WithTTL(s.cfg.MaxAge)); err != nil {
 			s.dropped.Add(uint64(len(batch)))
 			s.fault("write", err)

@@ -15,16 +15,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Kind tells what a value is. Kinds are on disk: their numbers stay.
-type Kind byte
-
-const (
-	// Result is the response of a transaction, by its id.
-	Result Kind = 1
-	// Repeat is which transaction took effect for an idempotency key.
-	Repeat Kind = 2
-)
-
 // MaxValueBytes is the longest value that is kept, with its key.
 const MaxValueBytes = 1 << 20
 
@@ -56,7 +46,6 @@ type Store struct {
 }
 
 type put struct {
-	kind       Kind
 	key, value []byte
 }
 
@@ -157,7 +146,7 @@ func (s *Store) Close() error {
 }
 
 // Put keeps a value, some time soon and if there is room. It never waits.
-func (s *Store) Put(kind Kind, key, value []byte) {
+func (s *Store) Put(key, value []byte) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed || len(key)+len(value) > MaxValueBytes {
@@ -165,14 +154,14 @@ func (s *Store) Put(kind Kind, key, value []byte) {
 		return
 	}
 	select {
-	case s.puts <- put{kind, key, value}:
+	case s.puts <- put{key, value}:
 	default:
 		s.dropped.Add(1)
 	}
 }
 
 // Get returns a value, the newest of its key.
-func (s *Store) Get(kind Kind, key []byte) (value []byte, ok bool) {
+func (s *Store) Get(key []byte) (value []byte, ok bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
@@ -191,7 +180,7 @@ func (s *Store) Get(kind Kind, key []byte) (value []byte, ok bool) {
 	}()
 	err := s.db.View(func(t *badger.Txn) error {
 		for i := len(s.segments) - 1; i >= 0; i-- {
-			item, err := t.Get(keyOf(s.segments[i].number, kind, key))
+			item, err := t.Get(keyOf(s.segments[i].number, key))
 			if errors.Is(err, badger.ErrKeyNotFound) {
 				continue
 			}
@@ -211,9 +200,9 @@ func (s *Store) Get(kind Kind, key []byte) (value []byte, ok bool) {
 	return value, ok
 }
 
-// Each calls f for the values of a kind, until it returns false. f must not
+// Each calls f for each value, until it returns false. f must not
 // call the store.
-func (s *Store) Each(kind Kind, f func(key, value []byte) bool) error {
+func (s *Store) Each(f func(key, value []byte) bool) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
@@ -223,8 +212,8 @@ func (s *Store) Each(kind Kind, f func(key, value []byte) bool) error {
 		it := t.NewIterator(badger.DefaultIteratorOptions)
 		defer it.Close()
 		for it.Rewind(); it.Valid(); it.Next() {
-			_, of, key, ok := parseKey(it.Item().Key())
-			if !ok || of != kind {
+			_, key, ok := parseKey(it.Item().Key())
+			if !ok {
 				continue
 			}
 			goOn := true

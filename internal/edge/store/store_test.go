@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 		for i := 0; ; i++ {
-			s.Put(Result, key(i), value(i))
+			s.Put(key(i), value(i))
 			for i%100 == 99 && s.Stats().Written < uint64(i) { // the queue does not overflow
 				time.Sleep(time.Millisecond)
 			}
@@ -79,7 +79,7 @@ func fill(t *testing.T, s *Store, begin, n int) {
 	t.Helper()
 	for i := begin; i < begin+n; i++ {
 		before := s.Stats()
-		s.Put(Result, key(i), value(i))
+		s.Put(key(i), value(i))
 		if i%1000 == 999 || i == begin+n-1 {
 			await(t, "nothing is written", func() bool {
 				now := s.Stats()
@@ -95,39 +95,38 @@ func TestKeepsOverRestart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Put(Result, []byte("k"), []byte("old"))
+	s.Put([]byte("k"), []byte("old"))
 	await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
-	s.Put(Result, []byte("k"), []byte("new"))
-	s.Put(Kind(2), []byte("k"), []byte("of another kind"))
-	s.Put(Result, []byte("long"), make([]byte, MaxValueBytes))
+	s.Put([]byte("k"), []byte("new"))
+	s.Put([]byte("long"), make([]byte, MaxValueBytes))
 	if err := s.Close(); err != nil { // writes what waits
 		t.Fatal(err)
 	}
-	s.Put(Result, []byte("late"), nil)
-	if _, ok := s.Get(Result, []byte("k")); ok {
+	s.Put([]byte("late"), nil)
+	if _, ok := s.Get([]byte("k")); ok {
 		t.Error("a closed store answers")
 	}
-	if err := s.Each(Result, nil); txn.CodeOf(err) != errcode.Unavailable {
+	if err := s.Each(nil); txn.CodeOf(err) != errcode.Unavailable {
 		t.Error(err)
 	}
 	if err := s.Close(); err != nil {
 		t.Error(err)
 	}
 	again := open(t, Config{Dir: dir})
-	again.Put(Result, []byte("l"), []byte("newer"))
+	again.Put([]byte("l"), []byte("newer"))
 	await(t, "nothing is written", func() bool { return again.Stats().Written == 1 })
 	for k, want := range map[string]string{"k": "new", "l": "newer"} {
-		if v, ok := again.Get(Result, []byte(k)); !ok || string(v) != want {
+		if v, ok := again.Get([]byte(k)); !ok || string(v) != want {
 			t.Errorf("%s: %q, %v", k, v, ok)
 		}
 	}
 	for _, k := range []string{"", "kk", "long", "late"} {
-		if v, ok := again.Get(Result, []byte(k)); ok {
+		if v, ok := again.Get([]byte(k)); ok {
 			t.Errorf("%q is %d bytes", k, len(v))
 		}
 	}
 	n := 0
-	if err := again.Each(Result, func(k, v []byte) bool { n++; return n < 2 }); err != nil || n != 2 {
+	if err := again.Each(func(k, v []byte) bool { n++; return n < 2 }); err != nil || n != 2 {
 		t.Errorf("%d values, %v", n, err)
 	}
 	if st := again.Stats(); st.Hits != 2 || st.Misses != 4 || st.Bytes < 10 || st.Faults != 0 {
@@ -145,10 +144,10 @@ func TestBoundedByBytes(t *testing.T) {
 	if st.Bytes > limit+limit/segmentsKept || st.Bytes < limit/2 || st.Evicted == 0 || st.Dropped != 0 {
 		t.Errorf("%+v", st)
 	}
-	if v, ok := s.Get(Result, key(n-1)); !ok || !bytes.Equal(v, value(n-1)) {
+	if v, ok := s.Get(key(n - 1)); !ok || !bytes.Equal(v, value(n-1)) {
 		t.Error("the newest is gone")
 	}
-	if _, ok := s.Get(Result, key(0)); ok {
+	if _, ok := s.Get(key(0)); ok {
 		t.Error("the oldest is there")
 	}
 	var disk int64
@@ -178,12 +177,12 @@ func TestBoundedByAge(t *testing.T) {
 	s.segments = append(s.segments, segment{number: s.segments[len(s.segments)-1].number + 1})
 	s.mu.Unlock()
 	now = now.Add(2 * time.Hour)
-	s.Put(Result, []byte("new"), []byte("v"))
+	s.Put([]byte("new"), []byte("v"))
 	await(t, "what is too old stays", func() bool { return s.Stats().Evicted > 0 })
-	if _, ok := s.Get(Result, key(1)); ok {
+	if _, ok := s.Get(key(1)); ok {
 		t.Error("what is too old is there")
 	}
-	if _, ok := s.Get(Result, []byte("new")); !ok {
+	if _, ok := s.Get([]byte("new")); !ok {
 		t.Error("what is new is not there")
 	}
 	// And it does not outlive a restart.
@@ -192,12 +191,12 @@ func TestBoundedByAge(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	aged.Put(Result, []byte("k"), []byte("v"))
+	aged.Put([]byte("k"), []byte("v"))
 	if err := aged.Close(); err != nil {
 		t.Fatal(err)
 	}
 	again := open(t, short)
-	await(t, "what is too old stays", func() bool { _, ok := again.Get(Result, []byte("k")); return !ok })
+	await(t, "what is too old stays", func() bool { _, ok := again.Get([]byte("k")); return !ok })
 }
 
 func TestOneProcess(t *testing.T) {
@@ -253,7 +252,7 @@ func TestKilled(t *testing.T) {
 	}
 	s := open(t, Config{Dir: dir})
 	for i := range 4000 {
-		if v, ok := s.Get(Result, key(i)); !ok || !bytes.Equal(v, value(i)) {
+		if v, ok := s.Get(key(i)); !ok || !bytes.Equal(v, value(i)) {
 			t.Fatalf("%d is lost", i)
 		}
 	}
@@ -322,11 +321,11 @@ func TestDamaged(t *testing.T) {
 				var log bytes.Buffer
 				s := open(t, Config{Dir: dir, Logger: slog.New(slog.NewTextHandler(&log, nil))})
 				for i := 0; i < 40_000; i += 97 {
-					if v, ok := s.Get(Result, key(i)); ok && !bytes.Equal(v, value(i)) {
+					if v, ok := s.Get(key(i)); ok && !bytes.Equal(v, value(i)) {
 						t.Fatalf("%d has a wrong value", i)
 					}
 				}
-				s.Put(Result, []byte("new"), []byte("v"))
+				s.Put([]byte("new"), []byte("v"))
 				await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
 					begunAnew++
@@ -350,7 +349,7 @@ func TestDamaged(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, ok := s.Get(Result, key(39_999)); ok {
+		if _, ok := s.Get(key(39_999)); ok {
 			t.Error("it was opened again")
 		}
 		if err := s.Close(); err != nil {
