@@ -62,6 +62,10 @@ const (
 	// MessageNumbers: a message that was taken is ignored when it comes again, and one
 	// that comes too early, too.
 	MessageNumbers Switch = "message-numbers"
+	// AckCheck: a delivery report without an offset from a broker is an unknown outcome.
+	AckCheck Switch = "ack-check"
+	// FirstRecord: a producer's first record for a partition is acknowledged before the second is sent.
+	FirstRecord Switch = "first-record"
 	// StorageNumbers: a storage worker takes each change once, and in order.
 	StorageNumbers Switch = "storage-numbers"
 	// ListSession: a list waits until the database has what its caller was told of.

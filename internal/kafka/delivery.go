@@ -22,31 +22,36 @@ type Delivery struct {
 	last map[TopicPartition]int64
 }
 
-// Deliver sends records, each partition's in order, and returns at once unless the queue is
-// full. It does not try again: a record that cannot be written is an error of the Delivery, and
-// later ones may arrive all the same, which is what numbers are for. Records must not be changed
-// until the Delivery has ended.
+func newDelivery(records int) *Delivery {
+	// The sender holds one extra count until it has queued all records.
+	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[TopicPartition]int64{}}
+}
+
+// Deliver sends records, each partition's in order. It blocks only while the queue is full, or while
+// the producer's first record for one of the partitions is in flight. It does not retry: a record
+// that cannot be written is an error of the Delivery, and later records may still arrive, so readers
+// must check sequence numbers. Records must not be changed until the Delivery has ended.
 func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
-	records := byPartition(lists)
-	d := &Delivery{done: make(chan struct{}), left: len(records) + 1, last: map[TopicPartition]int64{}}
-	defer func() { d.arrived(nil) }()
 	cur, err := p.current()
 	if err != nil {
-		d.fail(len(records), err)
+		d := newDelivery(0)
+		d.finish(1, err)
 		return d
 	}
-	for i := range records {
-		m := message(records[i])
-		m.Opaque = d
-		err := cur.queue(ctx, m)
+	records := cur.sendOrder(byPartition(lists))
+	d := newDelivery(len(records))
+	defer d.finish(1, nil)
+	for i, r := range records {
+		m := message(r)
+		err := cur.queue(ctx, m, d)
 		if i == 0 && refuses(err) {
 			// What others have given to this one may be lost, and they hear of it.
 			if cur, err = p.replace(cur); err == nil {
-				err = cur.queue(ctx, m)
+				err = cur.queue(ctx, m, d)
 			}
 		}
 		if err != nil {
-			d.fail(len(records)-i, fmt.Errorf("kafka: write to %s[%d]: %w", records[i].Topic, records[i].Partition, err))
+			d.finish(len(records)-i, fmt.Errorf("kafka: write to %s[%d]: %w", r.Topic, r.Partition, err))
 			break
 		}
 	}
@@ -56,8 +61,20 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
 	return d
 }
 
-// byPartition puts the records of each partition next to each other, so that the library sends them in one request.
-func byPartition(lists [][]Record) []*Record {
+// sendOrder flattens groups of records, one group per partition. Records that must wait for a
+// partition's first record go to the end, so that all first records are in flight together.
+func (i *idempotent) sendOrder(groups [][]*Record) []*Record {
+	var waiting [][]*Record
+	for n, g := range groups {
+		if i.isNew(TopicPartition{g[0].Topic, g[0].Partition}) {
+			groups[n], waiting = g[:1], append(waiting, g[1:])
+		}
+	}
+	return slices.Concat(append(groups, waiting...)...)
+}
+
+// byPartition groups records by partition, so that the library sends each group in one request.
+func byPartition(lists [][]Record) [][]*Record {
 	var groups [][]*Record
 	index := map[TopicPartition]int{}
 	for _, list := range lists {
@@ -72,13 +89,13 @@ func byPartition(lists [][]Record) []*Record {
 			groups[at] = append(groups[at], r)
 		}
 	}
-	return slices.Concat(groups...)
+	return groups
 }
 
 // queue is produce, but waits while the queue is full.
-func (i *idempotent) queue(ctx context.Context, m *kafka.Message) error {
+func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporter) error {
 	for {
-		err := i.produce(m)
+		err := i.produce(ctx, m, sender)
 		if e, ok := errors.AsType[kafka.Error](err); !ok || e.Code() != kafka.ErrQueueFull {
 			return err
 		}
@@ -90,29 +107,29 @@ func (i *idempotent) queue(ctx context.Context, m *kafka.Message) error {
 	}
 }
 
-func (d *Delivery) report(m *kafka.Message) { d.arrived(m) }
-
-func (d *Delivery) arrived(m *kafka.Message) {
+func (d *Delivery) report(tp TopicPartition, offset int64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if m != nil {
-		tp := TopicPartition{*m.TopicPartition.Topic, m.TopicPartition.Partition}
-		if err := m.TopicPartition.Error; err == nil {
-			d.last[tp] = max(d.last[tp], int64(m.TopicPartition.Offset))
-		} else if d.err == nil { // the others say the same
-			d.err = fmt.Errorf("kafka: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
-		}
+	if err == nil {
+		d.last[tp] = max(d.last[tp], offset)
+	} else if d.err == nil { // the others say the same
+		d.err = fmt.Errorf("kafka: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	if d.left--; d.left == 0 {
 		close(d.done)
 	}
 }
 
-func (d *Delivery) fail(records int, err error) {
+// finish accounts for n records that will get no delivery report, and records err if it is not nil.
+func (d *Delivery) finish(n int, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.err = errors.Join(d.err, err)
-	d.left -= records
+	if err != nil {
+		d.err = errors.Join(d.err, err)
+	}
+	if d.left -= n; d.left == 0 {
+		close(d.done)
+	}
 }
 
 // Wait waits until every in-sync replica has all records, and returns the offset of the last

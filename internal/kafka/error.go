@@ -26,6 +26,12 @@ func (e *AwayError) Error() string {
 // Unwrap returns the cause.
 func (e *AwayError) Unwrap() error { return e.Err }
 
+// isInvalidRecord reports whether a record was rejected for its size or content.
+func isInvalidRecord(err error) bool {
+	e, ok := errors.AsType[kafka.Error](err)
+	return ok && (e.Code() == kafka.ErrMsgSizeTooLarge || e.Code() == kafka.ErrInvalidMsgSize || e.Code() == kafka.ErrInvalidRecord)
+}
+
 // sendError turns the fate of a record into the platform's error.
 func sendError(ctx context.Context, topic string, err error) error {
 	unknown := func(e *txn.Error) error { return e.With(errdetail.Outcome, errdetail.OutcomeUnknown) }
@@ -36,9 +42,10 @@ func sendError(ctx context.Context, topic string, err error) error {
 	if !ok {
 		return unknown(txn.Errorf(errcode.Unavailable, "write to %s: %w", topic, err))
 	}
-	switch e.Code() {
-	case kafka.ErrMsgSizeTooLarge, kafka.ErrInvalidMsgSize, kafka.ErrInvalidRecord:
+	if isInvalidRecord(err) {
 		return txn.Errorf(errcode.InvalidArgument, "the record is too large or not valid for %s: %w", topic, err)
+	}
+	switch e.Code() {
 	case kafka.ErrUnknownTopicOrPart, kafka.ErrUnknownTopic, kafka.ErrUnknownPartition:
 		return txn.Errorf(errcode.Unavailable, "topic %s or its partition does not exist; has the platform been updated? %w", topic, err)
 	case kafka.ErrQueueFull:

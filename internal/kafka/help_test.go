@@ -51,7 +51,12 @@ type bed struct {
 
 func newBed(t testing.TB, partitions int) *bed {
 	t.Helper()
-	b := &bed{cfg: kafkatest.Config(t), topic: kafkatest.Name("stream")}
+	return newBedOn(t, kafkatest.Config(t), partitions)
+}
+
+func newBedOn(t testing.TB, cfg kafka.Config, partitions int) *bed {
+	t.Helper()
+	b := &bed{cfg: cfg, topic: kafkatest.Name("stream")}
 	b.admin = must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	t.Cleanup(b.admin.Close)
 	b.p = must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))

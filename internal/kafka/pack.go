@@ -236,7 +236,7 @@ func Pack(records []Record) []Record {
 // number and time. No pack has a key twice, so an offset and a key name one change.
 func PackChanges(lists ...[]Record) (out []Record) {
 	keys, seed := make([]uint64, 0, packedChanges), maphash.MakeSeed()
-	for rest := byPartition(lists); len(rest) > 0; {
+	for rest := slices.Concat(byPartition(lists)...); len(rest) > 0; {
 		first, load, size := rest[0], packLoad{}, 0
 		keys = keys[:0]
 		for _, r := range rest[:min(len(rest), packedChanges)] {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
@@ -36,6 +37,9 @@ type idempotent struct {
 
 	mu   sync.RWMutex
 	gone bool // nothing may be produced any more
+
+	firstMu sync.Mutex
+	first   map[TopicPartition]*firstRecord // in flight or acknowledged
 }
 
 // NewProducer returns a producer. It does not fail while the brokers are away.
@@ -44,22 +48,26 @@ func NewProducer(cfg Config) (*Producer, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	cur, err := newIdempotent(cfg)
+	cur, err := newIdempotent(cfg, nil)
 	if err != nil {
 		return nil, err
 	}
 	return &Producer{cfg: cfg, cur: cur}, nil
 }
 
-func newIdempotent(cfg Config) (*idempotent, error) {
-	p, err := kafka.NewProducer(cfg.producer(kafka.ConfigMap{
+// newIdempotent creates every librdkafka producer that writes records, so that all delivery reports
+// pass through an ackChecker. The settings in more override the defaults.
+func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
+	settings := kafka.ConfigMap{
 		"delivery.timeout.ms":       int(cfg.SendTimeout.Milliseconds()),
 		"go.delivery.report.fields": "none", // else each record is copied back
-	}))
+	}
+	maps.Copy(settings, more)
+	p, err := kafka.NewProducer(cfg.producer(settings))
 	if err != nil {
 		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
-	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{})}
+	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[TopicPartition]*firstRecord{}}
 	i.wg.Go(i.events)
 	i.wg.Go(func() { connect(p) })
 	return i, nil
@@ -73,23 +81,28 @@ func connect(p *kafka.Producer) {
 	}
 }
 
-// reporter is told what became of a message.
-type reporter interface{ report(m *kafka.Message) }
+// reporter receives the outcome of a record. The offset is valid only if err is nil.
+type reporter interface {
+	report(tp TopicPartition, offset int64, err error)
+}
 
 // sendReport is for a single record.
 type sendReport chan error
 
-func (r sendReport) report(m *kafka.Message) { r <- m.TopicPartition.Error }
+func (r sendReport) report(_ TopicPartition, _ int64, err error) { r <- err }
 
 // events hands each delivery report to whoever waits for it.
 func (i *idempotent) events() {
+	var acks ackChecker
 	for {
 		select {
 		case e := <-i.p.Events():
 			switch e := e.(type) {
 			case *kafka.Message:
+				tp := &e.TopicPartition
+				err := acks.outcome(tp)
 				if r, ok := e.Opaque.(reporter); ok {
-					r.report(e)
+					r.report(TopicPartition{*tp.Topic, tp.Partition}, int64(tp.Offset), err)
 				}
 			case kafka.Error:
 				i.cfg.Logger.Info("producer", "error", e)
@@ -100,8 +113,9 @@ func (i *idempotent) events() {
 	}
 }
 
-// produce queues a record; an error says that it was not written.
-func (i *idempotent) produce(m *kafka.Message) error {
+// enqueue hands a record to the library without blocking. An error means that it was not written.
+func (i *idempotent) enqueue(m *kafka.Message, sender reporter) error {
+	m.Opaque = sender
 	i.mu.RLock()
 	defer i.mu.RUnlock()
 	if i.gone {
@@ -122,6 +136,11 @@ func (i *idempotent) close() {
 	i.gone = true
 	i.mu.Unlock()
 	i.p.Flush(5000)
+	i.abandon()
+}
+
+// abandon closes the producer without waiting for records in flight.
+func (i *idempotent) abandon() {
 	close(i.done)
 	i.wg.Wait()
 	i.p.Close()
@@ -148,7 +167,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 		return p.cur, nil
 	}
 	p.cfg.Logger.Warn("the producer had a fatal error and is replaced", "error", broken.p.GetFatalError())
-	fresh, err := newIdempotent(p.cfg)
+	fresh, err := newIdempotent(p.cfg, nil)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
@@ -172,20 +191,19 @@ func (p *Producer) send(ctx context.Context, r Record) error {
 	}
 	report := make(sendReport, 1)
 	m, topic := message(&r), r.Topic
-	m.Opaque = report
-	err = cur.produce(m)
+	err = cur.produce(ctx, m, report)
 	if refuses(err) {
 		// Refused at once, so it was not written.
 		if cur, err = p.replace(cur); err != nil {
 			return err
 		}
-		err = cur.produce(m)
+		err = cur.produce(ctx, m, report)
 	}
 	if errors.Is(err, errClosed) {
 		return txn.Errorf(errcode.Unavailable, "the producer is closed")
 	}
 	if err != nil {
-		return sendError(context.Background(), topic, err)
+		return sendError(ctx, topic, err)
 	}
 	select {
 	case err := <-report:

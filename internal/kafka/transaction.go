@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 	"github.com/google/uuid"
@@ -17,9 +16,7 @@ import (
 // record once. It is used by one goroutine. After an error it can only be closed: the group, if
 // it has AwaitTransactions, then tells what has become of the last transaction.
 type Transactor struct {
-	p    *kafka.Producer
-	done chan struct{}
-	wg   sync.WaitGroup
+	*idempotent
 }
 
 // transactionTimeout is after which time brokers abort the transaction of a process that has died, in ms.
@@ -32,25 +29,15 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	p, err := kafka.NewProducer(cfg.producer(kafka.ConfigMap{
+	p, err := newIdempotent(cfg, kafka.ConfigMap{
 		"transactional.id": name + "." + uuid.NewString(), "transaction.timeout.ms": transactionTimeout, "delivery.timeout.ms": transactionTimeout,
-		"partitioner": "murmur2_random", "go.delivery.reports": false,
-	}))
+		"partitioner": "murmur2_random",
+	})
 	if err != nil {
 		return nil, fmt.Errorf("kafka: transactions: %w", err)
 	}
-	t := &Transactor{p: p, done: make(chan struct{})}
-	t.wg.Go(func() {
-		for {
-			select {
-			case e := <-p.Events():
-				cfg.Logger.Info("transactions", "event", e.String())
-			case <-t.done:
-				return
-			}
-		}
-	})
-	if err := p.InitTransactions(ctx); err != nil {
+	t := &Transactor{p}
+	if err := t.p.InitTransactions(ctx); err != nil {
 		t.Close()
 		return nil, fmt.Errorf("kafka: transactions: %w", denied(err))
 	}
@@ -70,13 +57,15 @@ func (t *Transactor) Commit(ctx context.Context, records []Record, g *Group, at 
 }
 
 func (t *Transactor) commit(ctx context.Context, records []Record, g *Group, at map[TopicPartition]Position) error {
+	d := newDelivery(len(records))
 	for i := range records {
 		m := message(&records[i])
 		m.TopicPartition.Partition = kafka.PartitionAny
-		if err := t.p.Produce(m, nil); err != nil {
+		if err := t.queue(ctx, m, d); err != nil {
 			return err
 		}
 	}
+	d.finish(1, nil)
 	if err := g.isMember(); err != nil {
 		return err
 	}
@@ -87,13 +76,13 @@ func (t *Transactor) commit(ctx context.Context, records []Record, g *Group, at 
 	if err := t.p.SendOffsetsToTransaction(ctx, offsetsOf(at), member); err != nil {
 		return err
 	}
+	// CommitTransaction would trust the library's acknowledgements.
+	if _, err := d.Wait(ctx); err != nil {
+		return err
+	}
 	failpoint.Hit(failpoint.EventsSent)
 	return t.p.CommitTransaction(ctx)
 }
 
 // Close gives up what is under way.
-func (t *Transactor) Close() {
-	close(t.done)
-	t.wg.Wait()
-	t.p.Close()
-}
+func (t *Transactor) Close() { t.abandon() }
