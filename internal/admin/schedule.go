@@ -98,9 +98,10 @@ func (s *Service) scheduleProblems(state *registry.State) (problems []string) {
 	for _, x := range s.schedules(state) {
 		switch x.GetState() {
 		case "late":
-			problems = append(problems, fmt.Sprintf("schedule %s is late: no edge has begun its run", x.GetName()))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s is late: no edge has begun its run", x.GetName()), s.startRemedy("edge serve")))
 		case "failed":
-			problems = append(problems, fmt.Sprintf("schedule %s failed at %s: %s", x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()))
+			problems = append(problems, Problem(fmt.Sprintf("schedule %s failed at %s: %s", x.GetName(), time.UnixMilli(x.GetLastMs()).UTC().Format(time.RFC3339), x.GetError()),
+				"fix the error; "+s.command("schedule run "+x.GetName())+" repeats the run"))
 		}
 	}
 	return problems

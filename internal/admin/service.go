@@ -19,6 +19,8 @@ import (
 // Config configures a Service. Only Log and Router are always needed.
 type Config struct {
 	Log kafka.Config
+	// Program is the name of the application's executable, for the commands in remedies.
+	Program string
 	// Router knows the published version. It is kept up to date by its owner.
 	Router *topology.Router
 	// Types decode the records of an application. Without them its messages are shown

@@ -82,6 +82,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 			l.storage(out, c.GetName(), own.GetName())
 		}
 	}
+	out.Problems = append(out.Problems, l.stallProblems()...)
 	s.askDatabases(ctx, p, out)
 	return out, nil
 }
@@ -104,7 +105,7 @@ func (l *looker) workers(s *adminv1.PlatformStatus) map[kafka.TopicPartition]str
 		s.Workers = append(s.Workers, worker)
 	}
 	if len(s.GetWorkers()) == 0 {
-		s.Problems = append(s.Problems, "no processor runs")
+		s.Problems = append(s.Problems, Problem("no processor runs", l.service.startRemedy("process")))
 	}
 	return owners
 }
@@ -275,11 +276,12 @@ func (l *looker) missingTopics() (problems []string) {
 	for _, spec := range topology.Topics(l.service.Router.Config()) {
 		switch n, exists := l.topics[spec.Name]; {
 		case !exists:
-			problems = append(problems, fmt.Sprintf("topic %s does not exist", spec.Name))
+			problems = append(problems, Problem(fmt.Sprintf("topic %s does not exist", spec.Name), l.service.command("platform update")+" creates it"))
 		case n == 0:
-			problems = append(problems, fmt.Sprintf("topic %s has a partition without a leader: a broker is away", spec.Name))
+			problems = append(problems, Problem(fmt.Sprintf("topic %s has a partition without a leader", spec.Name), "start the brokers that have its replicas"))
 		case n != spec.Partitions:
-			problems = append(problems, fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions))
+			problems = append(problems, Problem(fmt.Sprintf("topic %s has %d partitions, but %d are published", spec.Name, n, spec.Partitions),
+				"change the number of partitions only with "+l.service.command("platform update")+", which creates new topics"))
 		}
 	}
 	return problems
@@ -377,13 +379,14 @@ func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[kafk
 			orphans = append(orphans, tp.Partition)
 		}
 		if committed[tp] >= 0 && committed[tp] < low[tp] {
-			s.Problems = append(s.Problems, fmt.Sprintf("%s[%d]: records were deleted before they were processed: the log begins at %d, the processors are at %d",
-				name, tp.Partition, low[tp], committed[tp]))
+			s.Problems = append(s.Problems, Problem(fmt.Sprintf("%s[%d]: records were deleted before they were processed: the log begins at %d, the processors are at %d",
+				name, tp.Partition, low[tp], committed[tp]), "follow the runbook partition-stalled, section data_loss"))
 		}
 		out.Partitions = append(out.Partitions, ps)
 	}
 	if len(orphans) > 0 {
-		s.Problems = append(s.Problems, fmt.Sprintf("nobody serves the partitions %v of %s", orphans, name))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("nobody serves the partitions %v of %s", orphans, name),
+			"unless the group is rebalancing, start "+l.service.command("process")+" for this Concern"))
 	}
 }
 
@@ -400,10 +403,11 @@ func (l *looker) storage(s *adminv1.PlatformStatus, concern, target string) {
 		if !slices.Contains(router.Config().GetStorageTargets(), target) {
 			told = "nobody gives changes of %s to consumer %s"
 		}
-		s.Problems = append(s.Problems, fmt.Sprintf(told, concern, target))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf(told, concern, target), l.service.startRemedy("storage")))
 	}
 	for _, fault := range l.at.faults[group] {
-		s.Problems = append(s.Problems, fmt.Sprintf("consumer %s of %s: %s", target, concern, fault))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("consumer %s of %s: %s", target, concern, fault),
+			"fix the error; "+l.service.command("skip "+target+" ID")+" skips a change that can never succeed"))
 	}
 	if l.usable(topic, n) {
 		for _, tp := range partitionsOf(topic, n) {
@@ -428,10 +432,11 @@ func (l *looker) source(s *adminv1.PlatformStatus, c *platformv1.Source) {
 	out := &adminv1.SourceStatus{Name: c.GetName(), Topic: c.GetTopic(), Members: l.members(group), Exact: true, Paused: l.state.SourcePaused(c.GetName()) != nil}
 	s.Sources = append(s.Sources, out)
 	if len(out.GetMembers()) == 0 && !out.GetPaused() {
-		s.Problems = append(s.Problems, fmt.Sprintf("no edge uses the records of source %s", c.GetName()))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("no edge uses the records of source %s", c.GetName()), l.service.startRemedy("edge serve")))
 	}
 	if l.topics[c.GetTopic()] == 0 {
-		s.Problems = append(s.Problems, fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()))
+		s.Problems = append(s.Problems, Problem(fmt.Sprintf("topic %s of source %s does not exist, or has no leader", c.GetTopic(), c.GetName()),
+			"create the topic, or start the brokers that have its replicas"))
 	}
 	for tp := range l.at.committed[group] {
 		lag, exact := l.lag(group, tp)
@@ -462,7 +467,7 @@ func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformCo
 				own.Error = err.Error()
 				problem += ": " + own.GetError()
 			}
-			problems[i] = append(problems[i], problem)
+			problems[i] = append(problems[i], Problem(problem, "start the database, or correct its address"))
 		})
 	}
 	asking.Wait()

@@ -67,7 +67,7 @@ func newDoctor(app node.Application) *cobra.Command {
 		Long: fmt.Sprintf(`Look for common misconfigurations, and say what to do.
 
 It reads and changes nothing: the platform file, brokers, topics and their settings,
-the published version, consumer groups, databases and their tables, transactions
+the published version, consumer groups, stalled partitions, databases and their tables, transactions
 that wait for too long, and what an embedded run has left behind.
 
 Exit codes: 0 nothing is wrong, warnings included; %d something is.`, edgecmd.ExitOther),
@@ -286,7 +286,7 @@ const longWait = 10 * time.Minute
 
 // running looks at processes and transactions.
 func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
-	look := admin.New(admin.Config{Log: d.log, Router: topology.NewRouter(version.GetConfig())})
+	look := admin.New(admin.Config{Log: d.log, Program: d.app.Name, Router: topology.NewRouter(version.GetConfig())})
 	s, err := look.GetStatus(ctx, &adminv1.GetStatusRequest{})
 	if err != nil {
 		d.add("processes", checkFailed, "", "%v", err)
@@ -298,11 +298,8 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 			continue // told already
 		}
 		own++
-		remedy := fmt.Sprintf("start them: %[1]s run, or %[1]s process, %[1]s storage and %[1]s edge serve", d.app.Name)
-		if strings.HasPrefix(p, "schedule ") {
-			remedy = fmt.Sprintf("%[1]s schedule list shows all of them, and %[1]s schedule run repeats one", d.app.Name)
-		}
-		d.add("processes", checkFailed, remedy, "%s", p)
+		cause, remedy := admin.SplitProblem(p)
+		d.add("processes", checkFailed, remedy, "%s", cause)
 	}
 	for _, p := range s.GetPauses() {
 		d.add("pauses", checkWarning, d.app.Name+" resume …", "paused: %s, by %s since %s: %s", fieldText(p.ProtoReflect(), "scope"), p.GetAuthor(), moment(p.GetSinceMs()), p.GetReason())

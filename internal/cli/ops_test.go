@@ -37,6 +37,9 @@ func (c clumsy) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) 
 	if in.GetCurrency().GetGold() == 13 {
 		panic("thirteen")
 	}
+	if blocked, ok := blockedCharacters.Load(ctx.Key()); ok {
+		<-blocked.(chan struct{})
+	}
 	return c.Character.Fund(ctx, to, in)
 }
 

@@ -379,7 +379,10 @@ func (w *Worker) tell(parts []*partition) {
 func (w *Worker) report() {
 	var faults []string
 	var oldest time.Time
-	for _, p := range w.parts {
+	for tp, p := range w.parts {
+		if gap := p.gap(tp); gap != "" {
+			faults = append(faults, gap)
+		}
 		_, note, since := p.look()
 		if fault := note.Fault(); fault != "" {
 			faults = append(faults, fault)

@@ -312,3 +312,25 @@ func TestPacks(t *testing.T) {
 	f.gets("a 7", "b 8", "c 9")
 	stop()
 }
+
+func TestStatusReportsGapUntilItCloses(t *testing.T) {
+	f := newFeed(t)
+	f.write("a 1", "a 3")
+	w, stop := f.run(f.config("gap"))
+	defer stop()
+	await := func(want string) {
+		t.Helper()
+		for end := time.Now().Add(2 * time.Minute); ; time.Sleep(10 * time.Millisecond) {
+			_, failing, _ := w.Status()
+			if failing == want {
+				return
+			}
+			if time.Now().After(end) {
+				t.Fatalf("failing is %q, want %q", failing, want)
+			}
+		}
+	}
+	await(f.topic + "[0] lacks change number 2, although later changes have arrived")
+	f.write("a 2", "a 3")
+	await("")
+}

@@ -227,6 +227,16 @@ type cursor struct {
 	// Before until, only the numbers in left were not dealt with when it was read before.
 	until int64
 	left  map[uint64]bool
+	// highest is the highest number that was read. Above number, it shows a gap.
+	highest uint64
+}
+
+// gap describes the change that the cursor is waiting for, or returns "" if none is missing.
+func (c *cursor) gap(tp kafka.TopicPartition) string {
+	if c.highest <= c.number {
+		return ""
+	}
+	return fmt.Sprintf("%s[%d] lacks change number %d, although later changes have arrived", tp.Topic, tp.Partition, c.number+1)
 }
 
 func newCursor(offset int64, at Note) cursor {
@@ -243,7 +253,7 @@ func (c *cursor) take(r *kafka.Record) bool {
 	if r.Offset < c.read {
 		return false
 	}
-	c.read = r.Next()
+	c.read, c.highest = r.Next(), max(c.highest, r.Number)
 	if !c.order.Take(r) {
 		return false
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -161,7 +163,14 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	for tp, now := range at {
 		p.told[tp] = now
 	}
-	p.failing.Store(nil)
+	var gaps []string
+	for tp, part := range p.parts {
+		if gap := part.gap(tp); gap != "" {
+			gaps = append(gaps, gap)
+		}
+	}
+	slices.Sort(gaps)
+	p.failing.Store(new(strings.Join(gaps, "; ")))
 	return nil
 }
 

@@ -30,7 +30,7 @@ import (
 // Admin configures the service of operators for a platform of the application. targets
 // are the storage targets that can be asked, by name.
 func (a Application) Admin(platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target) admin.Config {
-	c := admin.Config{Log: log, Router: router, Types: a.Types(), Read: a.readPlatform}
+	c := admin.Config{Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform}
 	primary := platform.Primary()
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
@@ -132,13 +132,13 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 	defer cancel()
 	parked, err := db.Parked(ctx)
 	if len(parked) > 0 {
-		problems = append(problems, fmt.Sprintf("%s. Mend what refuses them; then \"%s db resume\" writes them", ParkedText(t.GetName(), parked), a.Name))
+		problems = append(problems, admin.Problem(ParkedText(t.GetName(), parked), fmt.Sprintf("fix the cause; then \"%s db resume\" writes them", a.Name)))
 	}
 	if err == nil && t.GetRole() == platformfile.RolePrimary {
 		var lacks []string
 		if lacks, err = PrimaryLacks(ctx, db, t.GetName(), published); len(lacks) > 0 {
-			problems = append(problems, fmt.Sprintf("processors whose primary is storage target %s wait until it has %s, since partitions were changed while another one was the primary",
-				t.GetName(), strings.Join(lacks, ", ")))
+			problems = append(problems, admin.Problem(fmt.Sprintf("processors whose primary is storage target %s wait until it has %s, since partitions were changed while another one was the primary",
+				t.GetName(), strings.Join(lacks, ", ")), "run its storage workers until they have caught up"))
 		}
 	}
 	if err != nil {

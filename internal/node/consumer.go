@@ -91,6 +91,7 @@ func (c consuming) Run(ctx context.Context) error { return c.worker.Run(ctx) }
 // Status implements reader.
 func (c consuming) Status() (s storage.WriterStatus) {
 	s.Changes, s.Failing, s.Oldest = c.worker.Status()
+	s.Stopped = s.Failing
 	return s
 }
 

@@ -48,6 +48,7 @@ type Node struct {
 
 	processors processorRole
 	storage    storageRole
+	stalls     stallMonitor
 
 	mu      sync.Mutex
 	version uint64
@@ -63,6 +64,7 @@ func New(cfg Config) (*Node, error) {
 		cfg: cfg, targets: map[string]Target{}, moves: newMoves(), ready: make(chan struct{}), presence: newPresence(),
 		results: resultcache.New(cfg.Now, cfg.Store.MemoryBytes),
 	}
+	n.stalls.node = n
 	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, configs: newConfigs()}
 	n.storage = storageRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, toldInterval: toldInterval}
 	for _, t := range cfg.shownTargets() {
@@ -198,6 +200,10 @@ func (n *Node) Run(ctx context.Context) error {
 	parts.Go(func() { n.runTunnel(core) })
 	if n.cfg.Roles.Processor || n.cfg.Roles.Storage || n.cfg.Roles.Admin {
 		part("chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router) })
+	}
+	if n.cfg.Roles.Processor || n.cfg.Roles.Storage {
+		part("stall monitor", n.stalls.run)
+		part("progress watch", (&progressWatch{node: n, router: router}).run)
 	}
 	if n.cfg.Roles.Processor {
 		part("config Concerns", func(ctx context.Context) error { return n.processors.followConfigs(ctx, router.Names()) })

@@ -43,6 +43,7 @@ func (g *gauges) observe() (stop func() error, err error) {
 			s(float64(c.GetPartitions()), concernLabel(c.GetName()))
 		}
 	})
+	g.observeStalls(i)
 	if n.cfg.Roles.Edge {
 		g.observeEdge(i)
 	}

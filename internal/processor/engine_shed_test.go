@@ -40,6 +40,9 @@ func TestOverlayIsBounded(t *testing.T) {
 			if within, all := largest < 2*bound, accepted == 400; off == within || off != all {
 				t.Errorf("%d accepted, %d shed, %d bytes in memory", accepted, shed, largest)
 			}
+			if got := e.conditions(); off != (len(got) == 0) || !off && got[0].reason != stallDatabaseBehind {
+				t.Errorf("conditions while the database is behind: %v", got)
+			}
 			read := x.send(time.Hour, "alpha/k1 Look")
 			x.work("alpha")
 			wantCode(t, read, 0)
@@ -47,6 +50,9 @@ func TestOverlayIsBounded(t *testing.T) {
 			wantCode(t, started, 0)
 			// Once the database has it, there is room.
 			x.persist(true)
+			if got := e.conditions(); len(got) > 0 {
+				t.Errorf("conditions after the database caught up: %v", got)
+			}
 			last := x.send(time.Hour, "alpha/k1 Append")
 			x.work("alpha")
 			wantCode(t, last, 0)

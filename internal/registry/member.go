@@ -33,6 +33,11 @@ type Membership struct {
 	joined  chan struct{}
 	// forgotten: the platform topic does not have the member any more.
 	forgotten atomic.Bool
+	// stalls is the argument of the latest SetStalls.
+	stalls atomic.Pointer[[]*rkcyv1.Stall]
+	// stallsWritten is when Run last tried to publish stalls, and stallsUnsure is set if that failed.
+	stallsWritten time.Time
+	stallsUnsure  bool
 }
 
 // NewMembership returns the presence of a member, whose id, roles and edge are set.
@@ -76,6 +81,9 @@ func (m *Membership) Run(ctx context.Context) error {
 			if !m.announced() {
 				close(m.joined)
 			}
+		}
+		if m.announced() {
+			m.publishStalls(ctx)
 		}
 	}
 	if m.announced() {

@@ -29,6 +29,7 @@ const (
 	LabelTarget    = "target"                   // a storage target
 	LabelSchedule  = "schedule"
 	LabelSource    = "source"
+	LabelReason    = "reason" // why a partition is stalled
 )
 
 // Values of LabelOutcome.
@@ -87,6 +88,7 @@ func Catalogue() []Metric {
 	return []Metric{
 		{"rkcy.platform.version", gauge, "", RoleAll, nil, "Version of the published platform that the process goes by."},
 		{"rkcy.platform.partitions", gauge, "{partition}", RoleAll, labels(LabelConcern), "Partitions that a Concern has, as published."},
+		{"rkcy.stalls", gauge, "{partition}", RoleAll, labels(LabelConcern, LabelReason), "Partitions that cannot make progress, as seen by this process. A stalled storage worker or change handler counts as one. Several processes can report the same partition."},
 
 		{"rpc.server.call.duration", histogram, "s", edge, labels(LabelMethod, LabelStatus), "Time that requests took, on all protocols. The metric is that of OpenTelemetry."},
 		{"rkcy.edge.in_flight", gauge, "{request}", edge, nil, "Requests that are worked on."},

@@ -124,7 +124,7 @@ type Writer struct {
 
 	applied atomic.Uint64
 	rows    atomic.Uint64
-	failing atomic.Pointer[string]
+	failing atomic.Pointer[WriterStatus] // only Failing, Unavailable and Stopped are set
 	oldest  atomic.Pointer[time.Time]
 	tells   *writerTelemetry
 }
@@ -151,6 +151,10 @@ type WriterStatus struct {
 	// Failing says why the target, or which partition, cannot be written; ""
 	// while all can.
 	Failing string
+	// Unavailable is set while the target as a whole cannot be written.
+	Unavailable bool
+	// Stopped is the part of Failing that names the partitions that are stopped, and why.
+	Stopped string
 	// Oldest is when the oldest change came into the log that was read and is not
 	// in the target; zero if there is none.
 	Oldest time.Time
@@ -160,7 +164,7 @@ type WriterStatus struct {
 func (w *Writer) Status() WriterStatus {
 	s := WriterStatus{Batches: w.applied.Load(), Changes: w.rows.Load()}
 	if f := w.failing.Load(); f != nil {
-		s.Failing = *f
+		s.Failing, s.Unavailable, s.Stopped = f.Failing, f.Unavailable, f.Stopped
 	}
 	if at := w.oldest.Load(); at != nil {
 		s.Oldest = *at

@@ -207,6 +207,7 @@ func (w *Writer) report() {
 	if !w.away.ok() {
 		reasons = append(reasons, w.away.reason)
 	}
+	first := len(reasons) // of the partitions
 	for _, p := range w.sorted() {
 		if p.damage != nil && len(p.pending) == 0 && p.held.reason != p.damage.Error() {
 			p.held = retryState{reason: p.damage.Error()}
@@ -220,6 +221,7 @@ func (w *Writer) report() {
 			reasons = append(reasons, fmt.Sprintf("%s[%d] waits for change number %d, which has not arrived, while later ones have", p.tp.Topic, p.tp.Partition, p.number+1))
 		}
 	}
+	stopped := strings.Join(reasons[first:], "; ")
 	if len(w.parked) > 0 {
 		key := slices.Min(slices.Collect(maps.Keys(w.parked)))
 		reasons = append(reasons, fmt.Sprintf("%d instances of %s are parked, as %q: %s", len(w.parked), w.cfg.Concern, key, w.parked[key]))
@@ -230,6 +232,5 @@ func (w *Writer) report() {
 		w.failing.Store(nil)
 		return
 	}
-	text := strings.Join(reasons, "; ")
-	w.failing.Store(&text)
+	w.failing.Store(&WriterStatus{Failing: strings.Join(reasons, "; "), Unavailable: !w.away.ok(), Stopped: stopped})
 }

@@ -878,7 +878,10 @@ type Member struct {
 	// It has stopped in order.
 	Gone bool `protobuf:"varint,8,opt,name=gone,proto3" json:"gone,omitempty"`
 	// Where it hears gossip, as host:port, so that others find it; empty: nowhere.
-	Gossip        string `protobuf:"bytes,9,opt,name=gossip,proto3" json:"gossip,omitempty"`
+	Gossip string `protobuf:"bytes,9,opt,name=gossip,proto3" json:"gossip,omitempty"`
+	// The member writes this record again whenever its stalls change. They are
+	// valid only while its session with the brokers lasts.
+	Stalls        []*Stall `protobuf:"bytes,10,rep,name=stalls,proto3" json:"stalls,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -976,6 +979,112 @@ func (x *Member) GetGossip() string {
 	return ""
 }
 
+func (x *Member) GetStalls() []*Stall {
+	if x != nil {
+		return x.Stalls
+	}
+	return nil
+}
+
+// Stall reports that partitions of a Concern cannot make progress.
+type Stall struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
+	// The storage target or change handler that is stalled; empty for the processors.
+	Target string `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	// Empty if the cause names the partitions.
+	Partitions []int32 `protobuf:"varint,3,rep,packed,name=partitions,proto3" json:"partitions,omitempty"`
+	// The label of the metric rkcy_stalls.
+	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	// What is wrong.
+	Cause string `protobuf:"bytes,5,opt,name=cause,proto3" json:"cause,omitempty"`
+	// What an operator should do.
+	Remedy string `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// When the member first noticed the stall, Unix time in ms.
+	SinceMs       int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Stall) Reset() {
+	*x = Stall{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Stall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Stall) ProtoMessage() {}
+
+func (x *Stall) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Stall.ProtoReflect.Descriptor instead.
+func (*Stall) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Stall) GetConcern() string {
+	if x != nil {
+		return x.Concern
+	}
+	return ""
+}
+
+func (x *Stall) GetTarget() string {
+	if x != nil {
+		return x.Target
+	}
+	return ""
+}
+
+func (x *Stall) GetPartitions() []int32 {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *Stall) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *Stall) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *Stall) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Stall) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
 // Acknowledgement says that a member goes by a version. With a phase it says so of
 // a part of a change that has several.
 type Acknowledgement struct {
@@ -991,7 +1100,7 @@ type Acknowledgement struct {
 
 func (x *Acknowledgement) Reset() {
 	*x = Acknowledgement{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1003,7 +1112,7 @@ func (x *Acknowledgement) String() string {
 func (*Acknowledgement) ProtoMessage() {}
 
 func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1016,7 +1125,7 @@ func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledgement.ProtoReflect.Descriptor instead.
 func (*Acknowledgement) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Acknowledgement) GetMember() string {
@@ -1068,7 +1177,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1080,7 +1189,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1093,7 +1202,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Operation) GetId() string {
@@ -1169,7 +1278,7 @@ type PauseScope struct {
 
 func (x *PauseScope) Reset() {
 	*x = PauseScope{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1290,7 @@ func (x *PauseScope) String() string {
 func (*PauseScope) ProtoMessage() {}
 
 func (x *PauseScope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1303,7 @@ func (x *PauseScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScope.ProtoReflect.Descriptor instead.
 func (*PauseScope) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PauseScope) GetConcern() string {
@@ -1248,7 +1357,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1260,7 +1369,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1273,7 +1382,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Fence) GetVersion() uint64 {
@@ -1330,7 +1439,7 @@ type PlatformSnapshot struct {
 
 func (x *PlatformSnapshot) Reset() {
 	*x = PlatformSnapshot{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1342,7 +1451,7 @@ func (x *PlatformSnapshot) String() string {
 func (*PlatformSnapshot) ProtoMessage() {}
 
 func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1355,7 +1464,7 @@ func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformSnapshot.ProtoReflect.Descriptor instead.
 func (*PlatformSnapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PlatformSnapshot) GetOffset() int64 {
@@ -1495,7 +1604,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\rScheduleState\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12(\n" +
-	"\x04runs\x18\x03 \x03(\v2\x14.rkcy.v1.ScheduleRunR\x04runs\"\xdc\x01\n" +
+	"\x04runs\x18\x03 \x03(\v2\x14.rkcy.v1.ScheduleRunR\x04runs\"\x84\x02\n" +
 	"\x06Member\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x12\n" +
@@ -1506,7 +1615,19 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"started_ms\x18\x06 \x01(\x03R\tstartedMs\x12\x12\n" +
 	"\x04edge\x18\a \x01(\x06R\x04edge\x12\x12\n" +
 	"\x04gone\x18\b \x01(\bR\x04gone\x12\x16\n" +
-	"\x06gossip\x18\t \x01(\tR\x06gossip\"q\n" +
+	"\x06gossip\x18\t \x01(\tR\x06gossip\x12&\n" +
+	"\x06stalls\x18\n" +
+	" \x03(\v2\x0e.rkcy.v1.StallR\x06stalls\"\xba\x01\n" +
+	"\x05Stall\x12\x18\n" +
+	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
+	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x03 \x03(\x05R\n" +
+	"partitions\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05cause\x18\x05 \x01(\tR\x05cause\x12\x16\n" +
+	"\x06remedy\x18\x06 \x01(\tR\x06remedy\x12\x19\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"q\n" +
 	"\x0fAcknowledgement\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
@@ -1558,7 +1679,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PlatformVersion)(nil),   // 0: rkcy.v1.PlatformVersion
 	(*PlatformConfig)(nil),    // 1: rkcy.v1.PlatformConfig
@@ -1569,48 +1690,50 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*ScheduleRun)(nil),       // 6: rkcy.v1.ScheduleRun
 	(*ScheduleState)(nil),     // 7: rkcy.v1.ScheduleState
 	(*Member)(nil),            // 8: rkcy.v1.Member
-	(*Acknowledgement)(nil),   // 9: rkcy.v1.Acknowledgement
-	(*Operation)(nil),         // 10: rkcy.v1.Operation
-	(*PauseScope)(nil),        // 11: rkcy.v1.PauseScope
-	(*Fence)(nil),             // 12: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),  // 13: rkcy.v1.PlatformSnapshot
-	(*v1.Schedule)(nil),       // 14: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),         // 15: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),    // 16: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),     // 17: rkcy.platform.v1.EventTopic
-	(*Error)(nil),             // 18: rkcy.v1.Error
+	(*Stall)(nil),             // 9: rkcy.v1.Stall
+	(*Acknowledgement)(nil),   // 10: rkcy.v1.Acknowledgement
+	(*Operation)(nil),         // 11: rkcy.v1.Operation
+	(*PauseScope)(nil),        // 12: rkcy.v1.PauseScope
+	(*Fence)(nil),             // 13: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),  // 14: rkcy.v1.PlatformSnapshot
+	(*v1.Schedule)(nil),       // 15: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),         // 16: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),    // 17: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),     // 18: rkcy.platform.v1.EventTopic
+	(*Error)(nil),             // 19: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
 	2,  // 1: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	14, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	15, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	16, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	17, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	15, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	16, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	17, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	18, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
 	3,  // 7: rkcy.v1.ConcernConfig.consumers:type_name -> rkcy.v1.ConsumerConfig
 	8,  // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
-	9,  // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
-	10, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	12, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	13, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	10, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
+	11, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
+	13, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	14, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
 	6,  // 13: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
-	18, // 14: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	14, // 15: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	19, // 14: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	15, // 15: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
 	6,  // 16: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	11, // 17: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	0,  // 18: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	8,  // 19: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	9,  // 20: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	10, // 21: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	10, // 22: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	12, // 23: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	7,  // 24: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	9,  // 17: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
+	12, // 18: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	0,  // 19: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	8,  // 20: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	10, // 21: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	11, // 22: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	11, // 23: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	13, // 24: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	7,  // 25: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -1633,7 +1756,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -53,6 +53,15 @@ groups:
         annotations:
           summary: '{{ $value }} partitions of {{ $labels.concern }} have no owner.'
           runbook: docs/runbooks/partition-without-owner.md
+      # Processes report a stall only after its own grace period.
+      - alert: PartitionStalled
+        expr: max by (concern, reason) (rkcy_stalls) > 0
+        for: 30s
+        labels:
+          severity: page
+        annotations:
+          summary: 'Partitions of {{ $labels.concern }} cannot make progress: {{ $labels.reason }}.'
+          runbook: docs/runbooks/partition-stalled.md
       - alert: EdgeShedding
         expr: sum by (instance) (rate(rkcy_edge_shed_total[1m])) > 0
         for: 30s

@@ -32,7 +32,25 @@ tests:
         values: 4x30 3x30 _x60
       - series: rkcy_edge_shed_total{instance="a"}
         values: 0x30 0+5x60
+      # Two processes report the same stall from 5 to 10 min. The other one lasts 20 s.
+      - series: rkcy_stalls{concern="player",reason="no_progress",instance="a"}
+        values: 0x30 2x30 0x30
+      - series: rkcy_stalls{concern="player",reason="no_progress",instance="b"}
+        values: 0x30 2x30 0x30
+      - series: rkcy_stalls{concern="item",reason="commits_failing",instance="a"}
+        values: 0x46 1 1 0x30
     alert_rule_test:
+      - eval_time: 4m
+        alertname: PartitionStalled
+      - eval_time: 8m
+        alertname: PartitionStalled
+        exp_alerts:
+          - exp_labels: {severity: page, concern: player, reason: no_progress}
+            exp_annotations:
+              summary: 'Partitions of player cannot make progress: no_progress.'
+              runbook: docs/runbooks/partition-stalled.md
+      - eval_time: 12m
+        alertname: PartitionStalled
       - eval_time: 2m
         alertname: StuckTransaction
       - eval_time: 3m

@@ -837,7 +837,7 @@ type PlatformStatus struct {
 	Pauses  []*PauseState `protobuf:"bytes,11,rep,name=pauses,proto3" json:"pauses,omitempty"`
 	// The transaction that has held or waited for longest.
 	OldestOpen *WaitingTransaction `protobuf:"bytes,12,opt,name=oldest_open,json=oldestOpen,proto3" json:"oldest_open,omitempty"`
-	// What somebody should look at, in words.
+	// Problems that need an operator, each as "CAUSE; remedy: REMEDY".
 	Problems []string `protobuf:"bytes,13,rep,name=problems,proto3" json:"problems,omitempty"`
 	// Transactions that hold or wait, by state.
 	Waiting       map[string]int64  `protobuf:"bytes,14,rep,name=waiting,proto3" json:"waiting,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`

@@ -1,0 +1,88 @@
+package admin
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/registry"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const remedySeparator = "; remedy: "
+
+// Problem returns an entry of PlatformStatus.problems.
+func Problem(cause, remedy string) string { return cause + remedySeparator + remedy }
+
+// SplitProblem is the inverse of Problem.
+func SplitProblem(problem string) (cause, remedy string) {
+	i := strings.LastIndex(problem, remedySeparator)
+	if i < 0 {
+		return problem, ""
+	}
+	return problem[:i], problem[i+len(remedySeparator):]
+}
+
+// command returns a command line of the application, quoted for use in a remedy.
+func (s *Service) command(args string) string {
+	return `"` + strings.TrimSpace(s.Program+" "+args) + `"`
+}
+
+// startRemedy tells how to start a missing role.
+func (s *Service) startRemedy(args string) string {
+	return fmt.Sprintf("start %s or %s; if it is running, read its log", s.command(args), s.command("run"))
+}
+
+// stallProblems describes the stalls that live members have published. Several members can
+// observe that a partition makes no progress; that is reported once, and only if no member knows the cause.
+func (l *looker) stallProblems() (problems []string) {
+	type subject struct {
+		concern, target string
+		partition       int32 // -1: all partitions
+	}
+	reported := map[subject]bool{}
+	for _, generic := range []bool{false, true} {
+		for _, m := range l.state.Members() {
+			for _, s := range m.GetStalls() {
+				if !l.alive[m.GetId()] || (s.GetReason() == registry.StallNoProgress) != generic || l.hasHandlerError(s) {
+					continue
+				}
+				partitions := slices.DeleteFunc(slices.Clone(s.GetPartitions()), func(p int32) bool {
+					return generic && (reported[subject{s.GetConcern(), s.GetTarget(), p}] || reported[subject{s.GetConcern(), s.GetTarget(), -1}])
+				})
+				if generic && len(partitions) == 0 {
+					continue
+				}
+				if len(partitions) == 0 {
+					reported[subject{s.GetConcern(), s.GetTarget(), -1}] = true
+				}
+				for _, p := range partitions {
+					reported[subject{s.GetConcern(), s.GetTarget(), p}] = true
+				}
+				problems = append(problems, l.stallProblem(m, s, partitions))
+			}
+		}
+	}
+	return problems
+}
+
+// hasHandlerError reports whether s belongs to a change handler whose error is already shown from its offset metadata.
+func (l *looker) hasHandlerError(s *rkcyv1.Stall) bool {
+	return s.GetTarget() != "" && len(l.at.faults[l.service.Router.Names().StorageGroup(s.GetConcern(), s.GetTarget())]) > 0
+}
+
+func (l *looker) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
+	subject := s.GetConcern()
+	if len(partitions) > 0 {
+		subject += fmt.Sprint(partitions)
+	}
+	switch target := s.GetTarget(); {
+	case slices.Contains(l.service.Router.Config().GetStorageTargets(), target):
+		subject = "storage target " + target + " of " + subject
+	case target != "":
+		subject = "consumer " + target + " of " + subject
+	}
+	return Problem(fmt.Sprintf("%s is stalled (%s, reported by %s since %s): %s", subject, s.GetReason(), reporter.GetClient(),
+		time.UnixMilli(s.GetSinceMs()).UTC().Format(time.RFC3339), s.GetCause()), s.GetRemedy())
+}

@@ -1,0 +1,95 @@
+package cli_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/audit"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// blockedCharacters maps the id of a character to a channel that its Fund handler waits for.
+var blockedCharacters sync.Map
+
+// healthyPlatform starts a platform with one node and the player p1, and waits until status is green.
+func healthyPlatform(t *testing.T) (servers, rpgv1.RpgServiceClient, topology.Names) {
+	t.Helper()
+	s := newServers(t)
+	s.want(t, 0, nil, "platform", "update")
+	s.want(t, 0, nil, "db", "migrate")
+	n, _ := s.node(t, node.AllRoles())
+	c := anna(t, connect(t, n))
+	s.awaitStatus(t, 0)
+	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, c, cfg.Names()
+}
+
+// awaitStatus waits until status has the exit code and prints all words, and then requires the same of doctor.
+func (s servers) awaitStatus(t *testing.T, code int, words ...string) {
+	t.Helper()
+	eventually(t, fmt.Sprintf("status exits with %d and prints %q", code, words), func() error {
+		r := s.game(t.Context(), "status", "-f", s.file)
+		ok := r.code == code
+		for _, w := range words {
+			ok = ok && strings.Contains(r.out, w)
+		}
+		if !ok {
+			time.Sleep(time.Second) // each call opens several connections
+			return fmt.Errorf("exit code %d:\n%s%s", r.code, r.out, r.err)
+		}
+		return nil
+	})
+	s.want(t, code, words, "doctor", "--data-dir", t.TempDir())
+}
+
+func TestStatusReportsBlockedHandler(t *testing.T) {
+	t.Parallel()
+	s, c, _ := healthyPlatform(t)
+	id, blocked := "blocked-"+txn.NewID().String(), make(chan struct{})
+	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: "p1", Fullname: "Brock"}}); err != nil {
+		t.Fatal(err)
+	}
+	release := sync.OnceFunc(func() { close(blocked) })
+	defer release()
+	blockedCharacters.Store(id, blocked)
+	txnID := s.submit(t, time.Hour, func(b *txn.Builder) {
+		txn.Add(b, rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 1}}))
+	})
+	s.awaitStatus(t, 1, "character[0 1] is stalled (handler_blocked", "handler Fund of character", txnID, "fix the handler")
+	release()
+	s.awaitStatus(t, 0)
+}
+
+func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for two grace periods")
+	}
+	t.Parallel()
+	s, _, names := healthyPlatform(t)
+	s.want(t, 0, nil, "pause", "player", "1", "--reason", "force a restore")
+	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: s.kafka})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	if _, err := producer.Deliver(t.Context(), []kafka.Record{
+		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Number: 1 << 60},
+		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Number: 7},
+	}).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	s.awaitStatus(t, 1, "storage target main of character is stalled (reader_stopped", "change number 1,", "runbook partition-stalled")
+	s.want(t, 0, nil, "resume", "player", "1", "--reason", "force a restore")
+	s.awaitStatus(t, 1, "player[1] is stalled (", names.StateTopic("player"))
+}

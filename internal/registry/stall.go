@@ -1,0 +1,58 @@
+package registry
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// StallNoProgress is the reason of a stall that was only seen in the offsets, so its cause is unknown.
+const StallNoProgress = "no_progress"
+
+const (
+	// maxStalls and maxStallCause (bytes) bound a member record.
+	maxStalls     = 32
+	maxStallCause = 1000
+	// stallRefresh is how often a member record is rewritten if only the text of a cause has changed.
+	stallRefresh = 30 * time.Second
+)
+
+// SetStalls sets the stalls that the member publishes. The caller must not modify them afterwards.
+func (m *Membership) SetStalls(stalls []*rkcyv1.Stall) {
+	stalls = slices.Clone(stalls[:min(len(stalls), maxStalls)])
+	for i, s := range stalls {
+		if len(s.GetCause()) > maxStallCause {
+			stalls[i] = proto.CloneOf(s)
+			stalls[i].Cause = strings.ToValidUTF8(s.GetCause()[:maxStallCause], "") + "…"
+		}
+	}
+	m.stalls.Store(&stalls)
+}
+
+// publishStalls rewrites the member record if its stalls have changed. After an error the session
+// continues, and the next call tries again.
+func (m *Membership) publishStalls(ctx context.Context) {
+	stalls := m.stalls.Load()
+	if stalls == nil {
+		return
+	}
+	refresh := time.Since(m.stallsWritten) >= stallRefresh
+	same := slices.EqualFunc(*stalls, m.member.GetStalls(), func(a, b *rkcyv1.Stall) bool {
+		return a.GetConcern() == b.GetConcern() && a.GetTarget() == b.GetTarget() && a.GetReason() == b.GetReason() &&
+			slices.Equal(a.GetPartitions(), b.GetPartitions()) && (!refresh || a.GetCause() == b.GetCause())
+	})
+	if same && !m.stallsUnsure {
+		return
+	}
+	m.member.Stalls, m.stallsWritten = *stalls, time.Now()
+	err := m.append(ctx, keyMember, &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: m.member}})
+	if m.stallsUnsure = err != nil; err != nil {
+		m.log.Logger.LogAttrs(ctx, slog.LevelDebug, "stalls could not be published", slog.Any("error", err))
+	}
+}
