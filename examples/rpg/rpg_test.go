@@ -164,6 +164,19 @@ func TestThePoorest(t *testing.T) {
 			t.Errorf("%s has %d gold", id, got)
 		}
 	}
+	// The retry of a request finds another character, which it must not report as funded.
+	for _, want := range []errcode.Code{0, errcode.AlreadyExists} {
+		ctx, err := txn.WithIdempotency(within(t), "once", []byte("fund the poorest"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := postgres.ReaderOf(p).Read(ctx, storage.Answered, func(postgres.Tx) error { return nil }); err != nil {
+			t.Fatal(err)
+		}
+		if err := fund(ctx, p); txn.CodeOf(err) != want {
+			t.Errorf("got %v, want code %v", err, want)
+		}
+	}
 }
 
 // Trades go on while a processor is killed and another one is refused by a

@@ -101,6 +101,9 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 		return
 	}
 	switch {
+	case want.GetProbe() && (en == nil || bytes.Equal(en.GetFingerprint(), want.GetFingerprint())):
+		p.touched = true
+		e.reply(t.GetReplyTo(), probed(en, t.GetId()), nil)
 	case en == nil && t.GetDeadlineMs() < e.nowMs:
 		e.answerClaim(p, v, protocol.Refuse(v, errDeadline(v)).Response)
 	case en == nil && p.claims.bytes > e.cfg.claimBytes:
@@ -110,6 +113,7 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 	case en == nil:
 		e.keep(p, &rkcyv1.Entry{
 			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), TxnId: t.GetId(), ExpiresMs: e.nowMs + e.cfg.claimWindowMs,
+			Signature: want.GetSignature(),
 		})
 		e.forward(&rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()})
 	case !bytes.Equal(en.GetFingerprint(), want.GetFingerprint()):
@@ -140,8 +144,16 @@ func (e *engine) answerClaim(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) 
 // repeated makes the answer to a repeat.
 func repeated(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
 	r := proto.CloneOf(en.GetOutcome())
-	r.OriginalTxnId, r.TxnId = en.GetTxnId(), asker
+	r.OriginalTxnId, r.TxnId, r.Signature = en.GetTxnId(), asker, en.GetSignature()
 	return r
+}
+
+// probed returns the response to a probe for an idempotency record, which may be nil.
+func probed(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
+	if en == nil {
+		return &rkcyv1.Response{TxnId: asker, Error: txn.Errorf(errcode.NotFound, "the probe found no idempotency record").ToProto()}
+	}
+	return &rkcyv1.Response{TxnId: asker, OriginalTxnId: en.GetTxnId(), Signature: en.GetSignature()}
 }
 
 // outcome notes how a transaction ended, and answers who waits for it.
@@ -159,7 +171,7 @@ func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) {
 		e.reply(w.GetReplyTo(), repeated(done, w.GetTxnId()), nil)
 	}
 	switch {
-	case mayRunAgain(o.GetResponse().GetError()):
+	case protocol.MayRunAgain(o.GetResponse().GetError()):
 		e.forget(p, o.GetKey())
 		return
 	case proto.Size(done.GetOutcome()) > maxOutcomeBytes:
@@ -167,17 +179,6 @@ func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) {
 			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
 	}
 	e.keep(p, done)
-}
-
-// mayRunAgain reports whether a transaction ended without effect and for a
-// reason that may have gone when the request is repeated.
-func mayRunAgain(err *rkcyv1.Error) bool {
-	switch err.GetCode() {
-	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:
-		return !errdetail.KeptEffects(err.GetDetails())
-	default:
-		return false
-	}
 }
 
 // forgetClaims drops the entries whose window has passed. While a transaction

@@ -128,7 +128,7 @@ const (
 // refuseForNow refuses a visit for a reason that may pass: the database is down, memory is full, or time is up. A delayed
 // transaction has no caller who would try again, so it starts again later, unless it already has effects.
 func (e *engine) refuseForNow(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !canStartAgain(v) || !mayRunAgain(err.ToProto()) {
+	if !canStartAgain(v) || !protocol.MayRunAgain(err.ToProto()) {
 		e.refuse(p, v, err)
 		return
 	}

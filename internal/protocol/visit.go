@@ -33,6 +33,17 @@ func IDFromBytes(b []byte) (txn.ID, error) {
 	return txn.ID(b), nil
 }
 
+// MayRunAgain reports whether a transaction ended without effect, for a reason that may be gone
+// when the request is retried. Such an outcome removes the idempotency record.
+func MayRunAgain(err *rkcyv1.Error) bool {
+	switch err.GetCode() {
+	case errcode.Unavailable, errcode.ResourceExhausted, errcode.Aborted, errcode.Cancelled, errcode.DeadlineExceeded:
+		return !errdetail.KeptEffects(err.GetDetails())
+	default:
+		return false
+	}
+}
+
 // HomeKey returns what is hashed to find the home of an idempotency key.
 func HomeKey(key string) string { return "idempotency:" + key }
 

@@ -139,12 +139,12 @@ type prepared struct {
 	changes []instance
 }
 
-// prepare builds a transaction; waits says that the caller stays until its end.
+// build builds a transaction; waits says that the caller stays until its end.
 // Where the caller has no deadline, the context that it returns ends a little after
 // that of the transaction, so that the processor's answer to an expired transaction
 // arrives before the caller gives up.
-func (c *Client) prepare(ctx context.Context, b *txn.Builder, waits bool) (context.Context, context.CancelFunc, prepared, error) {
-	p, now := prepared{id: txn.NewID()}, c.cfg.Now()
+func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context.Context, context.CancelFunc, *rkcyv1.Transaction, error) {
+	id, now := txn.NewID(), c.cfg.Now()
 	timeout, delay := c.cfg.DefaultTimeout, time.Duration(0)
 	if waits {
 		delay = b.Delay(now)
@@ -153,24 +153,22 @@ func (c *Client) prepare(ctx context.Context, b *txn.Builder, waits bool) (conte
 	if at, ok := ctx.Deadline(); !ok {
 		ctx, cancel = context.WithTimeout(ctx, delay+b.Lasts(timeout)+2*time.Second)
 	} else if timeout = time.Until(at); delay > 0 && timeout > 0 && timeout <= delay {
-		return ctx, cancel, p, txn.Errorf(errcode.InvalidArgument,
+		return ctx, cancel, nil, txn.Errorf(errcode.InvalidArgument,
 			"the transaction starts in %v, but its end is waited for only for %v; submit it without waiting, or wait longer",
 			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
 	}
 	deadline := now.Add(timeout) // by the clock of the client
 	if ctx.Err() != nil {
-		return ctx, cancel, p, notSubmitted(ctx)
+		return ctx, cancel, nil, notSubmitted(ctx)
 	}
 	b.Router = c.cfg.Router
-	t, err := b.Build(p.id, now, deadline, &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID})
+	t, err := b.Build(id, now, deadline, &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID})
 	if err == nil {
 		t.Headers = txnctx.TraceHeaders(ctx)
 		txnctx.NoteRequest(ctx, t)
-		noteID(ctx, p.id)
-		p.first, err = c.firstRecord(ctx, t)
-		p.changes = c.changedBy(t)
+		noteID(ctx, id)
 	}
-	return ctx, cancel, p, err
+	return ctx, cancel, t, err
 }
 
 func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
@@ -196,7 +194,6 @@ func (c *Client) send(ctx context.Context, p prepared) error {
 		}
 		return txn.AsError(err).With(errdetail.TxnID, p.id.String())
 	}
-	tellSubmitted(ctx, p.id)
 	return nil
 }
 
@@ -204,12 +201,8 @@ func (c *Client) send(ctx context.Context, p prepared) error {
 // ctx leaves now, counted from its start. The result can be asked for by its id, for an
 // hour.
 func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
-	ctx, cancel, p, err := c.prepare(ctx, b, false)
-	defer cancel()
-	if err != nil {
-		return txn.ID{}, err
-	}
-	return p.id, c.send(ctx, p)
+	_, id, err := c.run(ctx, b, waitMode{never: true})
+	return id, err
 }
 
 // Run submits a transaction and waits for its end. The time that ctx leaves bounds
@@ -218,7 +211,7 @@ func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
 // first, the error has errcode.DeadlineExceeded (or errcode.Cancelled), the transaction id,
 // and says that the outcome is unknown.
 func (c *Client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
-	result, _, err := c.run(ctx, b, nil)
+	result, _, err := c.run(ctx, b, waitMode{})
 	return result, err
 }
 
@@ -232,58 +225,92 @@ func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	}
 	enough := time.NewTimer(wait)
 	defer enough.Stop()
-	return c.run(ctx, b, enough.C)
+	return c.run(ctx, b, waitMode{until: enough.C})
 }
 
-func (c *Client) run(ctx context.Context, b *txn.Builder, enough <-chan time.Time) (*txn.Result, txn.ID, error) {
-	if e := txnctx.ExplanationOf(ctx); e != nil {
+// waitMode says how long a caller waits for a response. The zero value waits until the context ends.
+type waitMode struct {
+	never bool
+	until <-chan time.Time
+}
+
+func (c *Client) run(ctx context.Context, b *txn.Builder, w waitMode) (*txn.Result, txn.ID, error) {
+	if e := txnctx.ExplanationOf(ctx); e != nil && !w.never {
 		if err := explain(e, b, c.cfg.Router); err != nil {
 			return nil, txn.ID{}, err
 		}
-		enough = nil
+		w = waitMode{}
 	}
-	ctx, cancel, p, err := c.prepare(ctx, b, enough == nil)
+	ctx, cancel, t, err := c.build(ctx, b, w == waitMode{})
 	defer cancel()
 	if err != nil {
 		return nil, txn.ID{}, err
 	}
-	id := p.id
-	answer, err := c.enter(p)
-	if err != nil {
-		return nil, txn.ID{}, err
+	id := txn.ID(t.GetId())
+	var r *rkcyv1.Response
+	if request := txnctx.RequestOf(ctx); request != nil {
+		r, err = c.exchangeKeyed(ctx, request, t, w)
+	} else {
+		r, err = c.exchange(ctx, t, w)
 	}
-	defer c.leave(p)
+	switch {
+	case err != nil || r == nil:
+		return nil, id, err
+	case r.GetError() != nil:
+		return nil, id, errorOf(id, r)
+	case len(r.GetResults()) < b.Len():
+		return nil, id, txn.Errorf(errcode.Internal, "the answer has %d results for %d steps; the transaction took effect", len(r.GetResults()), b.Len()).
+			With(errdetail.TxnID, id.String())
+	}
+	result := b.NewResult(id, r.GetResults())
+	result.Attempts = int(r.GetAttempts())
+	if raw := r.GetOriginalTxnId(); len(raw) == len(id) {
+		result.ID, result.Repeated = txn.ID(raw), true
+	}
+	return result, id, nil
+}
+
+// exchange submits a transaction and returns its response, or nil if w ends first.
+func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
+	first, err := c.firstRecord(t)
+	if err != nil {
+		return nil, err
+	}
+	p := prepared{id: txn.ID(t.GetId()), first: first}
+	var response <-chan *rkcyv1.Response
+	if !w.never {
+		p.changes = c.changedBy(t)
+		if response, err = c.enter(p); err != nil {
+			return nil, err
+		}
+		defer c.leave(p)
+	}
 	if err := c.send(ctx, p); err != nil {
-		return nil, txn.ID{}, err
+		return nil, err
+	}
+	if !t.GetIdempotency().GetProbe() {
+		tellSubmitted(ctx, p.id)
+	}
+	if w.never {
+		return nil, nil //nolint:nilnil // no response yet
 	}
 	select {
-	case r := <-answer:
+	case r := <-response:
 		if r == nil {
-			return nil, id, txn.Errorf(errcode.Unavailable, "the edge stops; transaction %v may still take effect", id).
-				With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+			return nil, txn.Errorf(errcode.Unavailable, "the edge stops; transaction %v may still take effect", p.id).
+				With(errdetail.TxnID, p.id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 		}
-		if r.GetError() != nil {
-			return nil, id, protocol.ErrorFromProto(r.GetError()).With(errdetail.TxnID, id.String())
-		}
-		if len(r.GetResults()) < b.Len() {
-			return nil, id, txn.Errorf(errcode.Internal, "the answer has %d results for %d steps; the transaction took effect", len(r.GetResults()), b.Len()).
-				With(errdetail.TxnID, id.String())
-		}
-		return resultOf(id, r), id, nil
+		return r, nil
 	case <-ctx.Done():
-		return nil, id, unknownOutcome(ctx, id)
-	case <-enough:
-		return nil, id, nil
+		return nil, unknownOutcome(ctx, p.id)
+	case <-w.until:
+		return nil, nil //nolint:nilnil // no response yet
 	}
 }
 
-func resultOf(id txn.ID, r *rkcyv1.Response) *txn.Result {
-	result := &txn.Result{ID: id, Attempts: int(r.GetAttempts()), Steps: r.GetResults()}
-	if raw := r.GetOriginalTxnId(); len(raw) == len(id) { // seldom
-		original := txn.ID(raw)
-		result.ID, result.Repeated = original, true
-	}
-	return result
+// errorOf returns the error in the response to transaction id.
+func errorOf(id txn.ID, r *rkcyv1.Response) *txn.Error {
+	return protocol.ErrorFromProto(r.GetError()).With(errdetail.TxnID, id.String())
 }
 
 // firstRecord is what puts a transaction into the log.
@@ -296,10 +323,7 @@ type firstRecord struct {
 
 // firstRecord makes the record that starts a transaction: its first visit, or
 // the claim of its idempotency key.
-func (c *Client) firstRecord(ctx context.Context, t *rkcyv1.Transaction) (r firstRecord, err error) {
-	if t.Idempotency, err = txnctx.ClaimOf(ctx, t); err != nil {
-		return r, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
-	}
+func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
 	if t.GetIdempotency() != nil {
 		concern, key = c.cfg.Router.IdempotencyHome(), protocol.HomeKey(t.GetIdempotency().GetKey())

@@ -30,12 +30,19 @@ func TestIdempotencyKeysAreChecked(t *testing.T) {
 type homeLog struct {
 	keys   []string
 	visits []*rkcyv1.Visit
+	// respond gets the responses to probes, which are not kept.
+	respond func(*rkcyv1.Response)
 }
 
 func (l *homeLog) Send(_ context.Context, _ string, _ int32, key, value []byte) error {
 	r := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(value, r); err != nil {
 		return err
+	}
+	if probe := r.GetVisit().GetTxn(); probe.GetIdempotency().GetProbe() {
+		last := l.visits[len(l.visits)-1].GetTxn()
+		l.respond(&rkcyv1.Response{TxnId: probe.GetId(), Edge: 7, OriginalTxnId: last.GetId(), Signature: last.GetIdempotency().GetSignature()})
+		return nil
 	}
 	l.keys, l.visits = append(l.keys, string(key)), append(l.visits, r.GetVisit())
 	return nil
@@ -44,6 +51,7 @@ func (l *homeLog) Send(_ context.Context, _ string, _ int32, key, value []byte) 
 func TestClaims(t *testing.T) {
 	log := &homeLog{}
 	c, _ := newTestClient(t, func(cfg *Config) { cfg.Sender = log })
+	log.respond = func(r *rkcyv1.Response) { deliver(t, c, r) }
 	submit := func(ctx context.Context, key string) {
 		t.Helper()
 		b := txn.New()

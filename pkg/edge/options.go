@@ -188,6 +188,13 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	return txn.WithIdempotency(ctx, keyOfPrincipal(ctx, keys[0]), fingerprint)
 }
 
+// WithBranch returns a context for a named part of a request, whose writes are ordered independently
+// of all others. Give each goroutine of a handler its own branch, with a name that is the same in
+// every retry. It has no effect on a request without an idempotency key.
+func WithBranch(ctx context.Context, name string) context.Context {
+	return txnctx.WithBranch(ctx, name)
+}
+
 // fingerprintOf tells requests apart: with other conditions it is another one, too.
 func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 	h := sha256.New()

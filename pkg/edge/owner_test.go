@@ -68,6 +68,7 @@ func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) erro
 			}
 			return o.Deliver(raw)
 		}
+		out.Signature = claim.GetSignature()
 		o.done[claim.GetKey()] = out
 	}
 	for _, s := range r.GetVisit().GetTxn().GetSteps() {

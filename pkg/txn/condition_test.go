@@ -81,8 +81,27 @@ func TestNotBefore(t *testing.T) {
 func TestSkippedIsTold(t *testing.T) {
 	b := txn.New()
 	first, second, third := txn.Add(b, txntest.Thing("look", "z")), txn.Add(b, txntest.Thing("take", "a")), txn.Add(b, txntest.Thing("take", "b"))
-	r := &txn.Result{Steps: []*rkcyv1.StepResult{{}, {Skipped: true}}}
-	if first.Skipped(r) || !second.Skipped(r) || third.Skipped(r) {
-		t.Error("the second step alone was skipped")
+	r := b.NewResult(txn.NewID(), []*rkcyv1.StepResult{{}, {Skipped: true}})
+	if skipped, err := first.Skipped(r); skipped || err != nil {
+		t.Errorf("first step: %v, %v", skipped, err)
+	}
+	if skipped, err := second.Skipped(r); !skipped || err != nil {
+		t.Errorf("second step: %v, %v", skipped, err)
+	}
+	if _, err := third.Skipped(r); txn.CodeOf(err) != errcode.Internal {
+		t.Errorf("step without a result: %v", err)
+	}
+}
+
+func TestHandleRejectsResultOfAnotherBuilder(t *testing.T) {
+	h := txn.Add(txn.New(), txntest.Thing("look", "z"))
+	steps := []*rkcyv1.StepResult{{}}
+	for name, r := range map[string]*txn.Result{"other builder": txn.New().NewResult(txn.NewID(), steps), "no builder": {Steps: steps}, "nil": nil} {
+		if _, err := h.Result(r); txn.CodeOf(err) != errcode.Internal {
+			t.Errorf("%s: Result returned %v", name, err)
+		}
+		if _, err := h.Skipped(r); txn.CodeOf(err) != errcode.Internal {
+			t.Errorf("%s: Skipped returned %v", name, err)
+		}
 	}
 }

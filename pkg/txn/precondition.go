@@ -80,10 +80,11 @@ func (b *Builder) ReadOnly() bool {
 }
 
 // SubjectVersion returns the version of the instance that the transaction is
-// about, as it left it: 0 if there is none, or it is not known which one.
+// about, as it left it: 0 if there is none, if it is not known which one, or if r is the
+// result of another builder.
 func (r *Result) SubjectVersion(b *Builder) uint64 {
 	_, last, ok := b.Subject()
-	if !ok || last >= len(r.Steps) {
+	if !ok || r.of != b || last >= len(r.Steps) {
 		return 0
 	}
 	return r.Steps[last].GetVersion()

@@ -32,8 +32,8 @@ func TestSubject(t *testing.T) {
 	if first, last, ok := b.Subject(); first != 2 || last != 2 || !ok {
 		t.Error("named", first, last, ok)
 	}
-	r := &txn.Result{Steps: []*rkcyv1.StepResult{{Version: 1}, {Version: 2}, {Version: 7}}}
-	if r.SubjectVersion(b) != 7 || (&txn.Result{}).SubjectVersion(b) != 0 {
+	r := b.NewResult(txn.NewID(), []*rkcyv1.StepResult{{Version: 1}, {Version: 2}, {Version: 7}})
+	if r.SubjectVersion(b) != 7 || txn.New().NewResult(r.ID, r.Steps).SubjectVersion(b) != 0 {
 		t.Error("version")
 	}
 	txn.About(b, one)

@@ -35,11 +35,14 @@ func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
 }
 
-// WithIdempotency makes the transactions that are run with the returned context
-// the work of one request: a repeat of the request, with the same key and the
-// same fingerprint, gets the results of the first one. fingerprint tells
-// requests apart; nil makes one of the transaction's steps. Repeats must run the
-// same transactions in the same order.
+// WithIdempotency makes the transactions that are run with the returned context the work of one
+// request. A retry with the same key and fingerprint gets their original results. fingerprint
+// identifies the request; if it is nil, the steps of each transaction are used.
+//
+// Transactions that write run one at a time. A retry must run the same commands on the same instances
+// in the same order. Its payloads and the keys of instances that it creates may differ, so take
+// generated values from the results. Otherwise the transaction and all later writes fail with
+// errcode.AlreadyExists and the detail errdetail.OriginalTxnID. Reads may differ freely.
 func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (context.Context, error) {
 	switch {
 	case key == "":
@@ -63,6 +66,13 @@ type Result struct {
 	Repeated bool
 	// Steps has the serialized results, in the order in which the steps were added. Handle.Result decodes one.
 	Steps []*rkcyv1.StepResult
+
+	of *Builder
+}
+
+// NewResult returns a Result that the handles of b accept. It is for implementations of Runner.
+func (b *Builder) NewResult(id ID, steps []*rkcyv1.StepResult) *Result {
+	return &Result{ID: id, Attempts: 1, Steps: steps, of: b}
 }
 
 // Raw returns the serialized result of step i.
@@ -71,19 +81,35 @@ func (r *Result) Raw(i int) []byte { return r.Steps[i].GetValue() }
 // Version returns the version of the instance that step i saw or made.
 func (r *Result) Version(i int) uint64 { return r.Steps[i].GetVersion() }
 
-// Skipped reports whether the step did not run, since its conditions held.
-func (h *Handle[R]) Skipped(r *Result) bool {
-	return h.index < len(r.Steps) && r.Steps[h.index].GetSkipped()
+// step returns the result of the step, or an error if r belongs to another transaction.
+func (h *Handle[R]) step(r *Result) (*rkcyv1.StepResult, error) {
+	switch {
+	case r == nil:
+		return nil, Errorf(errcode.Internal, "the result for step %d is nil; check the error of Run first", h.index)
+	case r.of != h.of:
+		return nil, Errorf(errcode.Internal, "step %d does not belong to transaction %v; use the result of the builder that the step was added to", h.index, r.ID)
+	case h.index >= len(r.Steps):
+		return nil, Errorf(errcode.Internal, "the answer has no result for step %d", h.index)
+	}
+	return r.Steps[h.index], nil
+}
+
+// Skipped reports whether the step did not run, since its conditions held. It returns an
+// error if r is the result of another builder.
+func (h *Handle[R]) Skipped(r *Result) (bool, error) {
+	s, err := h.step(r)
+	return s.GetSkipped(), err
 }
 
 // Result decodes what the step returned: an empty message for one that was
-// skipped.
+// skipped. It returns an error if r is the result of another builder.
 func (h *Handle[R]) Result(r *Result) (R, error) {
 	out := h.newResult()
-	if h.index >= len(r.Steps) {
-		return out, Errorf(errcode.Internal, "the answer has no result for step %d", h.index)
+	s, err := h.step(r)
+	if err != nil {
+		return out, err
 	}
-	if err := proto.Unmarshal(r.Steps[h.index].GetValue(), out); err != nil {
+	if err := proto.Unmarshal(s.GetValue(), out); err != nil {
 		return out, Errorf(errcode.Internal, "result of step %d: %w", h.index, err)
 	}
 	return out, nil

@@ -221,6 +221,9 @@ const chooseStep = 5 * time.Millisecond
 // nothing, and propose is called again, with what was answered meanwhile; until ctx ends. An error of
 // propose is returned if it comes again then. So propose may run several times, and must change
 // nothing by itself.
+//
+// A retry with the same idempotency key gets the original result only if propose names the same
+// instances again. Otherwise it fails with errcode.AlreadyExists and errdetail.OriginalTxnID.
 func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Builder, error)) (*txn.Result, error) {
 	database, seen := ReaderOf(runner), storage.Eventual
 	for attempt := 1; ; attempt++ {

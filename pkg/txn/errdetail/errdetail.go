@@ -4,6 +4,9 @@ package errdetail
 const (
 	// TxnID is the transaction's id, as text.
 	TxnID = "txn_id"
+	// OriginalTxnID comes with errcode.AlreadyExists when a retry runs a different transaction
+	// than the first request with its idempotency key. It is the id of the first one.
+	OriginalTxnID = "original_txn_id"
 	// Outcome is OutcomeUnknown when nobody can say whether the
 	// transaction took effect.
 	Outcome = "outcome"

@@ -1052,7 +1052,13 @@ type Idempotency struct {
 	// Of the request; the same key with another one is refused.
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The partition that has the entry.
-	Home          *Participant `protobuf:"bytes,3,opt,name=home,proto3" json:"home,omitempty"`
+	Home *Participant `protobuf:"bytes,3,opt,name=home,proto3" json:"home,omitempty"`
+	// Identifies the commands and instances of a transaction that writes. The
+	// coordinator stores it; the client compares it with that of a retry.
+	Signature []byte `protobuf:"bytes,8,opt,name=signature,proto3" json:"signature,omitempty"`
+	// Asks only for the original_txn_id and signature of the record. The transaction
+	// does not run, and no record is created.
+	Probe         bool `protobuf:"varint,9,opt,name=probe,proto3" json:"probe,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1106,6 +1112,20 @@ func (x *Idempotency) GetHome() *Participant {
 		return x.Home
 	}
 	return nil
+}
+
+func (x *Idempotency) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
+	}
+	return nil
+}
+
+func (x *Idempotency) GetProbe() bool {
+	if x != nil {
+		return x.Probe
+	}
+	return false
 }
 
 // StepResult is what a handler returned.
@@ -2903,7 +2923,9 @@ type Entry struct {
 	// Present once the transaction has ended.
 	Outcome *Response `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Others who asked for the same, while it runs.
-	Waiters       []*Waiter `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
+	Waiters []*Waiter `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
+	// Idempotency.signature of the transaction.
+	Signature     []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2976,6 +2998,13 @@ func (x *Entry) GetOutcome() *Response {
 func (x *Entry) GetWaiters() []*Waiter {
 	if x != nil {
 		return x.Waiters
+	}
+	return nil
+}
+
+func (x *Entry) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
 	}
 	return nil
 }
@@ -3277,6 +3306,8 @@ type Response struct {
 	Cut uint64 `protobuf:"varint,9,opt,name=cut,proto3" json:"cut,omitempty"`
 	// Of an AskPosition: the partition has no holds, so no more changes from before the cut can follow.
 	Settled bool `protobuf:"varint,10,opt,name=settled,proto3" json:"settled,omitempty"`
+	// With original_txn_id: Idempotency.signature of that transaction.
+	Signature []byte `protobuf:"bytes,14,opt,name=signature,proto3" json:"signature,omitempty"`
 	// The Transaction, serialized, for the history of ended ones. Only the record in the
 	// topic has it, not what an edge is told directly.
 	Txn []byte `protobuf:"bytes,15,opt,name=txn,proto3" json:"txn,omitempty"`
@@ -3384,6 +3415,13 @@ func (x *Response) GetSettled() bool {
 		return x.Settled
 	}
 	return false
+}
+
+func (x *Response) GetSignature() []byte {
+	if x != nil {
+		return x.Signature
+	}
+	return nil
 }
 
 func (x *Response) GetTxn() []byte {
@@ -3805,11 +3843,13 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06caller\x18\x0f \x01(\tR\x06caller\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"k\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12(\n" +
-	"\x04home\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\x04home\"V\n" +
+	"\x04home\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\x04home\x12\x1c\n" +
+	"\tsignature\x18\b \x01(\fR\tsignature\x12\x14\n" +
+	"\x05probe\x18\t \x01(\bR\x05probe\"V\n" +
 	"\n" +
 	"StepResult\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
@@ -3937,7 +3977,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aCalling\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xc9\x01\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xe7\x01\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
@@ -3945,7 +3985,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\x04 \x01(\x03R\texpiresMs\x12+\n" +
 	"\aoutcome\x18\x05 \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\x12)\n" +
-	"\awaiters\x18\x06 \x03(\v2\x0f.rkcy.v1.WaiterR\awaiters\"L\n" +
+	"\awaiters\x18\x06 \x03(\v2\x0f.rkcy.v1.WaiterR\awaiters\x12\x1c\n" +
+	"\tsignature\x18\f \x01(\fR\tsignature\"L\n" +
 	"\x06Waiter\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
 	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xe1\x02\n" +
@@ -3960,7 +4001,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cutB\x06\n" +
 	"\x04kind\"\x1d\n" +
 	"\x03Cut\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"\xf5\x02\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\"\x93\x03\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -3972,7 +4013,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\achanges\x18\b \x01(\x04R\achanges\x12\x10\n" +
 	"\x03cut\x18\t \x01(\x04R\x03cut\x12\x18\n" +
 	"\asettled\x18\n" +
-	" \x01(\bR\asettled\x12\x10\n" +
+	" \x01(\bR\asettled\x12\x1c\n" +
+	"\tsignature\x18\x0e \x01(\fR\tsignature\x12\x10\n" +
 	"\x03txn\x18\x0f \x01(\fR\x03txn\x12\x19\n" +
 	"\bended_ms\x18\x10 \x01(\x03R\aendedMs\"\xfe\x02\n" +
 	"\vQuarantined\x12\x14\n" +
