@@ -26,12 +26,16 @@ import (
 // So sessions are watched here, from heartbeat to heartbeat; kfake only ends those that say nothing
 // else for long. The rebalance time-out is short. And to kfake, a connection on which somebody
 // joins lasts until that is answered.
+//
+// A member can still be removed while it waits, for example if the whole process stalls. librdkafka
+// would wait five minutes for the response, so the connection is closed instead, and the member rejoins.
 const (
 	minSession = 500 * time.Millisecond
 	// rebalanceTimeout is how long members have to join again when others come or go.
 	rebalanceTimeout = 5 * time.Second
-	// longSession is the session time-out that kfake knows, if members do not ask for more.
-	longSession = rebalanceTimeout
+	// longSession is the shortest session timeout that kfake sees. kfake counts it from a member's last
+	// heartbeat even while the member waits for a rebalance, so it must be well above rebalanceTimeout.
+	longSession = 2 * rebalanceTimeout
 	// joinEnd is when the answer to a JoinGroup request is not expected any more.
 	joinEnd = 5 * time.Minute
 )
@@ -134,6 +138,7 @@ type joinConn struct {
 	mu       sync.Mutex
 	number   uint32        // of the last JoinGroup request
 	answered chan struct{} // is closed when it is; nil: nobody joins
+	overdue  *time.Timer   // disconnects the client if that request gets no response
 
 	once   sync.Once
 	closed chan struct{}
@@ -151,6 +156,8 @@ func (c *joinConn) Read(p []byte) (int, error) {
 		if binary.BigEndian.Uint16(head[4:]) == uint16(kmsg.JoinGroup) {
 			c.mu.Lock()
 			c.number, c.answered = binary.BigEndian.Uint32(head[8:]), make(chan struct{})
+			c.stopTimer()
+			c.overdue = time.AfterFunc(longSession, func() { _ = c.Conn.Close() })
 			c.mu.Unlock()
 		}
 	}
@@ -184,9 +191,17 @@ func (c *joinConn) Write(p []byte) (int, error) {
 	if c.answered != nil && binary.BigEndian.Uint32(p[4:]) == c.number {
 		close(c.answered)
 		c.answered = nil
+		c.stopTimer()
 	}
 	c.mu.Unlock()
 	return c.Conn.Write(p)
+}
+
+// stopTimer requires c.mu.
+func (c *joinConn) stopTimer() {
+	if c.overdue != nil {
+		c.overdue.Stop()
+	}
 }
 
 // Close implements net.Conn.

@@ -3,6 +3,7 @@ package kafka_test
 import (
 	"errors"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -129,6 +130,9 @@ func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 	inBothWays(t, func(t *testing.T, cooperative bool) {
 		b := newBed(t, 2)
 		b.cooperative = cooperative
+		// The second member is never polled, so it takes part in one rebalance only. The first must not
+		// miss that one because its session expired on a busy machine.
+		b.cfg.Extra = map[string]string{"session.timeout.ms": "30000"}
 		ctx := within(t, 2*time.Minute)
 		group := kafkatest.Name("g")
 		first := b.join(t, group, true)
@@ -140,6 +144,49 @@ func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 		mustNot(t, second.Close())
 		await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
 	})
+}
+
+// A member that never rejoins delays a rebalance until the rebalance timeout. The member that waits
+// for it must get a response, or else be disconnected so that it joins again.
+func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
+	t.Parallel()
+	if os.Getenv(kafkatest.EnvKafka) != "" {
+		t.Skip("only the embedded broker has a short rebalance timeout")
+	}
+	for name, evict := range map[string]bool{"stays": false, "evicted": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if evict && testing.Short() {
+				t.Skip("takes more than 10 s")
+			}
+			b := newBed(t, 2)
+			b.cooperative = true
+			ctx := within(t, 2*time.Minute)
+			group := kafkatest.Name("g")
+			first := b.join(t, group, true)
+			await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
+			client := must[*kgo.Client](t)(kgo.NewClient(kgo.SeedBrokers(b.cfg.Bootstrap)))
+			defer client.Close()
+			describe := func() kmsg.DescribeGroupsResponseGroup {
+				request := kmsg.DescribeGroupsRequest{Groups: []string{group}}
+				return must[*kmsg.DescribeGroupsResponse](t)(request.RequestWith(ctx, client)).Groups[0]
+			}
+			var members []kmsg.DescribeGroupsResponseGroupMember
+			await(ctx, t, "the group has a member", func() bool { members = describe().Members; return len(members) == 1 })
+
+			unpolled := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
+				Group: group, Topics: []string{b.topic}, SessionTimeout: 2 * time.Second, Cooperative: true,
+			}, &member{}))
+			defer func() { mustNot(t, unpolled.Close()) }()
+			await(ctx, t, "the first gives up a partition", func() bool { return first.lostOnce(b.tp(0)) || first.lostOnce(b.tp(1)) })
+			if evict {
+				await(ctx, t, "the first rejoins", func() bool { return describe().State == "PreparingRebalance" || len(first.owns()) == 2 })
+				leave := kmsg.LeaveGroupRequest{Group: group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: members[0].MemberID}}}
+				must[*kmsg.LeaveGroupResponse](t)(leave.RequestWith(ctx, client))
+			}
+			await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
+		})
+	}
 }
 
 // A member that takes longer than the session time-out to give up its partitions holds up the
