@@ -334,8 +334,8 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		e.What, e.TxnId = "cancel", idText(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_Heard:
-		e.What, e.Text = "heard", fmt.Sprintf("the messages of writer %016x up to number %d", k.Heard.GetWriter(), k.Heard.GetNumber())
+	case *rkcyv1.StateRecord_Received:
+		e.What, e.Text = "received", fmt.Sprintf("the sequence numbers accepted from writer %016x", k.Received.GetWriter())
 	case *rkcyv1.StateRecord_Snapshot:
 		e.What, e.Text = "snapshot", fmt.Sprintf("all that is live follows: %d records", k.Snapshot.GetRecords())
 	case *rkcyv1.StateRecord_Cut:

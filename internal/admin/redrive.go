@@ -49,7 +49,7 @@ func pick(in *adminv1.RedriveRequest, all []*quarantined) ([]*quarantined, error
 	missing := slices.Clone(in.GetOffsets())
 	for _, q := range all {
 		named := slices.Contains(in.GetOffsets(), q.offset)
-		over := q.done != nil && (!q.begun() || !q.open(time.Now()))
+		over := q.done != nil && (!q.begun() || !q.open())
 		if in.GetConcern() != "" && q.concern != in.GetConcern() || len(in.GetOffsets()) > 0 && !named || len(in.GetOffsets()) == 0 && over {
 			continue
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -106,10 +105,9 @@ func (r *quarantined) begun() bool {
 }
 
 // open says that the record may still be redriven, so that others wait for it.
-func (r *quarantined) open(now time.Time) bool {
+func (r *quarantined) open() bool {
 	f := r.q.GetFate()
-	return (f == rkcyv1.Fate_FATE_REFUSED || f == rkcyv1.Fate_FATE_UNREAD) &&
-		(r.done == nil || r.begun() && now.Sub(time.UnixMilli(r.begunMs)) < redriveMemory+maxDeadline)
+	return (f == rkcyv1.Fate_FATE_REFUSED || f == rkcyv1.Fate_FATE_UNREAD) && (r.done == nil || r.begun())
 }
 
 // note takes a note on the record: the first decides, and a later one can only say that what it

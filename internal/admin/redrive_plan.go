@@ -4,13 +4,13 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"hash/fnv"
 	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -51,18 +51,11 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 	return id
 }
 
-// redriveMemory is how long after its beginning a redrive can be repeated. Processors remember
-// for 48 h what they have taken (internal/processor/engine_dedupe.go); clocks may differ.
-const redriveMemory = 24 * time.Hour
-
-// once returns the header by which processors know a record that comes again. The id is the same
-// each time: the time at which the redrive was begun, and what differs for all that were begun
-// in that second.
-func (r *quarantined) once(errorTopic string) []kafka.Header {
-	h := fnv.New32a()
-	_, _ = h.Write([]byte(errorTopic))
-	own := h.Sum32() + uint32(r.offset)                                         //nolint:gosec // bits
-	return []kafka.Header{kafka.Once(uint64(r.begunMs/1000)<<32 | uint64(own))} //nolint:gosec // positive
+// numbered returns out with the sequence number of r's redrive. Every attempt uses the same one, so
+// receivers accept the record once.
+func (p plan) numbered(r *quarantined, out kafka.Record) kafka.Record {
+	out.Writer, out.Number = writerid.Redrive(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
+	return out
 }
 
 func (r *quarantined) place() string { return fmt.Sprintf("%s %d", r.concern, r.offset) }
@@ -98,6 +91,8 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 		return refuse("it is of a saga whose first steps took effect and stay; to start it again would do them twice")
 	case rkcyv1.Fate_FATE_UNCERTAIN:
 		return refuse("nobody can say whether it took effect; if it did not, send the record to its topic again")
+	case rkcyv1.Fate_FATE_LOST:
+		return refuse("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
 	case rkcyv1.Fate_FATE_UNTOLD:
 		return refuse("a parent was not told of a child; it is told again when the child changes, and what this record says may be old")
 	default:
@@ -118,13 +113,7 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 	case r.q.GetFate() == rkcyv1.Fate_FATE_REFUSED:
 		send = p.again
 	}
-	s, err := send(r)
-	if begun := time.UnixMilli(r.begunMs); err == nil && r.begun() && p.now.Sub(begun) > redriveMemory &&
-		slices.ContainsFunc(s.records, func(out kafka.Record) bool { return out.OnceID() != 0 }) {
-		return refuse("its redrive was begun by %s at %s and never confirmed, and processors do not remember any more whether it arrived; look whether it took effect, and if it did not, send the request again",
-			r.done.GetAuthor(), begun.UTC().Format(time.RFC3339))
-	}
-	return s, err
+	return send(r)
 }
 
 // again starts a transaction that had no effect from its first step, as a new one of
@@ -152,7 +141,7 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 		return nil, txn.Errorf(errcode.Internal, "transaction: %w", err)
 	}
 	return &sending{
-		records: []kafka.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: value, Headers: r.once(p.router.Names().ErrorTopic(r.concern))}},
+		records: []kafka.Record{p.numbered(r, kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
 		id:      id, fresh: true,
 	}, nil
 }
@@ -160,9 +149,13 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 // asItIs sends a record that nobody could read to where it belongs now.
 func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	out := &sending{}
-	headers := r.once(p.router.Names().ErrorTopic(r.concern))
+	idempotent := false
 	add := func(topic string, partition int32) {
-		out.records = append(out.records, kafka.Record{Topic: topic, Partition: partition, Key: r.q.GetKey(), Value: r.q.GetValue(), Headers: headers})
+		record := kafka.Record{Topic: topic, Partition: partition, Key: r.q.GetKey(), Value: r.q.GetValue()}
+		if !idempotent {
+			record = p.numbered(r, record)
+		}
+		out.records = append(out.records, record)
 	}
 	concern, key := r.concern, ""
 	switch {
@@ -176,9 +169,7 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	case r.other.GetRelated() != nil:
 		key = r.other.GetRelated().GetParent()
 	default: // a marker, a cancel, a retry: it is about a transaction, and may come twice
-		if r.other != nil {
-			headers = nil
-		}
+		idempotent = r.other != nil
 		topic := p.router.Names().ProcessTopic(r.concern)
 		if r.q.GetTopic() == topic && r.q.GetPartition() >= 0 && r.q.GetPartition() < p.router.Partitions(r.concern) {
 			add(topic, r.q.GetPartition())
@@ -201,12 +192,13 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 
 // toSource gives a record back to the source that could not use it.
 func (p plan) toSource(r *quarantined) (*sending, *txn.Error) {
-	value, err := proto.Marshal(r.q)
+	q := proto.CloneOf(r.q)
+	q.TimeMs = r.begunMs // the source cannot have used its idempotency key before this time
+	value, err := proto.Marshal(q)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
-	names := p.router.Names()
-	return &sending{records: []kafka.Record{{Topic: names.SourceTopic(), Key: r.q.GetKey(), Value: value, Headers: r.once(names.ErrorTopic(r.concern))}}}, nil
+	return &sending{records: []kafka.Record{p.numbered(r, kafka.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
 }
 
 // turn says whether it is a record's turn among those that share an instance with it:
@@ -219,7 +211,7 @@ func (p plan) turn(all []*quarantined, r *quarantined) (after []*quarantined, he
 		at, shared := r.shares(o)
 		switch {
 		case !shared:
-		case o.open(p.now):
+		case o.open():
 			how := "or both together, or discard it"
 			if o.begun() {
 				how = "which was begun and not confirmed, or both together"

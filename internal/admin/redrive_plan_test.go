@@ -361,8 +361,8 @@ func TestBegunIsRepeated(t *testing.T) {
 	id := txn.NewID()
 	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
 	for name, c := range map[string]struct {
-		q       *rkcyv1.Quarantined
-		forever bool
+		q          *rkcyv1.Quarantined
+		idempotent bool
 	}{
 		"a transaction": {refused(transaction(0, "alpha/a")), false},
 		"a visit":       {unread("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})), false},
@@ -379,12 +379,12 @@ func TestBegunIsRepeated(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		again, err := at(redriveMemory)
-		if err != nil || again.id != first.id || again.records[0].OnceID() != first.records[0].OnceID() || (again.records[0].OnceID() == 0) != c.forever {
-			t.Errorf("%s: %v; %+v, then %+v", name, err, first, again)
+		again, err := at(365 * 24 * time.Hour)
+		if err != nil {
+			t.Fatalf("%s, a year later: %v", name, err)
 		}
-		if _, err := at(redriveMemory + time.Second); (err == nil) != c.forever || err != nil && !strings.Contains(err.Error(), "begun by ann") {
-			t.Errorf("%s, too late: %v", name, err)
+		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer || a.Number != b.Number || (a.Number == 0) != c.idempotent {
+			t.Errorf("%s: %+v, then %+v", name, first, again)
 		}
 		young := newQuarantined("alpha", 6, refused(transaction(quarantineTime.UnixMilli(), "alpha/a")))
 		young.on = r.on

@@ -10,7 +10,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 )
 
 func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
@@ -49,7 +48,7 @@ func TestJournalHasOneWriter(t *testing.T) {
 	}
 	c := b.claim(ctx, t)
 	second := c.Next()
-	if a.Writer() == 0 || a.Writer() == c.Writer() || time.Since(writerid.Time(c.Writer())).Abs() > time.Minute {
+	if a.Writer() == 0 || a.Writer() == c.Writer() {
 		t.Errorf("writers %d and %d", a.Writer(), c.Writer())
 	}
 	must[int64](t)(c.Append(ctx, []byte("c1")))

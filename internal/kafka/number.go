@@ -12,48 +12,6 @@ import (
 // bytes, if there is one.
 const headerNumber = "n"
 
-// headerSerial is the header that has Record.Lane and Record.Serial, eight bytes each.
-const headerSerial = "serial"
-
-// headerOnce is the header that has the id of a record that counts once, eight bytes.
-const headerOnce = "once"
-
-// Once returns the header of a record that may be sent several times, by several processes and to
-// several generations of a topic, and is to count once. The upper half of id is the time in
-// seconds at which it was given.
-func Once(id uint64) Header {
-	return Header{headerOnce, binary.BigEndian.AppendUint64(nil, id)}
-}
-
-// OnceID returns the id that the record has from Once, or 0.
-func (r *Record) OnceID() uint64 {
-	for _, h := range r.Headers {
-		if h.Key == headerOnce && len(h.Value) == 8 {
-			return binary.BigEndian.Uint64(h.Value)
-		}
-	}
-	return 0
-}
-
-// headerLate is the header that has what Late was given, eight bytes each.
-const headerLate = "late"
-
-// Late returns the header of a record that came too late to a topic of the past, where an edge had
-// given it this number: it counts unless the number was taken there.
-func Late(writer, number uint64) Header {
-	return Header{headerLate, binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, writer), number)}
-}
-
-// LateNumber returns what the record has from Late, or 0.
-func (r *Record) LateNumber() (writer, number uint64) {
-	for _, h := range r.Headers {
-		if h.Key == headerLate && len(h.Value) == 16 {
-			return binary.BigEndian.Uint64(h.Value), binary.BigEndian.Uint64(h.Value[8:])
-		}
-	}
-	return 0, 0
-}
-
 // message returns a record as the library has it, which shares the topic.
 func message(r *Record) *kafka.Message {
 	m := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &r.Topic, Partition: r.Partition}, Key: r.Key, Value: r.Value}
@@ -67,10 +25,6 @@ func message(r *Record) *kafka.Message {
 		}
 		m.Headers = append(m.Headers, kafka.Header{Key: headerNumber, Value: value})
 	}
-	if r.Serial != 0 {
-		value := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, r.Lane), r.Serial)
-		m.Headers = append(m.Headers, kafka.Header{Key: headerSerial, Value: value})
-	}
 	for _, h := range r.Headers {
 		m.Headers = append(m.Headers, kafka.Header{Key: h.Key, Value: h.Value})
 	}
@@ -83,10 +37,6 @@ func record(m *kafka.Message) Record {
 		Key: m.Key, Value: m.Value, Time: m.Timestamp,
 	}
 	for _, h := range m.Headers {
-		if h.Key == headerSerial && len(h.Value) == 16 {
-			r.Lane, r.Serial = binary.BigEndian.Uint64(h.Value), binary.BigEndian.Uint64(h.Value[8:])
-			continue
-		}
 		if h.Key == headerNumber {
 			number, n := binary.Uvarint(h.Value)
 			if n > 0 {
@@ -102,39 +52,54 @@ func record(m *kafka.Message) Record {
 	return r
 }
 
-// Sequence tells which records of one partition count, where a record may arrive more than
-// once, or after one that was sent later. The zero value begins anywhere: the first record
-// of a writer counts, whatever its number.
-type Sequence struct {
-	last map[uint64]place // by writer
+// epochShift is the position of the epoch within a sequence number.
+const epochShift = 40
+
+// SequenceNumber returns the sequence number of the nth record of an epoch, counted from 1.
+func SequenceNumber(epoch, n uint64) uint64 { return epoch<<epochShift | n }
+
+// SplitSequenceNumber is the inverse of SequenceNumber.
+func SplitSequenceNumber(number uint64) (epoch, n uint64) {
+	return number >> epochShift, number & (1<<epochShift - 1)
 }
 
-// place is the last record of a writer that counts. Those of a pack share number and offset.
-type place struct {
-	number uint64
+// Sequence accepts the records of one ordered stream exactly once and in order. The log can
+// contain a record several times, or ahead of one whose send failed; in that case the writer
+// sends both again.
+//
+// The next record has either the next number or the first number of a later epoch. A writer
+// starts an epoch only after all records of the previous one have been acknowledged.
+//
+// The zero value starts with the first record that it sees.
+type Sequence struct {
+	started bool
+	// last is the number of the last accepted record.
+	last uint64
+	// offset is its offset. Records in a pack can share both number and offset.
 	offset int64
 }
 
-// Begin makes the record after number the next one that counts of a partition with a
-// single sequence.
-func (s *Sequence) Begin(number uint64) { s.last = map[uint64]place{0: {number, -1}} }
+// Begin positions the sequence after the record with the given number.
+func (s *Sequence) Begin(number uint64) { *s = Sequence{started: true, last: number, offset: -1} }
 
-// Take reports whether a record counts. Records without a number always do.
+// Last returns the number of the last accepted record.
+func (s *Sequence) Last() uint64 { return s.last }
+
+// IsDuplicate reports whether r was accepted before.
+func (s *Sequence) IsDuplicate(r *Record) bool {
+	return r.Number != 0 && (r.Number < s.last || r.Number == s.last && r.Offset != s.offset)
+}
+
+// Take reports whether r is the next record, and advances if so. A record that is neither next
+// nor a duplicate follows a gap. Records without a number are always accepted.
 func (s *Sequence) Take(r *Record) bool {
 	if r.Number == 0 {
 		return true
 	}
-	at, known := s.last[r.Writer]
-	switch {
-	case known && r.Number == at.number && r.Offset == at.offset:
-		return true
-	case known && r.Number != at.number+1:
+	if _, n := SplitSequenceNumber(r.Number); s.IsDuplicate(r) || s.started && r.Number > s.last+1 && n != 1 {
 		return false
 	}
-	if s.last == nil {
-		s.last = map[uint64]place{}
-	}
-	s.last[r.Writer] = place{r.Number, r.Offset}
+	*s = Sequence{started: true, last: r.Number, offset: r.Offset}
 	return true
 }
 

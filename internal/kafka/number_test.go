@@ -8,11 +8,14 @@ import (
 )
 
 func TestSequence(t *testing.T) {
+	e := kafka.SequenceNumber
 	for name, c := range map[string]struct{ numbers, want []uint64 }{
 		"again":           {[]uint64{5, 6, 7, 6, 7, 8}, []uint64{5, 6, 7, 8}},
 		"late":            {[]uint64{5, 1, 6, 2, 7}, []uint64{5, 6, 7}},
 		"too early":       {[]uint64{5, 7, 8, 6, 7, 8, 9}, []uint64{5, 6, 7, 8, 9}},
 		"before the next": {[]uint64{3, 4, 6, 5, 6}, []uint64{5, 6}},
+		"next epoch":      {[]uint64{5, e(2, 1), 6, e(1, 1), e(2, 1), e(2, 2)}, []uint64{5, e(2, 1), e(2, 2)}},
+		"gap in an epoch": {[]uint64{e(1, 2), 5, e(1, 1), e(1, 2)}, []uint64{5, e(1, 1), e(1, 2)}},
 		"without numbers": {[]uint64{0, 5, 0, 9, 0}, []uint64{0, 5, 0, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -32,7 +35,7 @@ func TestSequence(t *testing.T) {
 	var s kafka.Sequence
 	for i, r := range []kafka.Record{
 		{Number: 3, Writer: 1}, {Number: 3, Writer: 1}, // of one pack
-		{Number: 1, Writer: 2, Offset: 1}, {Number: 4, Writer: 1, Offset: 2},
+		{Number: 4, Writer: 1, Offset: 2},
 	} {
 		if !s.Take(&r) {
 			t.Errorf("record %d, %+v, does not count", i, r)

@@ -9,6 +9,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
 // Owner takes a record without the log, where somebody who reads the partition does. Once it returns nil
@@ -22,7 +25,8 @@ var ErrNotTaken = errors.New("kafka: the record belongs into the log")
 const (
 	// ownerPause is how long the log is used after an owner has not answered.
 	ownerPause = time.Second
-	// laneLife is how long a lane writes under one number. Who reads it forgets that much later.
+	// laneLife is how long a lane keeps its writer id. Partitions evict the oldest ids first, so
+	// renewing the id keeps a long-running edge from being evicted.
 	laneLife = 12 * time.Hour
 )
 
@@ -48,11 +52,12 @@ type lane struct {
 	busy    bool
 	waiting []*parcel
 	size    int // of the last one
-	// writer and number are those of the last record that an owner was asked to take.
-	writer, number uint64
-	paused         time.Time // until when no owner is asked
-	// id and serial are those of the last record that went to the log without a number.
-	id, serial uint64
+	// writer is the id under which requests are numbered, until expires.
+	writer  uint64
+	expires time.Time
+	// number is the sequence number of the last request.
+	number uint64
+	paused time.Time // until when no owner is asked
 }
 
 // parcel is a record that waits for its lane: one request, or a pack of several.
@@ -63,7 +68,8 @@ type parcel struct {
 	err  error
 }
 
-// add puts a request into the last parcel, or into a new one if that is full, and returns it.
+// add numbers a request and appends it to the last parcel, or to a new one if that is full.
+// It returns the parcel.
 func (l *lane) add(r *Record) *parcel {
 	if n := len(l.waiting); n > 0 && l.waiting[n-1].load.add(r.Key, r.Value) {
 		w := l.waiting[n-1]
@@ -71,9 +77,16 @@ func (l *lane) add(r *Record) *parcel {
 			w.Value = appendPacked(make([]byte, 0, min(l.size+l.size/4, packBytes)), &w.Record)
 			w.Key, w.Headers = []byte(packKey), nil
 		}
+		l.number++
+		r.Number = l.number
 		w.Value = appendPacked(w.Value, r)
 		return w
 	}
+	if now := time.Now(); now.After(l.expires) {
+		l.writer, l.expires, l.number = writerid.Edge(now), now.Add(laneLife), 0
+	}
+	l.number++
+	r.Writer, r.Number = l.writer, l.number
 	w := &parcel{Record: *r, done: make(chan struct{})}
 	w.load.add(r.Key, r.Value)
 	l.waiting = append(l.waiting, w)
@@ -135,41 +148,26 @@ func (p *Packer) drain(l *lane) {
 	}
 }
 
-// send gives a record to its owner, or appends it. If nobody knows whether the
-// owner has taken it, the log gets it with the same number, and whoever reads it drops what comes again.
+// send offers a record to the owner of its partition, and appends it to the log if the owner does
+// not confirm it. The sequence numbers are the same on both paths, so each request runs once.
 func (p *Packer) send(l *lane, r Record) error {
 	ctx := context.Background() // for SendTimeout at most
-	if p.owner != nil && len(r.Value) <= packBytes && time.Now().After(l.paused) {
-		if time.Since(writerid.Time(l.writer)) > laneLife {
-			l.writer, l.number = writerid.New(time.Now(), 1), 0
-		}
-		r.Writer, r.Number = l.writer, l.number+1
-		err := p.owner(ctx, r)
-		if errors.Is(err, ErrNotTaken) {
-			return p.p.send(ctx, l.stamp(r))
-		}
-		if l.number++; err == nil {
-			return nil
-		}
-		l.paused = time.Now().Add(ownerPause)
-	} else {
-		r = l.stamp(r)
+	if p.owner == nil || len(r.Value) > packBytes || time.Now().Before(l.paused) {
+		return p.p.send(ctx, r)
 	}
-	err := p.p.send(ctx, r)
-	if err != nil {
-		l.writer = 0 // whoever reads later records would wait for this one
+	switch err := p.owner(ctx, r); {
+	case err == nil:
+		return nil
+	case errors.Is(err, ErrNotTaken):
+		return p.p.send(ctx, r)
 	}
-	return err
-}
-
-// stamp gives a record that no owner has taken the next serial, in place of a number.
-func (l *lane) stamp(r Record) Record {
-	if time.Since(writerid.Time(l.id)) > laneLife {
-		l.id = writerid.New(time.Now(), 1)
+	l.paused = time.Now().Add(ownerPause)
+	if err := p.p.send(ctx, r); err != nil {
+		// Even if the brokers rejected the record, the owner may have committed it.
+		return txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
-	l.serial++
-	r.Writer, r.Number, r.Lane, r.Serial = 0, 0, l.id, l.serial
-	return r
+	return nil
 }
 
 // Close waits up to 5 s for what is under way, and gives up the rest.

@@ -2,6 +2,7 @@ package kafka_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"testing"
@@ -45,12 +46,13 @@ func TestPacker(t *testing.T) {
 	defer reader.Close()
 	for p := range int32(2) {
 		var next int64
+		var number uint64
 		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r kafka.Record) error {
 			if r.Offset != next {
 				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
 			}
-			if !writerid.IsEdge(r.Lane) || r.Serial != uint64(r.Offset)+1 { //nolint:gosec // positive
-				t.Errorf("offset %d has lane %x and serial %d", r.Offset, r.Lane, r.Serial)
+			if number++; !writerid.IsEdge(r.Writer) || r.Number != number {
+				t.Errorf("request %d has writer %x and number %d", number, r.Writer, r.Number)
 			}
 			next = r.Next()
 			seen[string(r.Value)]++
@@ -92,5 +94,19 @@ func TestPackerErrors(t *testing.T) {
 	packer.Close()
 	if err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
+	}
+}
+
+// A write to the log can fail without effect, but an owner that did not respond may have committed the record.
+func TestPackerOutcomeIsUnknownAfterUnansweredOwner(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, 1)
+	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
+		packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, func(context.Context, kafka.Record) error { return ownerErr }))
+		packer.Close() // every write to the log now fails without effect
+		err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x"))
+		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
+			t.Errorf("owner returned %q: got %v with details %v, want unknown outcome = %v", ownerErr, err, txn.AsError(err).Details, unknown)
+		}
 	}
 }

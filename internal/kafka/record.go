@@ -37,16 +37,14 @@ type Record struct {
 	Packs bool
 	// more: others of the same offset follow.
 	more bool
-	// Number, where it is not 0, numbers what one writer sends to one partition: 1, 2, 3, …
-	// A record may arrive more than once, and later than the ones after it, which
-	// then come again, too: see Sequence. Writer is 0 where a partition has a single
-	// sequence, whoever continues it.
+	// Number is the sequence number of the record among those that Writer sends to the
+	// partition, or 0 if it has none. Receivers use it to drop duplicates. The idempotent
+	// producer is not enough: librdkafka resends under a new producer epoch after a timeout,
+	// and brokers do not deduplicate across epochs.
 	Number uint64
+	// Writer identifies the sender; see package writerid. It is 0 in storage and state
+	// partitions, where successive owners continue a single sequence.
 	Writer uint64
-	// Lane and Serial number the requests that a Packer appends without a Number. The library may append a record
-	// twice: it starts a new epoch when another record times out, and brokers know no duplicates across epochs.
-	// Serials of a lane grow, with gaps where a send has failed.
-	Lane, Serial uint64
 	// dated is the time that the log gets, Unix ms; 0: that of sending.
 	dated int64
 }

@@ -1,11 +1,10 @@
-// Package order tells those who only look at the log which of its numbered records count.
-// They begin anywhere, and must neither wait for a record nor miss one. Who has to take
-// exactly the next one knows where the numbers begin, and uses kafka.Sequence.
+// Package order deduplicates numbered records for readers that must not wait for a missing one:
+// observers, which start anywhere in the log, and receivers of requests, whose order is irrelevant.
+// A reader that needs the records in order uses kafka.Sequence.
 package order
 
 import (
 	"maps"
-	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -23,16 +22,14 @@ type source struct {
 	writer uint64
 }
 
-// numbers are those that have arrived, as runs in ascending order: mostly one.
+// numbers are the sequence numbers that have arrived from a source.
 type numbers struct {
-	runs []run
+	set Set
 	// last and offset are those of the record that was taken last. The records of a pack
 	// have them in common.
 	last   uint64
 	offset int64
 }
-
-type run struct{ first, last uint64 }
 
 // Take reports whether a record arrives for the first time. One without a number always
 // does.
@@ -52,8 +49,12 @@ func (o *Once) Take(r *kafka.Record) bool {
 	if r.Number == n.last && r.Offset == n.offset {
 		return true
 	}
-	if !n.add(r.Number) {
+	if !n.set.Add(r.Number) {
 		return false
+	}
+	if s := &n.set; len(s.runs) > maxRuns {
+		s.runs[1].first = s.runs[0].first
+		s.runs = s.runs[1:]
 	}
 	n.last, n.offset = r.Number, r.Offset
 	return true
@@ -62,35 +63,6 @@ func (o *Once) Take(r *kafka.Record) bool {
 // maxRuns bounds the gaps that are kept open for a writer. Some never close: not all that an edge gives to an
 // owner is copied to the log.
 const maxRuns = 1024
-
-// add reports whether a number is new.
-func (n *numbers) add(number uint64) bool {
-	i := len(n.runs) // the first run behind the number
-	for i > 0 && n.runs[i-1].first > number {
-		i--
-	}
-	if i > 0 && number <= n.runs[i-1].last {
-		return false
-	}
-	before := i > 0 && n.runs[i-1].last+1 == number
-	after := i < len(n.runs) && n.runs[i].first == number+1
-	switch {
-	case before && after:
-		n.runs[i-1].last = n.runs[i].last
-		n.runs = slices.Delete(n.runs, i, i+1)
-	case before:
-		n.runs[i-1].last = number
-	case after:
-		n.runs[i].first = number
-	default:
-		n.runs = slices.Insert(n.runs, i, run{number, number})
-	}
-	if len(n.runs) > maxRuns {
-		n.runs[1].first = n.runs[0].first
-		n.runs = n.runs[1:]
-	}
-	return true
-}
 
 // Newest takes what is newest of each instance in storage topics, where only the last
 // state matters. What is older than that does not count, whenever it arrives. The zero

@@ -104,10 +104,8 @@ type engine struct {
 	cause  cause // of what is worked on
 	failed map[instanceRef]error
 	// renewMs is when rows that other programs have changed are read again.
-	renewMs int64
-	// sent numbers the messages of a journal's writer to each partition.
-	writer uint64
-	sent   map[kafka.TopicPartition]uint64
+	renewMs  int64
+	outbound outbound
 	// parents are the Concerns that others refer to.
 	parents map[string]bool
 	// cut is the last one that is known: what is decided now lies behind it.
@@ -149,7 +147,7 @@ func newEngine(cfg engineConfig) *engine {
 	cfg.claimWindowMs = cmp.Or(cfg.claimWindowMs, defaultClaimWindow.Milliseconds())
 	return &engine{
 		cfg: cfg, parts: map[kafka.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
-		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), sent: map[kafka.TopicPartition]uint64{}, noResult: &rkcyv1.StepResult{},
+		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), noResult: &rkcyv1.StepResult{},
 	}
 }
 
@@ -198,9 +196,11 @@ type input struct {
 	// related.
 	other *rkcyv1.ProcessRecord
 	fault error
-	// repeated: the partition has taken it before. early: others have to come before it.
-	repeated, early bool
-	submission      *submission // of which it is the last; else nil
+	// repeated is set if the partition has accepted the record before.
+	repeated bool
+	// declined is set if the record came directly and has to go through the log instead.
+	declined   bool
+	submission *submission // of which it is the last; else nil
 }
 
 // decode reads a record. A record of a partition that is not owned any more
@@ -216,7 +216,7 @@ func (e *engine) decode(r kafka.Record) *input {
 	} else {
 		in = &input{}
 	}
-	in.part, in.record, in.repeated = p, r, p.repeats(&r)
+	in.part, in.record, in.repeated = p, r, p.inbound.isDuplicate(&r)
 	if in.repeated {
 		return in
 	}
@@ -374,9 +374,7 @@ func (e *engine) process(in *input) {
 		p.touched = true
 		e.passOn(p, in.record)
 		return
-	case !p.accept(&in.record):
-		in.early = !p.repeats(&in.record)
-		e.stats.Duplicates++
+	case !e.accept(in):
 		return
 	}
 	p.touched = true

@@ -21,7 +21,6 @@ func (e *engine) isTouched() bool {
 	return slices.ContainsFunc(e.order, (*partition).isTouched)
 }
 
-// isTouched also counts changed state: even a duplicate, if it was forwarded, uses up a number of its writer.
 func (p *partition) isTouched() bool { return p.touched || len(p.state.dirty.keys) > 0 }
 
 // effects are records to be sent once a batch is committed.
@@ -74,13 +73,8 @@ type flightPart struct {
 }
 
 // finish ends the batch being built. Another one may be built meanwhile, which counts on
-// this one. Messages are numbered for the writer of a journal. A checkpoint has
-// besides what the state topics lack, so that nobody needs the journal up to here.
-func (e *engine) finish(writer uint64, checkpoint bool) *batch {
-	if writer != e.writer {
-		e.writer = writer
-		clear(e.sent)
-	}
+// this one. A checkpoint also has what the state topics lack, so that nobody needs the journal up to here.
+func (e *engine) finish(checkpoint bool) *batch {
 	b := &batch{number: e.building, effects: e.out}
 	b.answers = slices.Clone(kafka.Pack(e.out.answers))
 	clear(e.out.answers)
@@ -90,6 +84,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 			p.touched = false
 			emit := e.stateEmitter(p, &b.state)
 			p.saveFresh()
+			p.inbound.flush(p.state.set)
 			p.state.flush(emit)
 			// The position of a touched partition is always in the batch, even
 			// where it did not move.
@@ -105,12 +100,7 @@ func (e *engine) finish(writer uint64, checkpoint bool) *batch {
 		}
 	}
 	b.messages = kafka.Pack(b.messages)
-	for i := range b.messages {
-		m := &b.messages[i]
-		to := kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
-		e.sent[to]++
-		m.Writer, m.Number = writer, e.sent[to]
-	}
+	e.numberMessages(b.messages)
 	clear(e.failed)
 	e.cache.forgetAbsent()
 	e.out, e.outBytes = effects{changes: like(b.changes), answers: e.out.answers[:0], replies: like(b.replies)}, 0

@@ -464,7 +464,7 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 		for _, rec := range x.read(home, 0) {
 			e.process(e.decode(rec))
 		}
-		w.flight = e.finish(w.writer, true)
+		w.flight = e.finish(true)
 		x.land(w, true)
 		x.restAll()
 		wantCode(t, read, 0)

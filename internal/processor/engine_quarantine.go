@@ -30,6 +30,11 @@ func (e *engine) quarantine(in *input, reason string) {
 	case v != nil:
 		fate = rkcyv1.Fate_FATE_REFUSED
 	}
+	e.deadLetter(in, fate, reason)
+}
+
+// deadLetter copies an input record to the error topic.
+func (e *engine) deadLetter(in *input, fate rkcyv1.Fate, reason string) {
 	e.stats.Quarantined++
 	e.cfg.logger.Warn("record quarantined", "topic", in.record.Topic, "partition", in.record.Partition,
 		"offset", in.record.Offset, "reason", reason)

@@ -75,25 +75,17 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 	}
 }
 
-// passOn sends what came late to a topic of a former generation to the current
-// one. That was sent by edges: what comes from processors had arrived before the topic was
-// given up, and is a duplicate. What an edge has numbered may be one.
+// passOn forwards a record from a retired topic to the current one. A request keeps its sequence
+// number, because the current partitions have inherited the numbers that the retired ones accepted.
+// A message from another partition is a duplicate: all had arrived before the topic was retired.
 func (e *engine) passOn(p *partition, r kafka.Record) {
-	switch {
-	case !p.advances(&r):
-		e.stats.Duplicates++
-		return
-	case r.Serial != 0:
-		r.Headers = append(slices.Clone(r.Headers), kafka.Late(r.Lane, r.Serial))
-	case r.Number == 0:
-	case writerid.IsEdge(r.Writer):
-		r.Headers = append(slices.Clone(r.Headers), kafka.Late(r.Writer, r.Number))
-	default:
+	if r.Number != 0 && !writerid.SendsRequests(r.Writer) {
 		e.stats.Duplicates++
 		return
 	}
 	to := p.concern.retired
 	for _, out := range rerouted(r, to.concern, to.process, to.partitions) {
+		out.Writer, out.Number = r.Writer, r.Number
 		e.stats.PassedOn++
 		e.outBytes += len(out.Value)
 		e.out.messages = append(e.out.messages, out)

@@ -550,7 +550,7 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	next := x.part("alpha").next
 	e.begin(x.now, nil)
 	e.process(stale)
-	if b := e.finish(1, true); !b.isEmpty() || x.part("alpha").next != next {
+	if b := e.finish(true); !b.isEmpty() || x.part("alpha").next != next {
 		t.Errorf("%+v is to be written, next offset %d, was %d", b, x.part("alpha").next, next)
 	}
 	wantCode(t, s, 0)
@@ -625,7 +625,7 @@ func FuzzEngine(f *testing.F) {
 			e.begin(time.UnixMilli(1), nil)
 			e.process(in)
 			e.expire()
-			b := e.finish(1, true)
+			b := e.finish(true)
 			if in.fault != nil && !slices.ContainsFunc(b.messages, func(r kafka.Record) bool { return r.Topic == "error" }) {
 				t.Fatalf("%v is not in the error topic", in.fault)
 			}
@@ -658,11 +658,11 @@ func (x *table) hide(concern string) (hidden []kafka.Record) {
 func (x *table) unnumber(concern string, records []kafka.Record) {
 	w := x.engines[concern]
 	for i := range records {
-		x.part(concern).accept(&records[i])
+		x.part(concern).inbound.receive(&records[i], maxEdges, maxRanges)
 		x.part(concern).touched = true
 		records[i].Number = 0
 	}
-	w.flight = w.engine.finish(w.writer, true)
+	w.flight = w.engine.finish(true)
 	x.land(w, true)
 }
 

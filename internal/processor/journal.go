@@ -46,6 +46,7 @@ func (b *batch) marshal(to []byte) []byte {
 				w.End(header)
 			}
 			w.Number(6, r.Number)
+			w.Number(7, r.Writer)
 			w.End(start)
 		}
 	}
@@ -93,10 +94,10 @@ func (t *tail) add(value []byte) error {
 		}
 		return c.GetTopics()[i]
 	}
-	list := func(to []kafka.Record, writer uint64, records []*rkcyv1.CommittedRecord) []kafka.Record {
+	list := func(to []kafka.Record, records []*rkcyv1.CommittedRecord) []kafka.Record {
 		for _, r := range records {
 			out := kafka.Record{
-				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Number: r.GetNumber(), Writer: writer,
+				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Number: r.GetNumber(), Writer: r.GetWriter(),
 			}
 			for _, h := range r.GetHeaders() {
 				out.Headers = append(out.Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
@@ -107,20 +108,23 @@ func (t *tail) add(value []byte) error {
 	}
 	for _, p := range c.GetPartitions() {
 		tp := kafka.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
-		t.parts[tp] = batchPart{tp: tp, next: p.GetNext(), number: p.GetChanges()}
+		// The client may have appended an earlier commit a second time.
+		t.parts[tp] = batchPart{tp: tp, next: max(t.parts[tp].next, p.GetNext()), number: max(t.parts[tp].number, p.GetChanges())}
 	}
-	for _, r := range list(nil, 0, c.GetState()) {
+	for _, r := range list(nil, c.GetState()) {
 		at := stateAt{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
 		i, known := t.at[at]
 		if !known {
 			i = len(t.state)
 			t.at[at], t.state = i, append(t.state, kafka.Record{})
 		}
-		t.state[i] = r
+		if r.Number >= t.state[i].Number {
+			t.state[i] = r
+		}
 	}
-	t.changes = list(t.changes, 0, c.GetChanges())
-	t.messages = list(t.messages, t.writer, c.GetMessages())
-	t.answers = list(t.answers, 0, c.GetAnswers())
+	t.changes = list(t.changes, c.GetChanges())
+	t.messages = list(t.messages, c.GetMessages())
+	t.answers = list(t.answers, c.GetAnswers())
 	return nil
 }
 

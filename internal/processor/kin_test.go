@@ -227,7 +227,7 @@ func (k *kin) work(concern string, crash bool) bool {
 		e.process(in)
 	}
 	e.expire()
-	b := e.finish(1, true)
+	b := e.finish(true)
 	if b.isEmpty() && len(inputs) == 0 {
 		e.committed()
 		return len(e.wanted) > 0 // somebody goes on once an instance is loaded

@@ -28,7 +28,7 @@ type partition struct {
 	slots     map[string]*slot
 	holds     map[txn.ID][]*hold // by transaction
 	fresh     []*hold            // that began in the batch being built
-	senders   senders
+	inbound   *inbound
 	state     *stateLog
 	// changes is the number of its last storage record, watermark that of the last one
 	// which the primary target has, overlay what lies in between, in order.
@@ -88,7 +88,7 @@ func (p *partition) overlaid(number uint64, en *entry) {
 }
 
 // stamp orders what owners write to the state topic: by owner, and then by batch.
-func (p *partition) stamp(batch uint64) uint64 { return p.epoch<<40 | batch }
+func (p *partition) stamp(batch uint64) uint64 { return kafka.SequenceNumber(p.epoch, batch) }
 
 // hold is what one transaction prepared on one instance.
 type hold struct {
@@ -149,7 +149,7 @@ func newPartition(tp kafka.TopicPartition, c *servedConcern) *partition {
 		instances:   instances,
 		slots:       map[string]*slot{},
 		holds:       map[txn.ID][]*hold{},
-		senders:     senders{},
+		inbound:     newInbound(),
 		state:       newStateLog(),
 		expiry:      never,
 		timers:      newTimers(),

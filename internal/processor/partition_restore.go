@@ -129,7 +129,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_Heard, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
+	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
 	default:
@@ -240,8 +240,8 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 		r.entries = append(r.entries, k.Entry)
 	case *rkcyv1.StateRecord_Cancel:
 		r.cancels = append(r.cancels, k.Cancel)
-	case *rkcyv1.StateRecord_Heard:
-		p.senders[k.Heard.GetWriter()] = lastReceived{k.Heard.GetNumber(), -1}
+	case *rkcyv1.StateRecord_Received:
+		p.inbound.restore(k.Received)
 	case *rkcyv1.StateRecord_Related:
 		e.restoreRelated(p, k.Related)
 	case *rkcyv1.StateRecord_Cut:

@@ -101,9 +101,6 @@ type Config struct {
 	// transactions.
 	TracerProvider trace.TracerProvider
 	MeterProvider  metric.MeterProvider
-
-	// writerLife is how long a worker writes to a journal under one number. Default 12 h.
-	writerLife time.Duration
 }
 
 // WithDefaults returns the configuration with zero values replaced.
@@ -116,9 +113,6 @@ func (c Config) WithDefaults() Config {
 	def(&c.Workers, defaults.Workers)
 	def(&c.BatchMax, defaults.BatchMax)
 	def(&c.StateRecords, 20_000)
-	if c.writerLife == 0 {
-		c.writerLife = writerLife
-	}
 	if c.CacheBytes == 0 {
 		c.CacheBytes = defaults.CacheBytes
 	}

@@ -207,7 +207,7 @@ func (r *Rehearsal) Run(now time.Time) error {
 			r.engine.process(in)
 		}
 		r.engine.expire()
-		b := r.engine.finish(1, false)
+		b := r.engine.finish(false)
 		if err := r.commit(b); err != nil {
 			return err
 		}

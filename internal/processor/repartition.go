@@ -6,7 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -249,12 +249,8 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 				err = put(m.partition(protocol.HomeKey(k.Entry.GetKey())), key, record)
 			case *rkcyv1.StateRecord_Related:
 				err = put(m.partition(k.Related.GetParent()), key, record)
-			case *rkcyv1.StateRecord_Heard:
-				// Of use for what is not worked on yet, below.
-				p.state.p.senders[k.Heard.GetWriter()] = lastReceived{k.Heard.GetNumber(), -1}
-				if k.Heard.GetNumber() == 0 { // a single record, which may come again anywhere
-					err = everywhere(key, record)
-				}
+			case *rkcyv1.StateRecord_Received:
+				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, record) // the transaction may come anywhere
 			case *rkcyv1.StateRecord_Cut:
@@ -291,23 +287,50 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 		out = append(out, r)
 	}
 	n.Changes = len(m.order)
+	// A request can still arrive at an old topic, from where it is forwarded to any new partition.
+	requests, counts := newInbound(), make([]uint64, m.move.Partitions)
+	self := writerid.Partition(m.move.To.Process, -1)
 	for i := range m.parts {
+		in := m.parts[i].state.p.inbound
 		for _, r := range m.parts[i].process {
-			if !m.parts[i].state.p.accept(&r) {
+			v, lost := in.receive(&r, math.MaxInt, math.MaxInt)
+			if lost != nil {
+				return nil, n, m.errGap(i, lost)
+			}
+			if v != accepted && v != uncertain {
 				continue
 			}
-			moved := rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions)
-			n.Process += len(moved)
-			out = append(out, moved...)
-		}
-		// What edges have given to a processor may come again, to the topic that is given up.
-		for _, writer := range slices.Sorted(maps.Keys(m.parts[i].state.p.senders)) {
-			if last := m.parts[i].state.p.senders[writer]; writerid.IsEdge(writer) && last.number > 0 {
-				if err := everywhere(heardKey(writer), heardRecord(writer, last.number)); err != nil {
-					return nil, n, err
+			for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
+				if v == uncertain { // the new partition dead-letters it
+					moved.Writer, moved.Number = r.Writer, r.Number
+				} else {
+					counts[moved.Partition]++
+					moved.Writer, moved.Number = self, counts[moved.Partition]
 				}
+				n.Process++
+				out = append(out, moved)
 			}
 		}
+		if gaps := in.gaps(); len(gaps) > 0 {
+			return nil, n, m.errGap(i, gaps[0])
+		}
+		requests.inheritRequests(in)
+	}
+	requests.evictEdges(maxEdges)
+	var err error
+	requests.flush(func(key string, record *rkcyv1.StateRecord) {
+		if record != nil && err == nil {
+			err = everywhere(key, record)
+		}
+	})
+	if err != nil {
+		return nil, n, err
 	}
 	return out, n, nil
+}
+
+// errGap reports that an old partition lacks messages. Only a processor can dead-letter them.
+func (m *Mover) errGap(partition int, g *gap) error {
+	return txn.Errorf(errcode.FailedPrecondition, "nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
+		m.move.From.Process, partition, g)
 }

@@ -37,7 +37,7 @@ func (s *sim) check() error {
 		}
 	}
 	if len(faults) == 0 {
-		faults = slices.Concat(s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments())
+		faults = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments())
 	}
 	for _, again := range []bool{false, true} {
 		for _, w := range s.workers {
@@ -384,23 +384,25 @@ func TestSimulationReplays(t *testing.T) {
 func TestSimulationFinds(t *testing.T) {
 	t.Parallel()
 	for name, off := range map[string]func(*sim){
-		"missing holds":                 func(s *sim) { s.plain, s.holdsOff = true, true },
-		"reads that wait for no hold":   func(s *sim) { s.readsPastHolds = true },
-		"reads that wait for no commit": func(s *sim) { s.readsPastCommits = true },
-		"missing entries":               func(s *sim) { s.entriesOff = true },
-		"no seal":                       func(s *sim) { s.sealOff = true },
-		"no check of offsets":           func(s *sim) { s.orderOff = true },
-		"messages that come twice":      func(s *sim) { s.numbersOff = true },
-		"requests that come twice":      func(s *sim) { s.serialsOff = true },
-		"messages that come too early":  func(s *sim) { s.gapsOff = true },
-		"answers before messages":       func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
-		"reads that overtake markers":   func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
-		"cuts that are not passed on":   func(s *sim) { s.cutsOff = true },
-		"cuts that ignore holds":        func(s *sim) { s.heldOff = true },
-		"state without stamps":          func(s *sim) { s.stampsOff = true },
-		"calls before the commit":       func(s *sim) { s.earlyCalls = true },
-		"calls of who is gone":          func(s *sim) { s.forgetful = true },
-		"snapshots without a mark":      func(s *sim) { s.plain, s.snapshotMarkOff = true, true },
+		"missing holds":                        func(s *sim) { s.plain, s.holdsOff = true, true },
+		"reads that wait for no hold":          func(s *sim) { s.readsPastHolds = true },
+		"reads that wait for no commit":        func(s *sim) { s.readsPastCommits = true },
+		"missing entries":                      func(s *sim) { s.entriesOff = true },
+		"no seal":                              func(s *sim) { s.sealOff = true },
+		"no check of offsets":                  func(s *sim) { s.orderOff = true },
+		"messages that come twice":             func(s *sim) { s.numbersOff = true },
+		"requests that come twice":             func(s *sim) { s.requestsOff = true },
+		"messages that come too early":         func(s *sim) { s.gapsOff = true },
+		"false acknowledgements are trusted":   func(s *sim) { s.env.trustAcks = true },
+		"writers are forgotten after 48 hours": func(s *sim) { s.longRun(true); s.env.forgetWriters = true },
+		"answers before messages":              func(s *sim) { s.plain, s.readers, s.earlyAnswers, s.indirect = true, true, true, true },
+		"reads that overtake markers":          func(s *sim) { s.plain, s.readers, s.overtakingOff = true, true, true },
+		"cuts that are not passed on":          func(s *sim) { s.cutsOff = true },
+		"cuts that ignore holds":               func(s *sim) { s.heldOff = true },
+		"state without stamps":                 func(s *sim) { s.stampsOff = true },
+		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
+		"calls of who is gone":                 func(s *sim) { s.forgetful = true },
+		"snapshots without a mark":             func(s *sim) { s.plain, s.snapshotMarkOff = true, true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -133,6 +133,8 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 		case n > 0 && s.rng.IntN(40) == 0:
 			s.say("%s[%d] could not be written; later records may arrive", item.Topic, item.Partition)
 			o.broken = true
+		case n > 0 && s.falseAck(item.Record):
+			o.broken = o.broken || !s.env.trustAcks
 		default:
 			for tp, at := range s.append([]kafka.Record{item.Record}) {
 				item.last[tp] = at
@@ -203,7 +205,7 @@ func (s *sim) release(w *simWorker) {
 	if w.writer == 0 {
 		return // it broke
 	}
-	b := w.engine.finish(w.writer, true)
+	b := w.engine.finish(true)
 	if !b.isEmpty() {
 		w.flight = b
 		if s.land(w, true) {
@@ -376,25 +378,10 @@ func (s *sim) readPartition(r *simRestore, c checkpoint) {
 	}
 }
 
-// dropNumbers switches off what recognizes messages that come again, or too early.
-func (s *sim) dropNumbers(e *engine, in *input) {
-	r := &in.record
-	if s.serialsOff {
-		r.Serial = 0
-	}
-	last := in.part.senders[r.Writer]
-	if s.numbersOff && r.Number <= last.number && r.Offset != last.offset || s.gapsOff && r.Number > last.number+1 {
-		r.Number = 0
-		again := e.decode(*r) // a duplicate was not decoded
-		again.submission = in.submission
-		*in = *again
-	}
-}
-
-// liveState counts what is held, parked and remembered in a partition, besides who was heard.
+// liveState counts what is held, parked and remembered in a partition, besides sequence numbers.
 func liveState(p *partition) (n int) {
 	for key := range p.state.live {
-		if key[0] != stateHeard && key != stateCut {
+		if key[0] != stateReceived && key != stateCut {
 			n++
 		}
 	}

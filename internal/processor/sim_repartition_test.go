@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -130,8 +131,8 @@ func (s *sim) repartition() {
 			if s.moving.forget == "state" {
 				break
 			}
-			heard := heardOf(r)
-			if s.moving.forget == "redriven" && heard != nil && heard.GetNumber() == 0 || s.moving.forget == "edges" && heard.GetNumber() > 0 {
+			from := receivedOf(r).GetWriter()
+			if writerid.SendsRequests(from) && s.moving.forget == map[bool]string{true: "edges", false: "redriven"}[writerid.IsEdge(from)] {
 				continue
 			}
 			s.must(m.State(r))
@@ -173,13 +174,13 @@ func (s *sim) repartition() {
 	s.rebalance(true)
 }
 
-// heardOf returns what a state record has of a writer, or, without a number, of a record that was redriven.
-func heardOf(r kafka.Record) *rkcyv1.Heard {
+// receivedOf returns the Received of a state record, or nil.
+func receivedOf(r kafka.Record) *rkcyv1.Received {
 	state := &rkcyv1.StateRecord{}
 	if proto.Unmarshal(r.Value, state) != nil {
 		return nil
 	}
-	return state.GetHeard()
+	return state.GetReceived()
 }
 
 // settleAll does for every partition what a takeover begins with.
@@ -221,25 +222,6 @@ func runMoving(t *testing.T, seed uint64, forget string) (moves int, err error) 
 	}()
 	s.run(400)
 	return s.moving.moves, s.check()
-}
-
-// A duplicate that a retired topic forwards is dropped. The journal must still get its number, or the
-// next owner drops all later messages of that writer.
-func TestForwardedDuplicateKeepsItsNumber(t *testing.T) {
-	s := newSim(t, 1)
-	s.workers = s.workers[:1]
-	s.rebalance(true)
-	w := s.workers[0]
-	s.restore(w)
-	const edge, forwarder = 1, 2
-	p := w.engine.order[0]
-	p.senders[edge] = lastReceived{number: 5}
-	w.engine.process(w.engine.decode(kafka.Record{
-		Topic: p.tp.Topic, Partition: p.tp.Partition, Writer: forwarder, Number: 1, Headers: []kafka.Header{kafka.Late(edge, 5)},
-	}))
-	if b := w.engine.finish(w.writer, true); w.engine.stats.Duplicates != 1 || len(b.state) != 1 || string(b.state[0].Key) != heardKey(forwarder) {
-		t.Errorf("%d duplicates, and the journal gets %v", w.engine.stats.Duplicates, b.state)
-	}
 }
 
 // Numbers of partitions change while transactions, sagas and timers are in

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -122,10 +123,10 @@ func (s *sim) send(x *simTxn) {
 	}
 	timeout := time.Duration(1+s.rng.IntN(3000)) * time.Millisecond
 	if s.rng.IntN(12) == 0 && !s.plain {
-		x.notBefore = s.now.Add(time.Duration(s.rng.Int64N(int64(timeout/time.Millisecond))) * time.Millisecond)
+		x.notBefore = s.edgeNow().Add(time.Duration(s.rng.Int64N(int64(timeout/time.Millisecond))) * time.Millisecond)
 		b.NotBefore(x.notBefore)
 	}
-	t, err := b.Build(x.id, s.now, s.now.Add(timeout), &rkcyv1.ReplyTo{Partition: 0})
+	t, err := b.Build(x.id, s.edgeNow(), s.edgeNow().Add(timeout), &rkcyv1.ReplyTo{Partition: 0})
 	if err != nil {
 		s.fail("%v", err)
 	}
@@ -151,7 +152,7 @@ func (s *sim) send(x *simTxn) {
 	record := kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: s.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}})}
 	if len(s.order)%4 == 0 {
-		record.Headers = []kafka.Header{kafka.Once(uint64(s.now.Unix())<<32 | 1<<31 | uint64(len(s.redriven)))} //nolint:gosec // positive
+		record.Writer, record.Number = writerid.Redrive("error", int64(len(s.redriven)), 0)
 		s.redriven = append(s.redriven, simRedriven{record, concern, key})
 	}
 	s.give(record)
@@ -161,8 +162,6 @@ func (s *sim) send(x *simTxn) {
 type simLane struct {
 	writer, number uint64
 	waiting        *kafka.Record
-	// logged is the last record that got a serial. The Kafka client may append it again.
-	logged kafka.Record
 }
 
 // give sends a first record to the owner of its partition, or to who takes himself for it, or appends it
@@ -171,24 +170,30 @@ func (s *sim) give(record kafka.Record) {
 	tp := kafka.TopicPartition{Topic: record.Topic, Partition: record.Partition}
 	l := s.lanes[tp]
 	if l == nil {
-		s.writers++
-		l = &simLane{writer: uint64(s.now.Unix())<<32 | s.writers<<1 | 1} //nolint:gosec // positive
+		l = &simLane{}
 		s.lanes[tp] = l
 	}
+	if l.writer == 0 {
+		s.writers++
+		l.writer, l.number = writerid.Edge(s.edgeNow())>>32<<32|s.writers<<2|1, 0
+	}
+	redriven := record.Writer != 0
+	if !redriven && !s.table {
+		l.number++
+		record.Writer, record.Number = l.writer, l.number
+	}
 	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
-	if s.indirect || l.waiting != nil || len(record.Headers) > 0 || len(owners) == 0 || s.rng.IntN(3) == 0 {
-		if !s.table && len(record.Headers) == 0 && s.moving.retired[record.Topic] == "" {
-			record.Lane, record.Serial = l.writer|1<<30, l.logged.Serial+1
-			l.logged = record
-		}
+	if s.indirect || l.waiting != nil || redriven || len(owners) == 0 || s.rng.IntN(3) == 0 {
 		s.append([]kafka.Record{record})
 		return
 	}
+	if record.Number == 0 {
+		l.number++
+		record.Writer, record.Number = l.writer, l.number
+	}
 	w := owners[s.rng.IntN(len(owners))]
-	l.number++
-	record.Writer, record.Number = l.writer, l.number
 	direct := record
-	direct.Offset = directOffset(record.Number)
+	direct.Offset = directOffset
 	l.waiting, w.direct = &record, append(w.direct, direct)
 	s.say("directly, as %x %d", l.writer, l.number)
 }
@@ -199,9 +204,6 @@ func (s *sim) giveUp(all bool) {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	}) {
 		l := s.lanes[tp]
-		if l.logged.Serial != 0 && s.rng.IntN(100) == 0 {
-			s.append([]kafka.Record{l.logged})
-		}
 		if l.waiting != nil && (all || s.rng.IntN(10) == 0) {
 			s.append([]kafka.Record{*l.waiting})
 			l.waiting = nil
@@ -213,7 +215,7 @@ func (s *sim) giveUp(all bool) {
 func (s *sim) heed(b *batch) {
 	for _, x := range b.submitted {
 		l := s.lanes[kafka.TopicPartition{Topic: x.record.Topic, Partition: x.record.Partition}]
-		if l.waiting != nil && l.waiting.Number == x.record.Number && s.rng.IntN(5) > 0 {
+		if l.waiting != nil && l.waiting.Writer == x.record.Writer && l.waiting.Number == x.record.Number && s.rng.IntN(5) > 0 {
 			l.waiting = nil
 		}
 	}

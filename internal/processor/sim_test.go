@@ -167,6 +167,8 @@ type sim struct {
 	// table: a test that drives engines by hand.
 	table bool
 
+	env simEnvironment
+
 	provider simProvider
 	strays   []*outsideCall // of workers that are gone
 
@@ -174,9 +176,9 @@ type sim struct {
 	holdsOff, entriesOff, snapshotMarkOff, stampsOff     bool
 	sealOff, orderOff, numbersOff, gapsOff, earlyAnswers bool
 	// indirect: nothing comes without the log.
-	indirect, overtakingOff      bool
-	cutsOff, heldOff, serialsOff bool
-	earlyCalls, forgetful        bool
+	indirect, overtakingOff       bool
+	cutsOff, heldOff, requestsOff bool
+	earlyCalls, forgetful         bool
 	// asks have made the cuts 1, 2, …; knownCut is the last that an answer knew.
 	asks     []simAsk
 	knownCut uint64
@@ -196,6 +198,8 @@ type simWorker struct {
 	owns       []kafka.TopicPartition
 	generation int
 	restoring  []*simRestore
+	// skew is how far its clock is ahead.
+	skew time.Duration
 	// flight is a batch that is on its way to the journal; the next one is built meanwhile.
 	flight *batch
 	// direct came without the log, taken is what of it is in the batch being built.
@@ -390,6 +394,7 @@ func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
 		}
 		last[tp] = r.Offset
 		s.log[tp] = append(s.log[tp], r)
+		s.env.recent = append(s.env.recent, r)
 		if r.Topic == "response" {
 			for _, one := range r.Unpack() {
 				s.respond(one.Value)
@@ -468,7 +473,7 @@ func (s *sim) respond(value []byte) {
 		}
 		s.say("stuck %v", x.id)
 		return
-	case r.GetError() == nil && r.GetOriginalTxnId() == nil && s.now.Before(x.notBefore):
+	case r.GetError() == nil && r.GetOriginalTxnId() == nil && s.now.Add(s.env.maxSkew).Before(x.notBefore):
 		s.fail("%v ran before its time", x.id)
 	}
 	if x.answers++; x.answers > 1 {
@@ -568,7 +573,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	for _, ref := range e.wants() {
 		load(ref.part, ref.key)
 	}
-	e.begin(s.now, nil)
+	e.begin(s.now.Add(w.skew), nil)
 	s.call(w, calm)
 	for _, in := range inputs {
 		s.dropNumbers(e, in)
@@ -579,7 +584,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 			e.outBytes = max(e.outBytes, fullBytes-s.rng.IntN(200))
 		}
 		e.process(in)
-		if in.submission != nil && !in.early {
+		if in.submission != nil && !in.declined {
 			w.taken = append(w.taken, in.submission)
 		}
 	}
@@ -593,7 +598,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	}
 	s.forgetCalls(e)
 	e.expire()
-	b := e.finish(w.writer, calm || s.rng.IntN(4) == 0)
+	b := e.finish(calm || s.rng.IntN(4) == 0)
 	b.submitted, w.taken = w.taken, nil
 	if b.isEmpty() && len(b.saved) == 0 {
 		e.committed()
@@ -650,6 +655,7 @@ func (s *sim) run(events int) {
 	s.rebalance(true)
 	for s.clock = range events {
 		s.giveUp(false)
+		s.disturb()
 		s.now = s.now.Add(time.Duration(s.rng.IntN(20)) * time.Millisecond)
 		switch n := s.rng.IntN(100); {
 		case n < 30:
@@ -677,6 +683,7 @@ func (s *sim) run(events int) {
 		}
 	}
 	s.giveUp(true)
+	s.setClocks(0)
 	s.stray(true)
 	// Calm down: no more faults until nothing moves.
 	s.rebalance(true)
@@ -696,7 +703,7 @@ func (s *sim) run(events int) {
 			}
 		}
 	}
-	s.now = s.now.Add(48 * time.Hour) // cancels and keys are forgotten
+	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.claimWindow) // cancels and keys are forgotten
 	s.rest()
 	for range 1 + len(s.moving.retired) {
 		s.persist(true)
@@ -714,6 +721,7 @@ func (s *sim) rest() {
 		busy = false
 		s.clock++
 		s.now = s.now.Add(time.Second)
+		s.skipIdleTime()
 		for _, w := range s.workers {
 			busy = busy || len(w.restoring) > 0
 			s.deliver(w.out, w, -1)

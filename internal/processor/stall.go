@@ -34,6 +34,7 @@ const (
 	stallCommitsFailing = "commits_failing"
 	stallHandlerBlocked = "handler_blocked"
 	stallDatabaseBehind = "database_behind"
+	stallSequenceGap    = "sequence_gap"
 )
 
 // stallGrace is how long a condition that usually ends by itself must last to be reported.
@@ -54,6 +55,9 @@ type condition struct {
 // each partition and reason. The worker calls it twice a second.
 func (e *engine) conditions() (out []condition) {
 	for _, p := range e.order {
+		if c, ok := e.gapCondition(p); ok {
+			out = append(out, c)
+		}
 		if e.cache.pinnedBytes > e.cfg.overlayBytes && len(p.overlay) > 0 {
 			out = append(out, condition{
 				tp: p.tp, reason: stallDatabaseBehind, grace: stallGrace,

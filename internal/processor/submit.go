@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -44,10 +45,10 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
 	for i, r := range records {
 		at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-		if at == nil || r.Number == 0 || p.served[r.Topic].retired != nil || p.parents[p.served[r.Topic].commands.def.Name] {
+		if at == nil || !writerid.IsEdge(r.Writer) || r.Number == 0 || p.served[r.Topic].retired != nil || p.parents[p.served[r.Topic].commands.def.Name] {
 			continue
 		}
-		r.Offset, r.Time = directOffset(r.Number), p.cfg.Now()
+		r.Offset, r.Time = directOffset, p.cfg.Now()
 		r.Date(time.Now())
 		all[i] = submission{edge: edge, record: r, worker: at.worker, done: make(chan submitted, 1)}
 		byWorker[at.worker] = append(byWorker[at.worker], &all[i])
@@ -85,10 +86,10 @@ func (s *submission) wait(ctx context.Context) submitted {
 	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.record.Topic, s.record.Partition, why)}
 }
 
-// directOffset stands in the place of an offset, which tells the records of one submission from others.
-func directOffset(number uint64) int64 { return -2 - int64(number) } //nolint:gosec // few
+// directOffset is the offset of a record that did not come through the log.
+const directOffset = -2
 
-func isDirect(r *kafka.Record) bool { return r.Offset < -1 }
+func isDirect(r *kafka.Record) bool { return r.Offset == directOffset }
 
 // overtakes reports whether a record that came directly has to come through the log, since
 // something may be there that counts for it: what parents are told of children, the marker behind

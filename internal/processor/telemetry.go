@@ -207,6 +207,8 @@ type Stats struct {
 	Committed, Refused uint64
 	// Parked and Deaths count conflicts; Duplicates what arrived twice.
 	Parked, Deaths, Duplicates uint64
+	// Early counts messages that were dropped because they followed a gap.
+	Early uint64
 	// Shed counts transactions refused because too much waits for the
 	// database, Quarantined records in the error topic, Panics of handlers.
 	Shed, Quarantined, Panics uint64
@@ -238,8 +240,8 @@ func (s Stats) Add(o Stats) Stats {
 		Markers: s.Markers + o.Markers, Changes: s.Changes + o.Changes,
 		Committed: s.Committed + o.Committed, Refused: s.Refused + o.Refused,
 		Parked: s.Parked + o.Parked, Deaths: s.Deaths + o.Deaths, Duplicates: s.Duplicates + o.Duplicates,
-		PassedOn: s.PassedOn + o.PassedOn,
-		Shed:     s.Shed + o.Shed, Quarantined: s.Quarantined + o.Quarantined, Panics: s.Panics + o.Panics,
+		PassedOn: s.PassedOn + o.PassedOn, Early: s.Early + o.Early,
+		Shed: s.Shed + o.Shed, Quarantined: s.Quarantined + o.Quarantined, Panics: s.Panics + o.Panics,
 		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats,
 		Expired: s.Expired + o.Expired, Loaded: s.Loaded + o.Loaded,
 		Evicted: s.Evicted + o.Evicted, CacheHits: s.CacheHits + o.CacheHits, CacheMisses: s.CacheMisses + o.CacheMisses, Ended: ended,

@@ -12,7 +12,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 )
 
 // pollWait is how long a poll waits for the first record, and how long a worker waits for
@@ -217,9 +216,6 @@ func (w *worker) run(ctx context.Context) (err error) {
 func (w *worker) turn(tick <-chan time.Time) error {
 	w.applyPauses()
 	w.takeArrived()
-	if c := w.committer.Load(); c != nil && time.Since(writerid.Time(c.journal.Writer())) > w.cfg.writerLife {
-		w.changeJournal()
-	}
 	if w.flight == nil && !w.poller.busy {
 		w.adopt()
 	}
@@ -322,7 +318,7 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 		w.built++
 		switch s := in.submission; {
 		case s == nil:
-		case in.early:
+		case in.declined:
 			s.end(nil, kafka.ErrNotTaken)
 		default:
 			w.taken = append(w.taken, s)
@@ -349,13 +345,13 @@ func (w *worker) startCommit(checkpoint bool) {
 	c := w.committer.Load()
 	if c == nil { // no partition was taken over yet
 		w.refuse(nil)
-		w.engine.finish(0, false)
+		w.engine.finish(false)
 		w.engine.committed()
 		return
 	}
 	w.dirty = w.dirty || built > 0
 	checkpoint = checkpoint && (w.dirty || w.engine.isTouched())
-	b := w.engine.finish(c.journal.Writer(), checkpoint)
+	b := w.engine.finish(checkpoint)
 	b.submitted, w.taken = w.taken, nil
 	if b.isEmpty() && !checkpoint {
 		b.tell() // repeats of what was committed

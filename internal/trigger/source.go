@@ -370,12 +370,11 @@ func (s *source) call(t *taken) {
 	}
 	key, begun := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.begun
 	if t.Topic == s.names.SourceTopic() {
-		id := t.OnceID() // the same for a record that was redriven twice
-		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || id == 0 {
+		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Number == 0 {
 			return
 		}
-		key = fmt.Sprintf("redrive/%x", id)
-		if sent := time.Unix(int64(id>>32), 0); sent.Before(begun) { //nolint:gosec // seconds
+		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Number) // the same for a record that was redriven twice
+		if sent := time.UnixMilli(q.GetTimeMs()); sent.Before(begun) {
 			begun = sent
 		}
 	}

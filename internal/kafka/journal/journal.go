@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
-	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -62,7 +61,7 @@ func ends(writer uint64, kind byte, by uint64) bool {
 
 // Claim makes the caller the only writer of a partition.
 func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.TopicPartition) (*Journal, error) {
-	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.New(time.Now(), 0)}
+	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: claim journal %s[%d]: %w", tp.Topic, tp.Partition, err)

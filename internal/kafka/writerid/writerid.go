@@ -1,19 +1,55 @@
-// Package writerid makes the ids under which workers and edges number their records.
+// Package writerid creates the ids under which records are numbered (kafka.Record.Writer).
+//
+// The two lowest bits of an id tell the receiver how to deduplicate the writer's records:
+//
+//	x0  a partition: messages are accepted in order
+//	01  an edge: each request is accepted once, in any order
+//	11  a redrive: like an edge, but never forgotten
 package writerid
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
 	"math/rand/v2"
 	"time"
 )
 
-// New makes the number of a writer: the time in seconds, and a random part. It is even for a
-// journal, and odd for an edge.
-func New(now time.Time, edge uint64) uint64 {
-	return uint64(now.Unix())<<32 | uint64(rand.Uint32()&^1) | edge //nolint:gosec // a name, not a secret
+const (
+	kindMask    = 3
+	kindEdge    = 1
+	kindRedrive = 3
+)
+
+// Journal returns a random, nonzero id for the writer of a journal.
+func Journal() uint64 { return rand.Uint64() | 2 } //nolint:gosec // a name, not a secret
+
+// Partition returns the id under which the owner of a process partition sends messages.
+func Partition(topic string, partition int32) uint64 { return hash(topic, partition)&^kindMask | 2 }
+
+// Edge returns a new id for the requests that an edge sends to one partition. Ids sort by time,
+// which only decides the order in which a partition evicts them.
+func Edge(now time.Time) uint64 {
+	return uint64(now.Unix())<<32 | uint64(rand.Uint32()&^kindMask) | kindEdge //nolint:gosec // a name, not a secret
 }
 
-// IsEdge reports whether a writer is an edge, which numbers what it gives to processors.
-func IsEdge(writer uint64) bool { return writer&1 == 1 }
+// Redrive returns the id and the sequence number under which a dead letter is redriven. They
+// depend only on the dead letter, so every attempt to redrive it uses the same ones.
+//
+// Neighboring dead letters share an id, which keeps the receivers' state small. The time
+// distinguishes the records of a topic that was deleted and created again.
+func Redrive(topic string, offset, timeMs int64) (id, number uint64) {
+	const block = 4096
+	return hash(topic, offset/block, timeMs/time.Hour.Milliseconds()) | kindRedrive, uint64(offset%block) + 1 //nolint:gosec // not negative
+}
 
-// Time returns when a writer claimed its journal.
-func Time(writer uint64) time.Time { return time.Unix(int64(writer>>32), 0) } //nolint:gosec // 32 bits
+// SendsRequests reports whether id belongs to an edge or a redrive.
+func SendsRequests(id uint64) bool { return id&1 == 1 }
+
+// IsEdge reports whether id belongs to an edge.
+func IsEdge(id uint64) bool { return id&kindMask == kindEdge }
+
+func hash(parts ...any) uint64 {
+	sum := sha256.Sum256(fmt.Appendln(nil, parts...))
+	return binary.BigEndian.Uint64(sum[:])
+}

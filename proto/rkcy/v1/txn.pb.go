@@ -224,8 +224,10 @@ const (
 	Fate_FATE_CUT_OFF Fate = 5
 	// A parent was not told of a child.
 	Fate_FATE_UNTOLD Fate = 6
-	// A record of a source: nobody can say any more whether it took effect.
+	// A request or a source record that may be a duplicate of one that took effect.
 	Fate_FATE_UNCERTAIN Fate = 7
+	// Messages from another partition were acknowledged by the brokers but are not in the log.
+	Fate_FATE_LOST Fate = 8
 )
 
 // Enum value maps for Fate.
@@ -239,6 +241,7 @@ var (
 		5: "FATE_CUT_OFF",
 		6: "FATE_UNTOLD",
 		7: "FATE_UNCERTAIN",
+		8: "FATE_LOST",
 	}
 	Fate_value = map[string]int32{
 		"FATE_UNSPECIFIED":  0,
@@ -249,6 +252,7 @@ var (
 		"FATE_CUT_OFF":      5,
 		"FATE_UNTOLD":       6,
 		"FATE_UNCERTAIN":    7,
+		"FATE_LOST":         8,
 	}
 )
 
@@ -2017,10 +2021,10 @@ type PackedRecord struct {
 	Key     []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value   []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Headers []*PackedHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Only in storage topics: the number of the change, which a single record has in its header "n",
-	// and the time of its commit, Unix ms.
-	Number        uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
-	TimeMs        int64  `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// Sequence number of a change or a request. A record outside a pack has it in header "n".
+	Number uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	// Commit time of a change, Unix ms.
+	TimeMs        int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2316,9 +2320,11 @@ type CommittedRecord struct {
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	Headers   []*PackedHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Changes are numbered by partition. Messages are numbered by journal writer and
-	// partition. State has the stamp of its batch: of one key the highest counts.
-	Number        uint64 `protobuf:"varint,6,opt,name=number,proto3" json:"number,omitempty"`
+	// Changes are numbered per partition, messages per writer and partition. State records
+	// have the stamp of their batch; the highest stamp of a key counts.
+	Number uint64 `protobuf:"varint,6,opt,name=number,proto3" json:"number,omitempty"`
+	// The writer of a message.
+	Writer        uint64 `protobuf:"varint,7,opt,name=writer,proto3" json:"writer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2395,6 +2401,13 @@ func (x *CommittedRecord) GetNumber() uint64 {
 	return 0
 }
 
+func (x *CommittedRecord) GetWriter() uint64 {
+	if x != nil {
+		return x.Writer
+	}
+	return 0
+}
+
 // Snapshot begins a repetition of all that is live in a state partition: that many
 // records with its stamp follow. Once all are there, nothing with an earlier stamp is live.
 type Snapshot struct {
@@ -2441,30 +2454,34 @@ func (x *Snapshot) GetRecords() uint32 {
 	return 0
 }
 
-// Heard is the last message that a partition has taken from a writer.
-type Heard struct {
+// Received records what a partition has accepted from one writer, so that it can drop duplicates.
+type Received struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Writer uint64                 `protobuf:"fixed64,1,opt,name=writer,proto3" json:"writer,omitempty"`
-	// 0: writer is the id of a single record that may come again.
-	Number        uint64 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"`
+	// Types that are valid to be assigned to Kind:
+	//
+	//	*Received_Stream
+	//	*Received_Requests
+	//	*Received_Evicted
+	Kind          isReceived_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Heard) Reset() {
-	*x = Heard{}
+func (x *Received) Reset() {
+	*x = Received{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Heard) String() string {
+func (x *Received) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Heard) ProtoMessage() {}
+func (*Received) ProtoMessage() {}
 
-func (x *Heard) ProtoReflect() protoreflect.Message {
+func (x *Received) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2476,21 +2493,183 @@ func (x *Heard) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Heard.ProtoReflect.Descriptor instead.
-func (*Heard) Descriptor() ([]byte, []int) {
+// Deprecated: Use Received.ProtoReflect.Descriptor instead.
+func (*Received) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{27}
 }
 
-func (x *Heard) GetWriter() uint64 {
+func (x *Received) GetWriter() uint64 {
 	if x != nil {
 		return x.Writer
 	}
 	return 0
 }
 
-func (x *Heard) GetNumber() uint64 {
+func (x *Received) GetKind() isReceived_Kind {
 	if x != nil {
-		return x.Number
+		return x.Kind
+	}
+	return nil
+}
+
+func (x *Received) GetStream() *MessageStream {
+	if x != nil {
+		if x, ok := x.Kind.(*Received_Stream); ok {
+			return x.Stream
+		}
+	}
+	return nil
+}
+
+func (x *Received) GetRequests() *RequestSet {
+	if x != nil {
+		if x, ok := x.Kind.(*Received_Requests); ok {
+			return x.Requests
+		}
+	}
+	return nil
+}
+
+func (x *Received) GetEvicted() bool {
+	if x != nil {
+		if x, ok := x.Kind.(*Received_Evicted); ok {
+			return x.Evicted
+		}
+	}
+	return false
+}
+
+type isReceived_Kind interface {
+	isReceived_Kind()
+}
+
+type Received_Stream struct {
+	// Set if the writer is another partition.
+	Stream *MessageStream `protobuf:"bytes,2,opt,name=stream,proto3,oneof"`
+}
+
+type Received_Requests struct {
+	// Set if the writer is an edge or a redrive.
+	Requests *RequestSet `protobuf:"bytes,3,opt,name=requests,proto3,oneof"`
+}
+
+type Received_Evicted struct {
+	// Set if writer is the highest id of an edge that the partition has evicted.
+	Evicted bool `protobuf:"varint,4,opt,name=evicted,proto3,oneof"`
+}
+
+func (*Received_Stream) isReceived_Kind() {}
+
+func (*Received_Requests) isReceived_Kind() {}
+
+func (*Received_Evicted) isReceived_Kind() {}
+
+// MessageStream is a position in the ordered messages from one partition to another.
+type MessageStream struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sequence number of the last accepted message.
+	Last uint64 `protobuf:"varint,1,opt,name=last,proto3" json:"last,omitempty"`
+	// Highest sequence number that has arrived. If it exceeds last, there is a gap.
+	Highest       uint64 `protobuf:"varint,2,opt,name=highest,proto3" json:"highest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MessageStream) Reset() {
+	*x = MessageStream{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MessageStream) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MessageStream) ProtoMessage() {}
+
+func (x *MessageStream) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MessageStream.ProtoReflect.Descriptor instead.
+func (*MessageStream) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *MessageStream) GetLast() uint64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *MessageStream) GetHighest() uint64 {
+	if x != nil {
+		return x.Highest
+	}
+	return 0
+}
+
+// RequestSet holds the sequence numbers of accepted requests.
+type RequestSet struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// First and last number of each range, ascending. Each is the difference to the one before.
+	Ranges []uint64 `protobuf:"varint,1,rep,packed,name=ranges,proto3" json:"ranges,omitempty"`
+	// Numbers up to floor were evicted: it is unknown whether they were accepted.
+	Floor         uint64 `protobuf:"varint,2,opt,name=floor,proto3" json:"floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RequestSet) Reset() {
+	*x = RequestSet{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RequestSet) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RequestSet) ProtoMessage() {}
+
+func (x *RequestSet) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RequestSet.ProtoReflect.Descriptor instead.
+func (*RequestSet) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *RequestSet) GetRanges() []uint64 {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *RequestSet) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
 	}
 	return 0
 }
@@ -2511,7 +2690,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2702,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[28]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2715,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Instance) GetValue() []byte {
@@ -2581,7 +2760,7 @@ type Hold struct {
 
 func (x *Hold) Reset() {
 	*x = Hold{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2593,7 +2772,7 @@ func (x *Hold) String() string {
 func (*Hold) ProtoMessage() {}
 
 func (x *Hold) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[29]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2606,7 +2785,7 @@ func (x *Hold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hold.ProtoReflect.Descriptor instead.
 func (*Hold) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Hold) GetTxnId() []byte {
@@ -2692,7 +2871,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2883,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[30]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2896,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Event) GetType() string {
@@ -2766,7 +2945,7 @@ type Parked struct {
 
 func (x *Parked) Reset() {
 	*x = Parked{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2957,7 @@ func (x *Parked) String() string {
 func (*Parked) ProtoMessage() {}
 
 func (x *Parked) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2970,7 @@ func (x *Parked) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Parked.ProtoReflect.Descriptor instead.
 func (*Parked) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Parked) GetSequence() uint64 {
@@ -2864,7 +3043,7 @@ type Calling struct {
 
 func (x *Calling) Reset() {
 	*x = Calling{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +3055,7 @@ func (x *Calling) String() string {
 func (*Calling) ProtoMessage() {}
 
 func (x *Calling) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[32]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +3068,7 @@ func (x *Calling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calling.ProtoReflect.Descriptor instead.
 func (*Calling) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Calling) GetSinceMs() int64 {
@@ -2932,7 +3111,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3123,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3136,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Entry) GetKey() string {
@@ -3020,7 +3199,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3032,7 +3211,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3045,7 +3224,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Waiter) GetTxnId() []byte {
@@ -3072,7 +3251,7 @@ type StateRecord struct {
 	//	*StateRecord_Entry
 	//	*StateRecord_Cancel
 	//	*StateRecord_Related
-	//	*StateRecord_Heard
+	//	*StateRecord_Received
 	//	*StateRecord_Snapshot
 	//	*StateRecord_Cut
 	Kind          isStateRecord_Kind `protobuf_oneof:"kind"`
@@ -3082,7 +3261,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3094,7 +3273,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3107,7 +3286,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -3162,10 +3341,10 @@ func (x *StateRecord) GetRelated() *Related {
 	return nil
 }
 
-func (x *StateRecord) GetHeard() *Heard {
+func (x *StateRecord) GetReceived() *Received {
 	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Heard); ok {
-			return x.Heard
+		if x, ok := x.Kind.(*StateRecord_Received); ok {
+			return x.Received
 		}
 	}
 	return nil
@@ -3214,8 +3393,8 @@ type StateRecord_Related struct {
 	Related *Related `protobuf:"bytes,5,opt,name=related,proto3,oneof"`
 }
 
-type StateRecord_Heard struct {
-	Heard *Heard `protobuf:"bytes,6,opt,name=heard,proto3,oneof"`
+type StateRecord_Received struct {
+	Received *Received `protobuf:"bytes,6,opt,name=received,proto3,oneof"`
 }
 
 type StateRecord_Snapshot struct {
@@ -3236,7 +3415,7 @@ func (*StateRecord_Cancel) isStateRecord_Kind() {}
 
 func (*StateRecord_Related) isStateRecord_Kind() {}
 
-func (*StateRecord_Heard) isStateRecord_Kind() {}
+func (*StateRecord_Received) isStateRecord_Kind() {}
 
 func (*StateRecord_Snapshot) isStateRecord_Kind() {}
 
@@ -3252,7 +3431,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3443,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3456,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Cut) GetNumber() uint64 {
@@ -3319,7 +3498,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3510,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3523,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -3465,7 +3644,7 @@ type Quarantined struct {
 
 func (x *Quarantined) Reset() {
 	*x = Quarantined{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3656,7 @@ func (x *Quarantined) String() string {
 func (*Quarantined) ProtoMessage() {}
 
 func (x *Quarantined) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3669,7 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
 func (*Quarantined) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Quarantined) GetTopic() string {
@@ -3603,7 +3782,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3615,7 +3794,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3628,7 +3807,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -3686,7 +3865,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3698,7 +3877,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3711,7 +3890,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -3737,7 +3916,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3928,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3941,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -3931,19 +4110,30 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x03R\x04next\x12\x18\n" +
-	"\achanges\x18\x04 \x01(\x04R\achanges\"\xb6\x01\n" +
+	"\achanges\x18\x04 \x01(\x04R\achanges\"\xce\x01\n" +
 	"\x0fCommittedRecord\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12/\n" +
 	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
-	"\x06number\x18\x06 \x01(\x04R\x06number\"$\n" +
+	"\x06number\x18\x06 \x01(\x04R\x06number\x12\x16\n" +
+	"\x06writer\x18\a \x01(\x04R\x06writer\"$\n" +
 	"\bSnapshot\x12\x18\n" +
-	"\arecords\x18\x01 \x01(\rR\arecords\"7\n" +
-	"\x05Heard\x12\x16\n" +
-	"\x06writer\x18\x01 \x01(\x06R\x06writer\x12\x16\n" +
-	"\x06number\x18\x02 \x01(\x04R\x06number\"n\n" +
+	"\arecords\x18\x01 \x01(\rR\arecords\"\xab\x01\n" +
+	"\bReceived\x12\x16\n" +
+	"\x06writer\x18\x01 \x01(\x06R\x06writer\x120\n" +
+	"\x06stream\x18\x02 \x01(\v2\x16.rkcy.v1.MessageStreamH\x00R\x06stream\x121\n" +
+	"\brequests\x18\x03 \x01(\v2\x13.rkcy.v1.RequestSetH\x00R\brequests\x12\x1a\n" +
+	"\aevicted\x18\x04 \x01(\bH\x00R\aevictedB\x06\n" +
+	"\x04kind\"=\n" +
+	"\rMessageStream\x12\x12\n" +
+	"\x04last\x18\x01 \x01(\x04R\x04last\x12\x18\n" +
+	"\ahighest\x18\x02 \x01(\x04R\ahighest\":\n" +
+	"\n" +
+	"RequestSet\x12\x16\n" +
+	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x14\n" +
+	"\x05floor\x18\x02 \x01(\x04R\x05floor\"n\n" +
 	"\bInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +
@@ -3989,14 +4179,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tsignature\x18\f \x01(\fR\tsignature\"L\n" +
 	"\x06Waiter\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xe1\x02\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xea\x02\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04hold\x18\x01 \x01(\v2\r.rkcy.v1.HoldH\x00R\x04hold\x12)\n" +
 	"\x06parked\x18\x02 \x01(\v2\x0f.rkcy.v1.ParkedH\x00R\x06parked\x12&\n" +
 	"\x05entry\x18\x03 \x01(\v2\x0e.rkcy.v1.EntryH\x00R\x05entry\x12)\n" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12,\n" +
-	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12&\n" +
-	"\x05heard\x18\x06 \x01(\v2\x0e.rkcy.v1.HeardH\x00R\x05heard\x12/\n" +
+	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12/\n" +
+	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
 	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12 \n" +
 	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cutB\x06\n" +
 	"\x04kind\"\x1d\n" +
@@ -4065,7 +4255,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tMODE_SAGA\x10\x01*+\n" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
-	"\vACCESS_READ\x10\x01*\x9f\x01\n" +
+	"\vACCESS_READ\x10\x01*\xae\x01\n" +
 	"\x04Fate\x12\x14\n" +
 	"\x10FATE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vFATE_UNREAD\x10\x01\x12\x10\n" +
@@ -4074,7 +4264,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x11FATE_COMPENSATING\x10\x04\x12\x10\n" +
 	"\fFATE_CUT_OFF\x10\x05\x12\x0f\n" +
 	"\vFATE_UNTOLD\x10\x06\x12\x12\n" +
-	"\x0eFATE_UNCERTAIN\x10\aB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"\x0eFATE_UNCERTAIN\x10\a\x12\r\n" +
+	"\tFATE_LOST\x10\bB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_txn_proto_rawDescOnce sync.Once
@@ -4089,7 +4280,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4123,27 +4314,29 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*CommittedPartition)(nil), // 29: rkcy.v1.CommittedPartition
 	(*CommittedRecord)(nil),    // 30: rkcy.v1.CommittedRecord
 	(*Snapshot)(nil),           // 31: rkcy.v1.Snapshot
-	(*Heard)(nil),              // 32: rkcy.v1.Heard
-	(*Instance)(nil),           // 33: rkcy.v1.Instance
-	(*Hold)(nil),               // 34: rkcy.v1.Hold
-	(*Event)(nil),              // 35: rkcy.v1.Event
-	(*Parked)(nil),             // 36: rkcy.v1.Parked
-	(*Calling)(nil),            // 37: rkcy.v1.Calling
-	(*Entry)(nil),              // 38: rkcy.v1.Entry
-	(*Waiter)(nil),             // 39: rkcy.v1.Waiter
-	(*StateRecord)(nil),        // 40: rkcy.v1.StateRecord
-	(*Cut)(nil),                // 41: rkcy.v1.Cut
-	(*Response)(nil),           // 42: rkcy.v1.Response
-	(*Quarantined)(nil),        // 43: rkcy.v1.Quarantined
-	(*Redrive)(nil),            // 44: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 45: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 46: rkcy.v1.Empty
-	nil,                        // 47: rkcy.v1.Error.DetailsEntry
-	nil,                        // 48: rkcy.v1.Transaction.HeadersEntry
+	(*Received)(nil),           // 32: rkcy.v1.Received
+	(*MessageStream)(nil),      // 33: rkcy.v1.MessageStream
+	(*RequestSet)(nil),         // 34: rkcy.v1.RequestSet
+	(*Instance)(nil),           // 35: rkcy.v1.Instance
+	(*Hold)(nil),               // 36: rkcy.v1.Hold
+	(*Event)(nil),              // 37: rkcy.v1.Event
+	(*Parked)(nil),             // 38: rkcy.v1.Parked
+	(*Calling)(nil),            // 39: rkcy.v1.Calling
+	(*Entry)(nil),              // 40: rkcy.v1.Entry
+	(*Waiter)(nil),             // 41: rkcy.v1.Waiter
+	(*StateRecord)(nil),        // 42: rkcy.v1.StateRecord
+	(*Cut)(nil),                // 43: rkcy.v1.Cut
+	(*Response)(nil),           // 44: rkcy.v1.Response
+	(*Quarantined)(nil),        // 45: rkcy.v1.Quarantined
+	(*Redrive)(nil),            // 46: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 47: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 48: rkcy.v1.Empty
+	nil,                        // 49: rkcy.v1.Error.DetailsEntry
+	nil,                        // 50: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	47, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	49, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4153,7 +4346,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	48, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	50, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4161,7 +4354,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	42, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	44, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4179,35 +4372,37 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	30, // 34: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
 	30, // 35: rkcy.v1.Commit.answers:type_name -> rkcy.v1.CommittedRecord
 	27, // 36: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.PackedHeader
-	21, // 37: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 38: rkcy.v1.Hold.access:type_name -> rkcy.v1.Access
-	33, // 39: rkcy.v1.Hold.pending:type_name -> rkcy.v1.Instance
-	35, // 40: rkcy.v1.Hold.events:type_name -> rkcy.v1.Event
-	16, // 41: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
-	2,  // 42: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
-	37, // 43: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	42, // 44: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
-	39, // 45: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
-	11, // 46: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
-	34, // 47: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
-	36, // 48: rkcy.v1.StateRecord.parked:type_name -> rkcy.v1.Parked
-	38, // 49: rkcy.v1.StateRecord.entry:type_name -> rkcy.v1.Entry
-	17, // 50: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	20, // 51: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	32, // 52: rkcy.v1.StateRecord.heard:type_name -> rkcy.v1.Heard
-	31, // 53: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	41, // 54: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
-	5,  // 55: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 56: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 57: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 58: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 59: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	44, // 60: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	33, // 37: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
+	34, // 38: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
+	21, // 39: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
+	2,  // 40: rkcy.v1.Hold.access:type_name -> rkcy.v1.Access
+	35, // 41: rkcy.v1.Hold.pending:type_name -> rkcy.v1.Instance
+	37, // 42: rkcy.v1.Hold.events:type_name -> rkcy.v1.Event
+	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
+	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
+	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
+	44, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
+	41, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
+	11, // 48: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
+	36, // 49: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
+	38, // 50: rkcy.v1.StateRecord.parked:type_name -> rkcy.v1.Parked
+	40, // 51: rkcy.v1.StateRecord.entry:type_name -> rkcy.v1.Entry
+	17, // 52: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	20, // 53: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	32, // 54: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	31, // 55: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	43, // 56: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
+	5,  // 57: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 58: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 59: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 60: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
+	12, // 61: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
+	46, // 62: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	63, // [63:63] is the sub-list for method output_type
+	63, // [63:63] is the sub-list for method input_type
+	63, // [63:63] is the sub-list for extension type_name
+	63, // [63:63] is the sub-list for extension extendee
+	0,  // [0:63] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -4224,14 +4419,19 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Related)(nil),
 		(*ProcessRecord_AskPosition)(nil),
 	}
-	file_rkcy_v1_txn_proto_msgTypes[29].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[35].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[27].OneofWrappers = []any{
+		(*Received_Stream)(nil),
+		(*Received_Requests)(nil),
+		(*Received_Evicted)(nil),
+	}
+	file_rkcy_v1_txn_proto_msgTypes[31].OneofWrappers = []any{}
+	file_rkcy_v1_txn_proto_msgTypes[37].OneofWrappers = []any{
 		(*StateRecord_Hold)(nil),
 		(*StateRecord_Parked)(nil),
 		(*StateRecord_Entry)(nil),
 		(*StateRecord_Cancel)(nil),
 		(*StateRecord_Related)(nil),
-		(*StateRecord_Heard)(nil),
+		(*StateRecord_Received)(nil),
 		(*StateRecord_Snapshot)(nil),
 		(*StateRecord_Cut)(nil),
 	}
@@ -4241,7 +4441,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   44,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

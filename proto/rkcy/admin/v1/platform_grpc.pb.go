@@ -111,7 +111,8 @@ type PlatformServiceClient interface {
 	// it can be redriven as a new transaction; "unread" is a record that nobody has acted
 	// on, and goes back as it is; "undoing", "compensating" and "cut_off" are of sagas
 	// that had effects, "untold" is of relations: these are not redriven. Records of a source
-	// are here, too; "uncertain" is of one that may have taken effect.
+	// are here, too; "uncertain" is a source record or request that may have taken effect.
+	// "lost" reports messages between partitions that the brokers lost.
 	ListErrors(ctx context.Context, in *ListErrorsRequest, opts ...grpc.CallOption) (*ListErrorsResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
 	GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*QuarantinedRecord, error)
@@ -525,7 +526,8 @@ type PlatformServiceServer interface {
 	// it can be redriven as a new transaction; "unread" is a record that nobody has acted
 	// on, and goes back as it is; "undoing", "compensating" and "cut_off" are of sagas
 	// that had effects, "untold" is of relations: these are not redriven. Records of a source
-	// are here, too; "uncertain" is of one that may have taken effect.
+	// are here, too; "uncertain" is a source record or request that may have taken effect.
+	// "lost" reports messages between partitions that the brokers lost.
 	ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
 	GetError(context.Context, *GetErrorRequest) (*QuarantinedRecord, error)

@@ -1,0 +1,3 @@
+z
+keyvalue
+keyvalue (

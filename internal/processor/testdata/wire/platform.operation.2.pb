@@ -1,0 +1,3 @@
+W
+idauthor"action*subject2reason:outcomeB%
+concerntarget"schedule*source
