@@ -155,3 +155,31 @@ func TestOpenGapIsReported(t *testing.T) {
 		t.Errorf("got %v, want one dead letter", errs)
 	}
 }
+
+// A commit marker waits in the log during an outage, and a direct request overtakes it afterwards.
+func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
+	for _, outage := range []time.Duration{time.Hour, 49 * time.Hour, 400 * 24 * time.Hour} {
+		x := newTable(t)
+		x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append") // so that the marker is not the first message
+		x.rest()
+		transfer := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+		x.work("alpha")
+		x.work("beta")
+		if transfer.response == nil || transfer.response.GetError() != nil {
+			t.Fatalf("response %v, want a commit", transfer.response)
+		}
+		x.now = x.now.Add(outage)
+		x.takeOver("alpha")
+		x.takeOver("beta")
+
+		alpha := x.engines["alpha"].engine
+		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
+		alpha.begin(x.now, nil)
+		alpha.process(alpha.decode(kafka.Record{
+			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Number: 1, Value: x.marshal(request),
+		}))
+		x.rest()
+		x.wantPaths(transfer, 1, "alpha/k0", "beta/k0")
+		x.wantFree()
+	}
+}
