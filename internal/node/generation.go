@@ -183,6 +183,9 @@ func removeRetired(ctx context.Context, logger *slog.Logger, admin *kafka.Admin,
 				continue
 			}
 			passed, err := passedBy(ctx, admin, topics, names, c, r, append(targets, consumersOf(c)...))
+			if err == nil && passed {
+				passed, err = isForwarded(ctx, admin, topics, names, c.GetName(), r)
+			}
 			if err == nil && !passed {
 				continue
 			}
@@ -197,6 +200,33 @@ func removeRetired(ctx context.Context, logger *slog.Logger, admin *kafka.Admin,
 		}
 	}
 	return errors.Join(faults...)
+}
+
+// isForwarded reports whether the processors have forwarded every request in a retired process
+// topic. Time proves nothing: they may have been down since the topic was retired.
+func isForwarded(ctx context.Context, admin *kafka.Admin, topics map[string]int, names topology.Names, concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
+	topic := names.Of(concern, topology.KindProcess, r.GetGeneration())
+	if _, exists := topics[topic]; !exists {
+		return true, nil
+	}
+	tps := make([]kafka.TopicPartition, len(r.GetProcessEnds()))
+	for i := range tps {
+		tps[i] = kafka.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
+	}
+	committed, err := admin.GroupOffsets(ctx, names.ProcessGroup(), tps)
+	if err != nil {
+		return false, err
+	}
+	ends, err := admin.EndOffsets(ctx, tps)
+	if err != nil {
+		return false, err
+	}
+	for i, moved := range r.GetProcessEnds() {
+		if max(committed[tps[i]], moved) < ends[tps[i]] {
+			return false, nil
+		}
+	}
+	return true, nil
 }
 
 // passedBy reports whether every target has all of a former generation, as the

@@ -106,6 +106,20 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 	eventually(t, "the target has passed the first generation", func() bool { return known("player") && known("character") })
 	stop()
 	forgetOffsets(t, w.stream.Bootstrap, names.StorageGroup("player", "main"), feed("player"), 2)
+
+	// A record from a late edge keeps the topics, however old, until a processor has forwarded it.
+	producer, err := kafka.NewProducer(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	if err := producer.Send(t.Context(), names.Of("character", topology.KindProcess, 1), 0, []byte("late"), []byte("late")); err != nil {
+		t.Fatal(err)
+	}
+	if removed("character") {
+		t.Fatal("a process topic was removed before its last record was forwarded")
+	}
+	w.start(t, node.Roles{Processor: true})
 	eventually(t, "one that must stay keeps no other", func() bool { return removed("character") })
 	if removed("player") {
 		t.Error("topics were removed, and nobody knows that they are not needed")
