@@ -340,6 +340,8 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		e.What, e.Text = "snapshot", fmt.Sprintf("all that is live follows: %d records", k.Snapshot.GetRecords())
 	case *rkcyv1.StateRecord_Cut:
 		e.What, e.Text = "cut", fmt.Sprintf("snapshots have what was decided before cut %d", k.Cut.GetNumber())
+	case *rkcyv1.StateRecord_Deferred:
+		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
 	case *rkcyv1.StateRecord_Related:
 		e.What, e.Key, e.Text = "related", k.Related.GetParent(), relatedText(k.Related)
 	default:

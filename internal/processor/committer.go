@@ -118,7 +118,7 @@ func (c *committer) commit(b *batch) error {
 			return err
 		}
 		failpoint.Hit(failpoint.CommitAfter)
-		if cap(value) <= fullBytes {
+		if cap(value) <= defaultRecordBytes {
 			c.buffer = value
 		}
 	}

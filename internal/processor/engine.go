@@ -46,6 +46,10 @@ type engineConfig struct {
 	// transactions that write are refused.
 	cacheBytes, overlayBytes int64
 	stateRecords             int
+	// limits bounds records and batches.
+	limits sizeLimits
+	// sizesOff lets batches grow as if only instance values counted, to show that a test would notice.
+	sizesOff bool
 	// parkedBytes bounds what may wait behind the holds of a partition.
 	parkedBytes int64
 	// claimBytes bounds the idempotency entries of a partition, each of which is
@@ -92,6 +96,10 @@ type engine struct {
 	local    []localVisit       // visits that stay with this worker
 	woken    []wake             // instances whose hold was released
 	wanted   []wake             // instances to load before the next batch
+	// localBytes is the room that the batch reserves for the visits in local.
+	localBytes int
+	// deferredCalls are results of external calls that arrived in a full batch.
+	deferredCalls []*called
 	// instances that timers wait for, likewise
 	wantedByTimers []instanceRef
 	ahead          []instanceRef // instances of visits that follow, likewise
@@ -120,6 +128,8 @@ type localVisit struct {
 	part  *partition
 	visit *rkcyv1.Visit
 	bytes int // its size, 0 if nobody has looked
+	// reserved is its share of engine.localBytes.
+	reserved int
 	// from is the partition by whose log the transaction has come here.
 	from *partition
 }
@@ -142,6 +152,7 @@ const (
 )
 
 func newEngine(cfg engineConfig) *engine {
+	cfg.limits.record = cmp.Or(cfg.limits.record, defaultRecordBytes)
 	cfg.parkedBytes = cmp.Or(cfg.parkedBytes, defaultParkedBytes)
 	cfg.claimBytes = cmp.Or(cfg.claimBytes, defaultClaimBytes)
 	cfg.claimWindowMs = cmp.Or(cfg.claimWindowMs, defaultClaimWindow.Milliseconds())
@@ -166,7 +177,7 @@ func parentsOf(served map[string]*servedConcern) map[string]bool {
 }
 
 func (e *engine) add(p *partition) {
-	e.parts[p.tp] = p
+	e.parts[p.tp], p.state.batchBytes = p, &e.outBytes
 	e.order = append(e.order, p)
 	slices.SortFunc(e.order, func(a, b *partition) int {
 		return cmp.Or(strings.Compare(a.tp.Topic, b.tp.Topic), cmp.Compare(a.tp.Partition, b.tp.Partition))
@@ -263,6 +274,9 @@ func (e *engine) decode(r kafka.Record) *input {
 	default:
 		in.fault = fmt.Errorf("a process record of a kind that is not known here")
 	}
+	if n, limit := len(r.Key)+len(r.Value), e.cfg.limits.message(); n > limit && in.fault == nil {
+		in.fault = fmt.Errorf("the process record has %d bytes; at most %d are allowed", n, limit)
+	}
 	return in
 }
 
@@ -321,7 +335,7 @@ func (e *engine) wants() []instanceRef {
 	e.woken, e.wanted = append(e.woken, e.wanted...), nil
 	refs, e.wantedByTimers = append(refs, e.wantedByTimers...), nil
 	refs, e.ahead = append(refs, e.ahead...), nil
-	refs = append(refs, e.outdated()...)
+	refs = append(append(refs, e.outdated()...), e.deferredLoads()...)
 	return append(refs, e.undeliveredParents()...)
 }
 
@@ -358,6 +372,7 @@ func (e *engine) begin(now time.Time, config *concern.ConfigSet) {
 	e.nowMs, e.config, e.cause = now.UnixMilli(), config, noCause()
 	e.redeliver()
 	e.drain()
+	e.resumeDeferred()
 }
 
 // process works on one input and on all that follows from it here.
@@ -382,9 +397,22 @@ func (e *engine) process(in *input) {
 	if !e.cfg.cutsOff {
 		e.cutAt(max(in.visit.GetCut(), in.marker.GetCut()))
 	}
+	wait := e.mustPause() || len(p.deferred) > 0
 	switch {
-	case isDirect(&in.record) && e.overtakes(in) && !e.cfg.overtakingOff:
+	case isDirect(&in.record) && (wait || e.overtakes(in) && !e.cfg.overtakingOff):
 		e.hop(in)
+	case wait && in.fault == nil, !e.apply(in):
+		e.deferInput(in)
+	}
+	e.drain()
+	e.input = nil
+}
+
+// apply works on an accepted input. It returns false if the batch has filled up first. Then
+// it must be called again for the rest.
+func (e *engine) apply(in *input) (done bool) {
+	p := in.part
+	switch {
 	case in.fault != nil:
 		e.quarantine(in, in.fault.Error())
 		if in.visit != nil {
@@ -392,7 +420,9 @@ func (e *engine) process(in *input) {
 		}
 	case in.marker != nil:
 		e.stats.Markers++
-		e.settleAt(p, in.marker)
+		return e.settleAt(p, in.marker)
+	case in.other.GetOutcome() != nil:
+		return e.outcome(p, in.other.GetOutcome())
 	case in.other != nil:
 		e.processOther(p, in.other)
 	default:
@@ -402,14 +432,11 @@ func (e *engine) process(in *input) {
 			e.arrive(p, in.visit)
 		}
 	}
-	e.drain()
-	e.input = nil
+	return true
 }
 
 func (e *engine) processOther(p *partition, r *rkcyv1.ProcessRecord) {
 	switch k := r.GetKind().(type) {
-	case *rkcyv1.ProcessRecord_Outcome:
-		e.outcome(p, k.Outcome)
 	case *rkcyv1.ProcessRecord_Cancel:
 		e.cancel(p, k.Cancel)
 	case *rkcyv1.ProcessRecord_Retry:
@@ -429,36 +456,46 @@ func (e *engine) expire() {
 		e.fire(p)
 		e.forgetClaims(p)
 		e.forgetCancels(p)
-		if p.expiry >= e.nowMs {
-			continue
-		}
-		// Seldom: some deadline among the parked has passed, or would have if
-		// its visit still waited.
-		p.expiry = never
-		var late []*parked
-		for _, s := range p.slots {
-			for _, w := range s.queue.Remove(func(w protocol.Waiting[*parked]) bool {
-				return deadlineOf(w.Value.visit) < e.nowMs
-			}) {
-				late = append(late, w.Value)
-			}
-			s.queue.Each(func(w protocol.Waiting[*parked]) {
-				p.expiry = min(p.expiry, deadlineOf(w.Value.visit))
-			})
-		}
-		slices.SortFunc(late, func(a, b *parked) int { return cmp.Compare(a.sequence, b.sequence) })
-		for _, w := range late {
-			p.unpark(w)
-			if w.fault != nil {
-				e.reject(p, w.visit, w.fault)
-			} else {
-				e.refuseForNow(p, w.visit, errDeadline(w.visit))
-			}
-			e.stats.Expired++
-			e.woken = append(e.woken, wake{p, p.slots[w.key]})
+		if p.expiry < e.nowMs && !e.isFull() {
+			e.expireWaiters(p)
 		}
 	}
 	e.drain()
+}
+
+// expireWaiters ends waiters whose deadline has passed, until the batch is full.
+func (e *engine) expireWaiters(p *partition) {
+	p.expiry = never
+	var late []*parked
+	for _, s := range p.slots {
+		s.queue.Each(func(w protocol.Waiting[*parked]) {
+			if deadline := deadlineOf(w.Value.visit); deadline < e.nowMs {
+				late = append(late, w.Value)
+			} else {
+				p.expiry = min(p.expiry, deadline)
+			}
+		})
+	}
+	slices.SortFunc(late, func(a, b *parked) int { return cmp.Compare(a.sequence, b.sequence) })
+	ended, slots := map[*parked]bool{}, map[*slot]bool{}
+	for _, w := range late {
+		if e.mustPause() {
+			p.expiry = e.nowMs - 1
+			break
+		}
+		ended[w], slots[p.slots[w.key]] = true, true
+		p.unpark(w)
+		if w.fault != nil {
+			e.reject(p, w.visit, w.fault)
+		} else {
+			e.refuseForNow(p, w.visit, errDeadline(w.visit))
+		}
+		e.stats.Expired++
+		e.woken = append(e.woken, wake{p, p.slots[w.key]})
+	}
+	for s := range slots {
+		s.queue.Remove(func(w protocol.Waiting[*parked]) bool { return ended[w.Value] })
+	}
 }
 
 // deadlineOf returns when a visit must not run any more, Unix ms. An undo has no
@@ -488,6 +525,11 @@ func (e *engine) drain() {
 			l := shift(&e.local)
 			l.part.touched = true
 			e.cause = noCause()
+			if e.localBytes -= l.reserved; e.mustPause() {
+				_, key := protocol.Instance(l.visit)
+				e.send(l.part.tp.Topic, l.part.tp.Partition, key, l.visit)
+				continue
+			}
 			e.measured, e.from = measured{l.visit, l.bytes}, l.from
 			e.arrive(l.part, l.visit)
 		default:

@@ -3,6 +3,7 @@ package processor
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -10,10 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fullBytes is how much a batch may have to send before it takes in no more.
-const fullBytes = 4 << 20
-
-func (e *engine) isFull() bool { return e.outBytes >= fullBytes }
+// isFull reports whether the batch being built may start no further step, see sizeLimits.
+func (e *engine) isFull() bool { return e.outBytes+e.localBytes >= e.cfg.limits.full() }
 
 // isTouched reports whether the batch being built has anything. It can without a record that was
 // read: visits wake up, and deadlines pass.
@@ -137,12 +136,30 @@ func (e *engine) committed() {
 
 // record makes a record of the batch being built.
 func (e *engine) record(topic string, partition int32, key, value []byte) kafka.Record {
-	e.outBytes += len(key) + len(value)
-	return kafka.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: e.cause.headers()}
+	r := kafka.Record{Topic: topic, Partition: partition, Key: key, Value: value}
+	if !e.isFull() { // a step can emit thousands of small records, and trace headers can be long
+		r.Headers = e.cause.headers()
+	}
+	e.count(&r)
+	return r
 }
 
-// report adds to an error topic.
+// count adds a record to the size of the batch being built.
+func (e *engine) count(r *kafka.Record) {
+	e.outBytes += len(r.Key) + len(r.Value) + recordOverhead
+	for _, h := range r.Headers {
+		e.outBytes += len(h.Key) + len(h.Value) + around
+	}
+}
+
+// report adds a dead letter. It truncates or omits the parts that would make the record too large.
 func (e *engine) report(topic string, key []byte, q *rkcyv1.Quarantined) {
+	key, q.Key = key[:min(len(key), maxReasonBytes)], q.GetKey()[:min(len(q.GetKey()), maxReasonBytes)]
+	q.Reason = strings.ToValidUTF8(q.GetReason()[:min(len(q.GetReason()), maxReasonBytes)], "\uFFFD")
+	if n := len(q.GetValue()); n > e.cfg.limits.message() {
+		q.Value = nil
+		q.Reason += fmt.Sprintf(" (its %d bytes are omitted here; read them from the process topic)", n)
+	}
 	e.out.messages = append(e.out.messages, e.record(topic, 0, key, e.marshal(q)))
 }
 

@@ -71,7 +71,7 @@ func (e *engine) cancel(p *partition, c *rkcyv1.Cancel) {
 
 // forgetCancels drops those that cannot matter any more.
 func (e *engine) forgetCancels(p *partition) {
-	for n := len(p.cancels.order); n > 0; n = len(p.cancels.order) {
+	for n := len(p.cancels.order); n > 0 && !e.isFull(); n = len(p.cancels.order) {
 		id := p.cancels.order[0]
 		if p.cancels.until[id] >= e.nowMs && n <= maxCancels {
 			return

@@ -75,7 +75,6 @@ func (c *claims) remove(key string) {
 
 func (e *engine) keep(p *partition, en *rkcyv1.Entry) {
 	p.claims.put(en)
-	e.outBytes += proto.Size(en)
 	p.touched = true
 	p.state.set(entryKey(en.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: en}})
 }
@@ -156,29 +155,37 @@ func probed(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
 	return &rkcyv1.Response{TxnId: asker, OriginalTxnId: en.GetTxnId(), Signature: en.GetSignature()}
 }
 
-// outcome notes how a transaction ended, and answers who waits for it.
-func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) {
+// outcome notes how a transaction ended, and answers who waits for it. It returns false
+// if the batch has filled up first; the remaining waiters stay in the record.
+func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) bool {
 	en := p.claims.entries[o.GetKey()]
 	if en == nil || !bytes.Equal(en.GetTxnId(), o.GetResponse().GetTxnId()) {
-		return // forgotten already
+		return true // forgotten already
 	}
 	if was := en.GetOutcome(); was != nil && was.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck {
-		return // only a stuck saga ends twice; a read may run twice
+		return true // only a stuck saga ends twice; a read may run twice
 	}
 	done := proto.CloneOf(en)
 	done.Waiters, done.Outcome = nil, o.GetResponse()
-	for _, w := range en.GetWaiters() {
+	for i, w := range en.GetWaiters() {
+		if e.mustPause() {
+			rest := proto.CloneOf(en)
+			rest.Waiters = rest.GetWaiters()[i:]
+			e.keep(p, rest)
+			return false
+		}
 		e.reply(w.GetReplyTo(), repeated(done, w.GetTxnId()), nil)
 	}
 	switch {
 	case protocol.MayRunAgain(o.GetResponse().GetError()):
 		e.forget(p, o.GetKey())
-		return
+		return true
 	case proto.Size(done.GetOutcome()) > maxOutcomeBytes:
 		done.Outcome = &rkcyv1.Response{TxnId: en.GetTxnId(), Error: txn.Errorf(errcode.FailedPrecondition,
 			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
 	}
 	e.keep(p, done)
+	return true
 }
 
 // forgetClaims drops the entries whose window has passed. While a transaction

@@ -149,7 +149,7 @@ func TestInstanceLimitIsExact(t *testing.T) {
 	sized := func(n int) *list { return &list{Value: []byte("k0"), Paths: []string{strings.Repeat("x", n)}} }
 	around := proto.Size(sized(limit-100)) - (limit - 100)
 	for _, n := range []int{limit - 1, limit, limit + 1} {
-		after, failure := set.encode(sized(n-around), "k0", nil)
+		after, failure := set.encode(sized(n-around), "k0", nil, sizeLimits{defaultRecordBytes}.instance())
 		if fits := n <= limit; fits != (failure == nil) || fits && len(after) != n {
 			t.Errorf("%d bytes: %d, %v", n, len(after), failure)
 		}

@@ -163,6 +163,10 @@ func (e *engine) called(r *called) {
 	if e.parts[p.tp] != p || p.timers.byKey[w.stateKey()] != w || !w.underWay {
 		return
 	}
+	if e.mustPause() {
+		e.deferredCalls = append(e.deferredCalls, r)
+		return
+	}
 	w.underWay = false
 	if r.panicked != "" {
 		e.stats.Panics++
@@ -248,7 +252,7 @@ func (e *engine) refuseCall(p *partition, w *parked, err *txn.Error, result *rkc
 	e.endCall(p, w)
 	if (w.tried() || result != nil) && !protocol.Undoing(v) {
 		results := e.resultsFor(v)
-		if proto.Size(v)+proto.Size(result) > txnplan.MaxRecordBytes {
+		if proto.Size(v)+proto.Size(result) > e.cfg.limits.record {
 			result = nil
 		}
 		results[protocol.StepsOf(v)[0]] = &rkcyv1.StepResult{Value: result.GetValue(), Version: max(w.version, 1)}

@@ -1,8 +1,6 @@
 package processor
 
 import (
-	"strings"
-
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
@@ -39,7 +37,7 @@ func (e *engine) deadLetter(in *input, fate rkcyv1.Fate, reason string) {
 	e.cfg.logger.Warn("record quarantined", "topic", in.record.Topic, "partition", in.record.Partition,
 		"offset", in.record.Offset, "reason", reason)
 	e.report(in.part.concern.topics.Error, in.record.Key, &rkcyv1.Quarantined{
-		Topic: in.record.Topic, Partition: in.record.Partition, Offset: in.record.Offset, Reason: strings.ToValidUTF8(reason, "\uFFFD"),
+		Topic: in.record.Topic, Partition: in.record.Partition, Offset: in.record.Offset, Reason: reason,
 		Key: in.record.Key, Value: in.record.Value, TimeMs: e.nowMs, Fate: fate, RecordTimeMs: max(in.record.Time.UnixMilli(), 0),
 	})
 }
@@ -57,7 +55,7 @@ func (e *engine) quarantineStep(ctx concern.Context, v *rkcyv1.Visit, s *rkcyv1.
 	}
 	id := ctx.TxnID()
 	q := &rkcyv1.Quarantined{
-		Topic: topic, Partition: partition, Offset: p.at, Reason: strings.ToValidUTF8(reason, "\uFFFD"), TxnId: id[:],
+		Topic: topic, Partition: partition, Offset: p.at, Reason: reason, TxnId: id[:],
 		Key: []byte(ctx.Key()), TimeMs: e.nowMs,
 	}
 	// The caller refuses the visit, and asks the same.
@@ -71,7 +69,7 @@ func (e *engine) quarantineStep(ctx concern.Context, v *rkcyv1.Visit, s *rkcyv1.
 	default:
 		q.Fate, q.Txn = rkcyv1.Fate_FATE_REFUSED, v.GetTxn()
 	}
-	if proto.Size(q.GetTxn())+proto.Size(s) > txnplan.MaxRecordBytes {
+	if proto.Size(q.GetTxn())+proto.Size(s) > e.cfg.limits.record {
 		// The transaction has its payload.
 		s = &rkcyv1.Step{Concern: s.GetConcern(), Key: s.GetKey(), Command: s.GetCommand(), Access: s.GetAccess()}
 	}

@@ -117,9 +117,6 @@ type childUpdates struct {
 	bytes int
 }
 
-// maxUnwrittenBytes bounds the words that a partition keeps.
-const maxUnwrittenBytes = 4 << 20
-
 // learn makes a parent know what it was told. With all its children it can be large, so it
 // is not written each time: the word itself is a state record, until the parent is written
 // for another reason, or has been told as much as writing it takes.
@@ -129,7 +126,8 @@ func (e *engine) learn(p *partition, after *rkcyv1.Instance, r *rkcyv1.Related) 
 	if w := p.unwritten[key]; w != nil {
 		have = w.bytes - proto.Size(w.last[relatedKey(r)])
 	}
-	if e.cfg.wholeParents || have+n >= sizeAtMost(after) || p.unwrittenBytes+n > maxUnwrittenBytes {
+	due := e.cfg.wholeParents || have+n >= sizeAtMost(after) || p.unwrittenBytes+n > e.cfg.limits.record
+	if due && fits(after, e.cfg.limits.after()) { // a row from the database can have any size
 		e.store(p, after, &rkcyv1.Change{Key: key, After: after, EffectiveTimeMs: e.nowMs}, e.cut)
 		return
 	}
@@ -217,17 +215,17 @@ func (e *engine) withRelated(p *partition, of *rkcyv1.Instance, r *rkcyv1.Relate
 	}
 	after := &rkcyv1.Instance{Value: of.GetValue(), Version: of.GetVersion(), Related: children}
 	n := sizeAtMost(after)
-	if n > txnplan.MaxRecordBytes {
+	if n > e.cfg.limits.record {
 		n = proto.Size(after)
 	}
-	if n > txnplan.MaxRecordBytes && len(children) >= len(of.GetRelated()) {
+	if n > e.cfg.limits.record && len(children) >= len(of.GetRelated()) {
 		e.cfg.logger.Error("an instance has too many children to know of one more", "concern", r.GetConcern(), "child", r.GetChild().GetConcern(),
 			"bytes", n, "children", len(children))
 		e.report(p.concern.topics.Error, []byte(r.GetParent()), &rkcyv1.Quarantined{
 			Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.at, Key: []byte(r.GetParent()), TimeMs: e.nowMs,
 			Fate: rkcyv1.Fate_FATE_UNTOLD,
 			Reason: fmt.Sprintf("with what it knows of %d children %s %q has %d bytes; at most %d are allowed",
-				len(children), r.GetConcern(), r.GetParent(), n, txnplan.MaxRecordBytes),
+				len(children), r.GetConcern(), r.GetParent(), n, e.cfg.limits.record),
 			Value: e.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}}),
 		})
 		return of, false
@@ -283,6 +281,9 @@ func (e *engine) redeliver() {
 				continue
 			}
 			for _, key := range slices.Sorted(maps.Keys(p.undelivered[parent])) {
+				if e.mustPause() {
+					return
+				}
 				late := p.undelivered[parent][key]
 				p.told(parent, key)
 				e.related(p, late)

@@ -87,7 +87,7 @@ func (e *engine) passOn(p *partition, r kafka.Record) {
 	for _, out := range rerouted(r, to.concern, to.process, to.partitions) {
 		out.Writer, out.Number = r.Writer, r.Number
 		e.stats.PassedOn++
-		e.outBytes += len(out.Value)
+		e.count(&out)
 		e.out.messages = append(e.out.messages, out)
 	}
 }

@@ -106,10 +106,10 @@ func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 	if !out.wrote {
 		return out, nil
 	}
-	if n := sizeOfEvents(out.events); n > maxEventBytes {
-		return out, errTooLarge("list of published events", n, maxEventBytes)
+	if n := sizeOfEvents(out.events); n > e.cfg.limits.events() {
+		return out, errTooLarge("list of published events", n, e.cfg.limits.events())
 	}
-	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v)); err != nil {
+	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v), e.cfg.limits.instance()); err != nil {
 		return out, stepError(err, protocol.StepAt(v, steps[len(steps)-1]))
 	}
 	return out, nil
@@ -117,7 +117,7 @@ func (e *engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Ins
 
 // conclude checks the instance that a visit has made of base, and adds it to out with what follows from the change.
 // serialized, unless it is nil, has the instance already.
-func (s *commandSet) conclude(out *ran, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool) error {
+func (s *commandSet) conclude(out *ran, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
 	var decoded proto.Message
 	before := func() proto.Message { // most changes do not need it
 		if decoded == nil {
@@ -132,7 +132,7 @@ func (s *commandSet) conclude(out *ran, key string, base *rkcyv1.Instance, insta
 		serialized = nil
 	}
 	var failure *txn.Error
-	if out.after, failure = s.encode(instance, key, serialized); failure != nil {
+	if out.after, failure = s.encode(instance, key, serialized, limit); failure != nil {
 		return failure
 	}
 	// What a saga took away may come back.
@@ -186,9 +186,6 @@ func EventTopic(m protoreflect.MessageDescriptor) string {
 	return option.GetTopic()
 }
 
-// maxEventBytes bounds what the commands of a visit publish.
-const maxEventBytes = maxInstanceBytes
-
 // resultsFor returns where the steps of a visit put their results, behind those that there
 // are.
 func (e *engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
@@ -205,13 +202,6 @@ func (e *engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
 		}
 	}
 	return results
-}
-
-func sizeOfEvents(events []*rkcyv1.Event) (n int) {
-	for _, e := range events {
-		n += len(e.GetValue())
-	}
-	return n
 }
 
 // hasUnknown reports whether an instance, nil for none, has fields that only a newer program
@@ -247,12 +237,8 @@ func (s *commandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *
 	return m, nil
 }
 
-// maxInstanceBytes is the largest instance, without what it knows of its children. A
-// record has room for several, and for what surrounds them.
-const maxInstanceBytes = txnplan.MaxRecordBytes / 4
-
 // encode checks an instance and serializes it, unless after has it already. It returns nil if it is not to exist.
-func (s *commandSet) encode(instance proto.Message, key string, after []byte) ([]byte, *txn.Error) {
+func (s *commandSet) encode(instance proto.Message, key string, after []byte, limit int) ([]byte, *txn.Error) {
 	if instance == nil {
 		return nil, nil
 	}
@@ -266,8 +252,8 @@ func (s *commandSet) encode(instance proto.Message, key string, after []byte) ([
 	switch {
 	case err != nil:
 		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be serialized: %w", s.def.Name, key, err)
-	case len(after) > maxInstanceBytes:
-		return nil, errTooLarge(s.def.Name, len(after), maxInstanceBytes)
+	case len(after) > limit:
+		return nil, errTooLarge(s.def.Name, len(after), limit)
 	}
 	if err := txnplan.CheckText(instance, after); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", s.def.Name, key, err)

@@ -84,8 +84,7 @@ func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, Cut: e.cut}
 	}
 	for _, at := range t.Settle {
-		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() {
-			e.settleAt(p, marker())
+		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() && e.settleAt(p, marker()) {
 			continue
 		}
 		e.pass(at.GetTopic(), at.GetPartition(), v.GetTxn().GetId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: marker()}})
@@ -120,7 +119,7 @@ func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 	}
 	logged, err := wire.AppendResponse(e.spare(), r)
 	size := len(logged)
-	if raw != nil {
+	if raw != nil && size+len(raw) <= e.cfg.limits.message() {
 		logged = wire.AppendTxn(logged, raw)
 	}
 	logged = e.use(logged, err)
@@ -138,8 +137,7 @@ func (e *engine) tellHome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 		return
 	}
 	o := &rkcyv1.Outcome{Key: claim.GetKey(), Response: r}
-	if p := e.parts[tpOf(claim.GetHome())]; p != nil {
-		e.outcome(p, o)
+	if p := e.parts[tpOf(claim.GetHome())]; p != nil && e.outcome(p, o) {
 		return
 	}
 	e.pass(claim.GetHome().GetTopic(), claim.GetHome().GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{
@@ -148,12 +146,17 @@ func (e *engine) tellHome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 }
 
 // settleAt ends what an attempt of a transaction holds in a partition. Told a
-// second time, it finds nothing to do.
-func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) {
+// second time, it finds nothing to do. It returns false if the batch has filled up during a commit.
+// The remaining locks then stay until the marker is applied again.
+func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) (done bool) {
+	done = true
 	id, attempt, commit := txn.ID(m.GetTxnId()), m.GetAttempt(), m.GetCommit()
 	var keep []*hold
 	for _, h := range p.holds[id] {
-		if h.attempt != attempt {
+		if h.attempt == attempt && commit && e.mustPause() {
+			done = false
+		}
+		if h.attempt != attempt || !done {
 			keep = append(keep, h)
 			continue
 		}
@@ -171,11 +174,12 @@ func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) {
 		s.queue.Release(id)
 		e.woken = append(e.woken, wake{p, s})
 	}
-	if len(keep) == 0 {
-		delete(p.holds, id)
-	} else {
-		p.holds[id] = keep
+	delete(p.holds, id)
+	for _, h := range keep {
+		p.addHold(h)
+		h.total += h.bytes
 	}
+	return done
 }
 
 // lost ends the transaction of a visit that leads nowhere: a saga goes back.

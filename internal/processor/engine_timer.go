@@ -70,7 +70,6 @@ func (e *engine) wait(p *partition, v *rkcyv1.Visit, dueMs int64, stuck bool) *p
 	w := &parked{sequence: p.sequence, visit: v, key: key, timed: true, dueMs: dueMs, stuck: stuck, at: -1, cause: e.cause.again()}
 	p.timers.add(w)
 	p.recordTimed(w)
-	e.outBytes += proto.Size(v)
 	return w
 }
 
@@ -106,7 +105,7 @@ func canStartAgain(v *rkcyv1.Visit) bool { return isDelayed(v) && !hasEffects(v)
 
 // isBehind reports whether the partition has not read all that was sent to it before the takeover. Timers wait
 // for that, since one of these records may cancel them.
-func (p *partition) isBehind() bool { return p.next < p.backlog }
+func (p *partition) isBehind() bool { return p.next < p.backlog || len(p.deferred) > 0 }
 
 // startingAt returns the first visit of a delayed transaction with another start, Unix ms. The deadline
 // moves with it; the time that handlers see does not.

@@ -164,7 +164,6 @@ func (e *engine) park(p *partition, key string, r protocol.Request, w *parked) {
 	p.sequence++
 	w.sequence, w.cause = p.sequence, e.cause.again()
 	p.park(e.slot(p, key), r, w)
-	e.outBytes += int(w.bytes)
 	access := rkcyv1.Access_ACCESS_READ
 	if w.write {
 		access = rkcyv1.Access_ACCESS_WRITE
@@ -177,6 +176,10 @@ func (e *engine) park(p *partition, key string, r protocol.Request, w *parked) {
 // wake lets the parked requests of an instance go on whose turn has come.
 func (e *engine) wake(p *partition, s *slot) {
 	for p.slots[s.key] == s {
+		if e.mustPause() {
+			e.woken = append(e.woken, wake{p, s})
+			return
+		}
 		if s.queue.Ready() && p.instances[s.key] == nil && e.failed[instanceRef{p, s.key}] == nil {
 			// Right after a restore the instance may not be at hand. It is
 			// loaded before the next batch, which calls wake again.
@@ -281,6 +284,10 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 		case p.concern.commands.def.Before && base.GetVersion() > 0:
 			change.Before = append([]byte{}, base.GetValue()...)
 		}
+		if err := e.checkChange(change); err != nil {
+			e.refuse(p, v, err)
+			return
+		}
 	}
 	tell := slices.Concat(v.GetRelated(), did.related)
 	t, err := e.next(p, v, did.results, tell)
@@ -289,14 +296,16 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 		return
 	}
 	if t.Next != nil && !saga {
-		if n := p.heldBytes(id) + len(pending.GetValue()); n > maxHeldBytes {
-			e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
-				"the transaction changes %d MiB of instances that are committed together; at most %d MiB are allowed", n>>20, maxHeldBytes>>20).
-				With(errdetail.LimitBytes, strconv.Itoa(maxHeldBytes)))
+		if err := e.checkLocks(p, id, own, key, change); err != nil {
+			e.refuse(p, v, err)
 			return
 		}
 		e.prepare(p, v, key, write, pending, change)
 		e.forward(t.Next)
+		return
+	}
+	if err := e.checkRelated(tell); err != nil {
+		e.refuse(p, v, err)
 		return
 	}
 	// What this visit did is committed now, in a saga even if others follow.
@@ -333,11 +342,11 @@ func (e *engine) next(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResul
 		for _, r := range t.Response.GetResults() {
 			n += len(r.GetValue()) + 2*around
 		}
-		if n < txnplan.MaxRecordBytes/2 && t.Response.GetError() == nil {
+		if n < e.cfg.limits.record/2 && t.Response.GetError() == nil {
 			return t, nil
 		}
-		if n := proto.Size(t.Response); n > txnplan.MaxRecordBytes {
-			return t, errTooLarge("answer", n, txnplan.MaxRecordBytes)
+		if n := proto.Size(t.Response); n > e.cfg.limits.record {
+			return t, errTooLarge("answer", n, e.cfg.limits.record)
 		}
 		return t, nil
 	}
@@ -346,8 +355,8 @@ func (e *engine) next(p *partition, v *rkcyv1.Visit, results []*rkcyv1.StepResul
 	}
 	// The reason makes an undo larger than the visits before it, for which
 	// brokers have room; to refuse it would leave the saga stuck.
-	if n := e.sizeOfNext(v, t.Next); n > txnplan.MaxRecordBytes && !protocol.Undoing(v) {
-		return t, errTooLarge("transaction", n, txnplan.MaxRecordBytes)
+	if n := e.sizeOfNext(v, t.Next); n > e.cfg.limits.record && !protocol.Undoing(v) {
+		return t, errTooLarge("transaction", n, e.cfg.limits.record)
 	}
 	return t, nil
 }
@@ -410,7 +419,7 @@ func (e *engine) sizeOfNext(v, next *rkcyv1.Visit) int {
 			n += proto.Size(r) + around
 		}
 	}
-	if n == 0 || n > txnplan.MaxRecordBytes {
+	if n == 0 || n > e.cfg.limits.record {
 		n = proto.Size(next)
 	}
 	e.measured = measured{next, n}
@@ -422,20 +431,16 @@ func errTooLarge(what string, n, limit int) *txn.Error {
 		With(errdetail.LimitBytes, strconv.Itoa(limit))
 }
 
-// maxHeldBytes bounds what a transaction changes in one partition: a commit is one record.
-const maxHeldBytes = 32 << 20
-
 // prepare records what a transaction holds here.
 func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, pending *rkcyv1.Instance, change *rkcyv1.Change) {
 	id := txn.ID(v.GetTxn().GetId())
 	age := protocol.AgeOf(v.GetTxn())
-	total := p.heldBytes(id) + len(pending.GetValue())
 	h := p.holdOf(id, key)
 	if h == nil {
 		h = &hold{id: id, attempt: v.GetAttempt(), visit: v.GetVisit(), age: age, key: key, fresh: true}
-		p.holds[id], p.fresh = append(p.holds[id], h), append(p.fresh, h)
+		p.addHold(h)
+		p.fresh = append(p.fresh, h)
 	}
-	p.holds[id][len(p.holds[id])-1].total = total
 	h.write = h.write || write
 	if write {
 		h.pending, h.change = pending, change
@@ -446,8 +451,10 @@ func (e *engine) prepare(p *partition, v *rkcyv1.Visit, key string, write bool, 
 
 // recordHold writes a hold to the state topic.
 func (e *engine) recordHold(p *partition, h *hold) {
-	e.outBytes += len(h.pending.GetValue())
-	if p.touched = true; !h.fresh {
+	p.touched = true
+	if growth := e.resize(p, h); h.fresh {
+		e.outBytes += max(growth, 0)
+	} else {
 		p.saveHold(h)
 	}
 }
@@ -493,6 +500,12 @@ func (e *engine) forward(v *rkcyv1.Visit) {
 		next := localVisit{part: p, visit: v, from: e.from}
 		if e.measured.visit == v {
 			next.bytes = e.measured.bytes
+		}
+		if len(e.local) > 0 { // the first one is part of the current step
+			if next.reserved = next.bytes; next.reserved == 0 {
+				next.reserved = proto.Size(v)
+			}
+			e.localBytes += next.reserved
 		}
 		e.local = append(e.local, next)
 		return

@@ -168,7 +168,12 @@ func (e *engine) keepOthers(p *partition, h *hold) {
 		p.outdated[h.key] = true
 		return
 	}
-	if pending := p.concern.commands.adopt(h.pending, en.instance); pending != h.pending {
+	switch pending := p.concern.commands.adopt(h.pending, en.instance); {
+	case pending == h.pending:
+	case len(pending.GetValue()) > e.cfg.limits.instance():
+		// The commit cannot be rejected any more. The database keeps those columns anyway.
+		p.outdated[h.key] = true
+	default:
 		h.pending, h.change = pending, proto.CloneOf(h.change)
 		h.change.After = pending
 	}

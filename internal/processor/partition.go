@@ -51,6 +51,8 @@ type partition struct {
 	timers  timers
 	claims  claims
 	cancels cancels
+	// deferred holds the messages that a full batch has left, in order.
+	deferred []*deferredInput
 	// undelivered is what parents could not be told, by parent and key of its state
 	// record.
 	undelivered map[string]map[string]*rkcyv1.Related
@@ -100,8 +102,8 @@ type hold struct {
 	write   bool
 	pending *rkcyv1.Instance // nil for a shared hold
 	change  *rkcyv1.Change   // what a commit will write; nil for a shared hold
-	// total is the size of what the transaction has prepared here up to this hold, bytes.
-	total int
+	// bytes is the size of the lock. In the last lock of a transaction, total is the sum over all of them.
+	bytes, total int
 	// fresh: it began in the batch being built and has no state record yet. Most end there, too.
 	fresh bool
 }

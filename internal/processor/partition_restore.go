@@ -130,6 +130,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
+	case *rkcyv1.StateRecord_Deferred:
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
 	default:
@@ -223,7 +224,8 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 				EffectiveTimeMs: k.Hold.GetEffectiveTimeMs(), Before: k.Hold.Before, Events: k.Hold.GetEvents(),
 			}
 		}
-		p.holds[id] = append(p.holds[id], h)
+		p.addHold(h)
+		e.resize(p, h)
 		e.slot(p, h.key).queue.Grant(protocol.Request{Age: h.age, Write: h.write})
 		if h.write {
 			p.mirror.hold(h.key, id)
@@ -242,6 +244,8 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 		r.cancels = append(r.cancels, k.Cancel)
 	case *rkcyv1.StateRecord_Received:
 		p.inbound.restore(k.Received)
+	case *rkcyv1.StateRecord_Deferred:
+		e.restoreDeferred(p, k.Deferred)
 	case *rkcyv1.StateRecord_Related:
 		e.restoreRelated(p, k.Related)
 	case *rkcyv1.StateRecord_Cut:

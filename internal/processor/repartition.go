@@ -218,6 +218,7 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	var n Moved
 	seq, cut := uint64(0), uint64(0)
 	var waiting []*rkcyv1.Parked
+	var deferred []kafka.Record
 	var ghosts = map[*rkcyv1.Parked]string{}
 	put := func(partition int32, key string, record *rkcyv1.StateRecord) error {
 		value, err := proto.Marshal(record)
@@ -251,6 +252,8 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 				err = put(m.partition(k.Related.GetParent()), key, record)
 			case *rkcyv1.StateRecord_Received:
 				p.state.p.inbound.restore(k.Received)
+			case *rkcyv1.StateRecord_Deferred: // the keys are in order
+				deferred = append(deferred, kafka.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, record) // the transaction may come anywhere
 			case *rkcyv1.StateRecord_Cut:
@@ -290,6 +293,14 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	// A request can still arrive at an old topic, from where it is forwarded to any new partition.
 	requests, counts := newInbound(), make([]uint64, m.move.Partitions)
 	self := writerid.Partition(m.move.To.Process, -1)
+	for _, r := range deferred { // they precede the unread records
+		for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
+			counts[moved.Partition]++
+			moved.Writer, moved.Number = self, counts[moved.Partition]
+			n.Process++
+			out = append(out, moved)
+		}
+	}
 	for i := range m.parts {
 		in := m.parts[i].state.p.inbound
 		for _, r := range m.parts[i].process {

@@ -403,6 +403,7 @@ func TestSimulationFinds(t *testing.T) {
 		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
 		"calls of who is gone":                 func(s *sim) { s.forgetful = true },
 		"snapshots without a mark":             func(s *sim) { s.plain, s.snapshotMarkOff = true, true },
+		"commits that are too large":           func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

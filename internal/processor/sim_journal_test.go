@@ -59,6 +59,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 	}
 	if !b.isEmpty() {
 		value := b.marshal(nil)
+		s.checkSizes(b, value)
 		counts, at := s.counts(w.journal, w.writer), int64(len(s.journals[w.journal]))
 		s.journals[w.journal] = append(s.journals[w.journal], journaled{'r', w.writer, value})
 		if counts {

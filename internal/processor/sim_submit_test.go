@@ -30,7 +30,7 @@ func (s *sim) submit() {
 		if s.rng.IntN(6) == 0 {
 			x.print += "'"
 		}
-	} else {
+	} else if !s.inventBulk(x) {
 		s.invent(x)
 	}
 	s.send(x)

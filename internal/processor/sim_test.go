@@ -169,6 +169,7 @@ type sim struct {
 
 	env simEnvironment
 
+	sizes    simSizes
 	provider simProvider
 	strays   []*outsideCall // of workers that are gone
 
@@ -369,6 +370,7 @@ func (s *sim) newEngine() *engine {
 		overlay = int64(s.rng.IntN(6000))
 	}
 	return newEngine(engineConfig{
+		limits: s.sizes.limits, sizesOff: s.sizes.off,
 		served: s.served, retired: s.moving.retired, responseTopic: "response", router: s, cacheBytes: int64(s.rng.IntN(4000)), overlayBytes: overlay,
 		stateRecords: s.stateRecords, logger: slog.New(slog.DiscardHandler), holdsOff: s.holdsOff, overtakingOff: s.overtakingOff, cutsOff: s.cutsOff,
 		claimWindowMs: s.claimWindow.Milliseconds(),
@@ -411,8 +413,12 @@ func (s *sim) remember(r kafka.Record) {
 	s.unmarshal(r.Value, c)
 	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	s.feed[tp] = append(s.feed[tp], c)
+	if c.GetTxnId() == nil { // a relation update
+		return
+	}
 	s.checkPosition(r, c)
 	at := concern + "/" + c.GetKey()
+	s.checkExtras(at, c)
 	st := state{by: txn.ID(c.GetTxnId())}
 	if c.GetAfter().GetVersion() > 0 {
 		st.is = &list{}
@@ -575,13 +581,17 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 	}
 	e.begin(s.now.Add(w.skew), nil)
 	s.call(w, calm)
+	last := map[*partition]int64{}
 	for _, in := range inputs {
+		if s.stopsAt(e, in, last) {
+			continue
+		}
 		s.dropNumbers(e, in)
 		if s.entriesOff {
 			clear(in.part.claims.entries)
 		}
 		if !calm && s.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
-			e.outBytes = max(e.outBytes, fullBytes-s.rng.IntN(200))
+			e.outBytes = max(e.outBytes, e.cfg.limits.full()-s.rng.IntN(200))
 		}
 		e.process(in)
 		if in.submission != nil && !in.declined {

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 
+	"google.golang.org/protobuf/proto"
+
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -16,6 +18,8 @@ type stateLog struct {
 	journaled, saved map[string]bool
 	dirty            keySet // since the last batch
 	unsaved          keySet // since the last checkpoint
+	// batchBytes is the size of the batch being built, to which set adds. It is nil during a restore.
+	batchBytes *int
 
 	// records counts those of the state topic since the last snapshot; end is behind the last.
 	records int
@@ -49,6 +53,14 @@ func newStateLog() *stateLog {
 }
 
 func (s *stateLog) set(key string, record *rkcyv1.StateRecord) {
+	if s.batchBytes != nil {
+		size := proto.Size(record)
+		if s.dirty.has[key] { // the batch has only the last record of a key
+			*s.batchBytes += max(size-proto.Size(s.live[key]), 0)
+		} else {
+			*s.batchBytes += size + len(key) + recordOverhead
+		}
+	}
 	if record == nil {
 		delete(s.live, key)
 	} else {

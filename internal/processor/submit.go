@@ -112,8 +112,9 @@ func (e *engine) overtakes(in *input) bool {
 // hop sends a record that came directly through the log.
 func (e *engine) hop(in *input) {
 	e.stats.Hops++
-	m := e.record(in.record.Topic, in.record.Partition, in.record.Key, in.record.Value)
-	m.Headers, m.Packs = in.record.Headers, true
+	r := &in.record
+	m := kafka.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Packs: true}
+	e.count(&m)
 	e.out.messages = append(e.out.messages, m)
 }
 

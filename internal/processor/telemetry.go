@@ -219,6 +219,8 @@ type Stats struct {
 	PassedOn uint64
 	// Expired counts transactions whose deadline passed while they were parked.
 	Expired uint64
+	// Deferred counts messages that a full batch left for the next one.
+	Deferred uint64
 	// Loaded counts instances read from the database, Evicted those that made
 	// room.
 	Loaded, Evicted uint64
@@ -243,7 +245,7 @@ func (s Stats) Add(o Stats) Stats {
 		PassedOn: s.PassedOn + o.PassedOn, Early: s.Early + o.Early,
 		Shed: s.Shed + o.Shed, Quarantined: s.Quarantined + o.Quarantined, Panics: s.Panics + o.Panics,
 		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats,
-		Expired: s.Expired + o.Expired, Loaded: s.Loaded + o.Loaded,
+		Deferred: s.Deferred + o.Deferred, Expired: s.Expired + o.Expired, Loaded: s.Loaded + o.Loaded,
 		Evicted: s.Evicted + o.Evicted, CacheHits: s.CacheHits + o.CacheHits, CacheMisses: s.CacheMisses + o.CacheMisses, Ended: ended,
 	}
 }

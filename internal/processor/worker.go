@@ -28,7 +28,7 @@ const (
 	// bulkLinger is long enough to give the library all that a round has for a partition.
 	bulkLinger = 3 * time.Millisecond
 	// maxCommitBytes is the largest record of a journal.
-	maxCommitBytes = 64 << 20
+	maxCommitBytes = 16 * defaultRecordBytes // sizeLimits.commit
 )
 
 // finishWait is how long a worker that is told to stop works on the batch in
@@ -225,7 +225,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	if !full && !w.poller.busy && len(w.inputs) == 0 {
 		w.poller.ask(w.cfg.BatchMax - w.built)
 	}
-	if !full && len(w.inputs)+len(w.engine.woken) > 0 { // the last batch was full
+	if !full && (len(w.inputs) > 0 || w.engine.hasDeferred()) { // the last batch was full
 		w.process(nil, nil)
 	} else if err := w.await(tick, full); err != nil {
 		return err

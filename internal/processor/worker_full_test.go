@@ -8,7 +8,7 @@ import (
 
 // A batch takes in so many records, and so many bytes.
 func TestBatchIsFull(t *testing.T) {
-	w := &worker{cfg: Config{BatchMax: 100}, engine: &engine{}}
+	w := &worker{cfg: Config{BatchMax: 100}, engine: newEngine(engineConfig{})}
 	for _, c := range []struct {
 		records, bytes int
 		full           bool
@@ -59,7 +59,7 @@ func TestFullBatchKeepsSecondVisit(t *testing.T) {
 		s := x.send(0, "alpha/k0 "+first, "beta/k0 Append <0", "alpha/k0 Append <1")
 		x.work("alpha")
 		x.work("beta")
-		x.engines["alpha"].engine.outBytes = fullBytes
+		x.engines["alpha"].engine.outBytes = defaultRecordBytes - 1
 		x.work("alpha")
 		x.takeOver("alpha")
 		x.rest()

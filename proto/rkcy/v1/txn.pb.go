@@ -3254,6 +3254,7 @@ type StateRecord struct {
 	//	*StateRecord_Received
 	//	*StateRecord_Snapshot
 	//	*StateRecord_Cut
+	//	*StateRecord_Deferred
 	Kind          isStateRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3368,6 +3369,15 @@ func (x *StateRecord) GetCut() *Cut {
 	return nil
 }
 
+func (x *StateRecord) GetDeferred() *Deferred {
+	if x != nil {
+		if x, ok := x.Kind.(*StateRecord_Deferred); ok {
+			return x.Deferred
+		}
+	}
+	return nil
+}
+
 type isStateRecord_Kind interface {
 	isStateRecord_Kind()
 }
@@ -3405,6 +3415,10 @@ type StateRecord_Cut struct {
 	Cut *Cut `protobuf:"bytes,8,opt,name=cut,proto3,oneof"`
 }
 
+type StateRecord_Deferred struct {
+	Deferred *Deferred `protobuf:"bytes,14,opt,name=deferred,proto3,oneof"`
+}
+
 func (*StateRecord_Hold) isStateRecord_Kind() {}
 
 func (*StateRecord_Parked) isStateRecord_Kind() {}
@@ -3420,6 +3434,8 @@ func (*StateRecord_Received) isStateRecord_Kind() {}
 func (*StateRecord_Snapshot) isStateRecord_Kind() {}
 
 func (*StateRecord_Cut) isStateRecord_Kind() {}
+
+func (*StateRecord_Deferred) isStateRecord_Kind() {}
 
 // Cut is the last one that the partition's worker knew, see AskPosition.
 type Cut struct {
@@ -3466,6 +3482,77 @@ func (x *Cut) GetNumber() uint64 {
 	return 0
 }
 
+// Deferred is a message that a partition has accepted in a full batch, and applies in the next one.
+type Deferred struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Order of arrival within the partition.
+	Sequence uint64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	// Offset, key and value of the message in the process topic. It is never a visit.
+	Offset        int64  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	Key           []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	Value         []byte `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Deferred) Reset() {
+	*x = Deferred{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deferred) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deferred) ProtoMessage() {}
+
+func (x *Deferred) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
+func (*Deferred) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *Deferred) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *Deferred) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *Deferred) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Deferred) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
 // Response is the value of a record on the response topic.
 type Response struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3498,7 +3585,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3510,7 +3597,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3523,7 +3610,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -3644,7 +3731,7 @@ type Quarantined struct {
 
 func (x *Quarantined) Reset() {
 	*x = Quarantined{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3656,7 +3743,7 @@ func (x *Quarantined) String() string {
 func (*Quarantined) ProtoMessage() {}
 
 func (x *Quarantined) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3669,7 +3756,7 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
 func (*Quarantined) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Quarantined) GetTopic() string {
@@ -3782,7 +3869,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3794,7 +3881,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3807,7 +3894,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -3865,7 +3952,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +3964,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +3977,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -3916,7 +4003,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3928,7 +4015,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3941,7 +4028,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4179,7 +4266,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tsignature\x18\f \x01(\fR\tsignature\"L\n" +
 	"\x06Waiter\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xea\x02\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x9b\x03\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04hold\x18\x01 \x01(\v2\r.rkcy.v1.HoldH\x00R\x04hold\x12)\n" +
 	"\x06parked\x18\x02 \x01(\v2\x0f.rkcy.v1.ParkedH\x00R\x06parked\x12&\n" +
@@ -4188,10 +4275,16 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12/\n" +
 	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
 	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12 \n" +
-	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cutB\x06\n" +
+	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cut\x12/\n" +
+	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferredB\x06\n" +
 	"\x04kind\"\x1d\n" +
 	"\x03Cut\x12\x16\n" +
-	"\x06number\x18\x01 \x01(\x04R\x06number\"\x93\x03\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\"f\n" +
+	"\bDeferred\x12\x1a\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\x93\x03\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -4280,7 +4373,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4326,17 +4419,18 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Waiter)(nil),             // 41: rkcy.v1.Waiter
 	(*StateRecord)(nil),        // 42: rkcy.v1.StateRecord
 	(*Cut)(nil),                // 43: rkcy.v1.Cut
-	(*Response)(nil),           // 44: rkcy.v1.Response
-	(*Quarantined)(nil),        // 45: rkcy.v1.Quarantined
-	(*Redrive)(nil),            // 46: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 47: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 48: rkcy.v1.Empty
-	nil,                        // 49: rkcy.v1.Error.DetailsEntry
-	nil,                        // 50: rkcy.v1.Transaction.HeadersEntry
+	(*Deferred)(nil),           // 44: rkcy.v1.Deferred
+	(*Response)(nil),           // 45: rkcy.v1.Response
+	(*Quarantined)(nil),        // 46: rkcy.v1.Quarantined
+	(*Redrive)(nil),            // 47: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 48: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 49: rkcy.v1.Empty
+	nil,                        // 50: rkcy.v1.Error.DetailsEntry
+	nil,                        // 51: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	49, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	50, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4346,7 +4440,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	50, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	51, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4354,7 +4448,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	44, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	45, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4381,7 +4475,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
 	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
 	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	44, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
+	45, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
 	41, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
 	11, // 48: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
 	36, // 49: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
@@ -4392,17 +4486,18 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	32, // 54: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
 	31, // 55: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
 	43, // 56: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
-	5,  // 57: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 58: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 59: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 60: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 61: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	46, // 62: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
-	63, // [63:63] is the sub-list for method output_type
-	63, // [63:63] is the sub-list for method input_type
-	63, // [63:63] is the sub-list for extension type_name
-	63, // [63:63] is the sub-list for extension extendee
-	0,  // [0:63] is the sub-list for field type_name
+	44, // 57: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	5,  // 58: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 59: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 60: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 61: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
+	12, // 62: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
+	47, // 63: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	64, // [64:64] is the sub-list for method output_type
+	64, // [64:64] is the sub-list for method input_type
+	64, // [64:64] is the sub-list for extension type_name
+	64, // [64:64] is the sub-list for extension extendee
+	0,  // [0:64] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -4434,6 +4529,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*StateRecord_Received)(nil),
 		(*StateRecord_Snapshot)(nil),
 		(*StateRecord_Cut)(nil),
+		(*StateRecord_Deferred)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4441,7 +4537,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   46,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
