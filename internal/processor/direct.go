@@ -197,6 +197,38 @@ func unread(logger *slog.Logger, concern string, instances int, err error) error
 	return told
 }
 
+// loadErrors says which keys of a Load have failed: all of them, or those of unreadable rows.
+type loadErrors struct {
+	all  error
+	rows map[string]error
+}
+
+// newLoadErrors interprets and logs the result of loading n keys, see Loader.
+func newLoadErrors(logger *slog.Logger, concern string, n int, found map[string]*rkcyv1.Instance, err error) loadErrors {
+	if err == nil {
+		return loadErrors{}
+	}
+	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a list at the top counts
+	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
+		return loadErrors{all: unread(logger, concern, n, err)}
+	}
+	out := loadErrors{rows: map[string]error{}}
+	for _, err := range joined.Unwrap() {
+		out.rows[keyOf(err)] = unread(logger, concern, 1, err)
+	}
+	return out
+}
+
+func keyOf(err error) string { return txn.AsError(err).Details[errdetail.Key] }
+
+// of returns the error for a key, or nil if it was loaded.
+func (e loadErrors) of(key string) error {
+	if e.all != nil {
+		return e.all
+	}
+	return e.rows[key]
+}
+
 type miss struct {
 	i       int
 	key     string
@@ -216,11 +248,9 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	defer cancel()
 	slices.Sort(keys)
 	loaded, err := p.cfg.Loader.Load(ctx, concern, slices.Compact(keys))
-	if err != nil {
-		err = unread(p.cfg.Logger, concern, len(keys), err)
-	}
+	failed := newLoadErrors(p.cfg.Logger, concern, len(keys), loaded, err)
 	for _, m := range misses {
-		if err != nil {
+		if err := failed.of(m.key); err != nil {
 			found[m.i].Err = err
 			continue
 		}

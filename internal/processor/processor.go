@@ -25,6 +25,8 @@ type Loader interface {
 	// Load returns the instances that exist. An error refuses the
 	// transactions that need them; it should come within a bounded time and
 	// be a *txn.Error, errcode.Unavailable while the database is away.
+	// If only some rows are unreadable, Load returns the other instances and the
+	// errors.Join of one *txn.Error per row, each with the detail errdetail.Key.
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 }
 

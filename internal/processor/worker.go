@@ -495,11 +495,9 @@ func (w *worker) load(inputs []*input) {
 		ctx, cancel := context.WithTimeout(w.base, w.cfg.LoadTimeout)
 		found, err := w.cfg.Loader.Load(ctx, c.commands.def.Name, slices.Sorted(maps.Keys(keys)))
 		cancel()
-		if err != nil {
-			err = unread(w.cfg.Logger, c.commands.def.Name, len(keys), err)
-		}
+		failed := newLoadErrors(w.cfg.Logger, c.commands.def.Name, len(keys), found, err)
 		for key, p := range keys {
-			if err != nil {
+			if err := failed.of(key); err != nil {
 				w.engine.unavailable(p, key, err)
 			} else {
 				w.engine.loaded(p, key, found[key])

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -23,7 +24,8 @@ import (
 // Load returns the instances that exist, of one Concern, with one read. It ends
 // within LoadTimeout. Errors are *txn.Error: errcode.Unavailable while the database
 // is away, errcode.Unimplemented for a Concern without a mapping, errcode.Internal if
-// tables or rows are not what the mapping needs.
+// tables or rows are not what the mapping needs. If only some rows are unreadable, it returns the
+// other instances and the errors.Join of one error per row, each with the detail errdetail.Key.
 func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	tbl := t.tables[concern]
 	if tbl == nil {
@@ -44,16 +46,16 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	hurried := ok && time.Until(until) < t.cfg.LoadTimeout/2
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.LoadTimeout)
 	defer cancel()
-	found, err := t.read(ctx, tbl, ask)
+	found, unreadable, err := t.read(ctx, tbl, ask)
 	if err != nil && ctx.Err() == nil && again(err) {
 		// A connection from before a restart of the database, or a statement
 		// from before a migration. A new one will do, if the database is back.
 		t.pool.Reset()
-		found, err = t.read(ctx, tbl, ask)
+		found, unreadable, err = t.read(ctx, tbl, ask)
 	}
 	if err == nil {
 		t.breaker.leave(answered)
-		return found, nil
+		return found, errors.Join(unreadable...)
 	}
 	if e, ok := errors.AsType[*txn.Error](err); ok { // of a row that was read
 		t.breaker.leave(answered)
@@ -116,24 +118,35 @@ type loaded struct {
 
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
 
-func (t *Target) read(ctx context.Context, tbl *table, keys []string) (map[string]*rkcyv1.Instance, error) {
+// scanError says that the driver could not decode a row. That ends the query, and does not identify the row.
+type scanError struct{ error }
+
+func (e scanError) Unwrap() error { return e.error }
+
+// read returns the readable instances, and an error for each unreadable one.
+func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	if err := t.completeValues(ctx, tbl); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	found := map[string]*loaded{}
 	parked, err := t.readTables(ctx, tbl, keys, found)
-	if err != nil {
-		return nil, err
+	if _, ok := errors.AsType[scanError](err); ok {
+		return t.bisect(ctx, tbl, keys, err)
 	}
-	out := make(map[string]*rkcyv1.Instance, len(found))
+	if err != nil {
+		return nil, nil, err
+	}
+	out = make(map[string]*rkcyv1.Instance, len(found))
 	shared, _ := tbl.mapping.Shared()
 	for key, instance := range parked {
-		if l := found[key]; shared && l != nil && instance.GetVersion() > 0 {
+		l := found[key]
+		delete(found, key)
+		if shared && l != nil && instance.GetVersion() > 0 {
 			if instance, err = tbl.current(instance, l.rows.Values); err != nil {
-				return nil, err
+				unreadable = append(unreadable, tbl.errUnreadable(key, err))
+				continue
 			}
 		}
-		delete(found, key)
 		if instance.GetVersion() > 0 {
 			out[key] = instance
 		}
@@ -141,11 +154,34 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (map[strin
 	for key, l := range found {
 		instance, err := tbl.decode(key, l)
 		if err != nil {
-			return nil, err
+			unreadable = append(unreadable, err)
+			continue
 		}
 		out[key] = instance
 	}
-	return out, nil
+	return out, unreadable, nil
+}
+
+// bisect is read for keys of which at least one causes the scanError cause.
+func (t *Target) bisect(ctx context.Context, tbl *table, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+	out = map[string]*rkcyv1.Instance{}
+	if len(keys) == 1 {
+		return out, []error{tbl.errUnreadable(keys[0], cause)}, nil
+	}
+	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
+		found, more, err := t.read(ctx, tbl, half)
+		if err != nil {
+			return nil, nil, err
+		}
+		maps.Copy(out, found)
+		unreadable = append(unreadable, more...)
+	}
+	return out, unreadable, nil
+}
+
+func (t *table) errUnreadable(key string, err error) error {
+	return txn.Errorf(errcode.Internal, "the row of %s %q in table %s cannot be read: %w", t.mapping.Concern, key, t.mapping.Table, err).
+		With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
 }
 
 // readTables reads what is parked, and rows, with one trip. Those of several tables are
@@ -230,7 +266,7 @@ func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {
 	for rows.Next() {
 		values, err := rows.Values()
 		if err != nil {
-			return err
+			return scanError{err}
 		}
 		found[t.mapping.KeyOf(values)] = &loaded{rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.children))}, platform: values[n:]}
 	}
@@ -243,7 +279,7 @@ func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int
 	for rows.Next() {
 		values, err := rows.Values()
 		if err != nil {
-			return err
+			return scanError{err}
 		}
 		key, _ := values[t.key].(string)
 		if l := found[key]; l != nil {
@@ -254,10 +290,7 @@ func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int
 }
 
 func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
-	fail := func(err error) error {
-		return txn.Errorf(errcode.Internal, "row of %s in table %s cannot be read: %w", t.mapping.Concern, t.mapping.Table, err).
-			With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
-	}
+	fail := func(err error) error { return t.errUnreadable(key, err) }
 	version, ok := l.platform[0].(int64)
 	if !ok || version < 1 {
 		return nil, fail(fmt.Errorf("%v is not a version", l.platform[0]))

@@ -64,7 +64,7 @@ func collectParked(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	_, err := pgx.ForEachRow(rows, []any{&key, &raw}, func() error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(raw, c); err != nil {
-			return fmt.Errorf("parked change of %q: %w", key, err)
+			return scanError{fmt.Errorf("parked change of %q: %w", key, err)}
 		}
 		if out == nil {
 			out = map[string]*rkcyv1.Instance{}

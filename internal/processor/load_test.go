@@ -1,0 +1,83 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// damagedDatabase has no rows but the unreadable ones whose keys begin with "bad".
+type damagedDatabase struct {
+	emptyDatabase
+	// mixed is set once a Load has asked for both kinds of keys.
+	mixed *atomic.Bool
+}
+
+func (d damagedDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	var errs []error
+	for _, key := range keys {
+		if strings.HasPrefix(key, "bad") {
+			errs = append(errs, txn.Errorf(errcode.Internal, "row %q cannot be read", key).With(errdetail.Key, key))
+		}
+	}
+	if len(errs) > 0 && len(errs) < len(keys) {
+		d.mixed.Store(true)
+	}
+	return map[string]*rkcyv1.Instance{}, errors.Join(errs...)
+}
+
+func TestUnreadableRowFailsOnlyItsKey(t *testing.T) {
+	r := newRig(t, 1)
+	cfg, mixed := r.config(0), &atomic.Bool{}
+	cfg.Loader = damagedDatabase{mixed: mixed}
+	p, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	done := make(chan error, 1)
+	go func() { done <- p.Run(ctx) }()
+	defer func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	}()
+	check := func(key string, err error) {
+		switch bad := strings.HasPrefix(key, "bad"); {
+		case bad && (txn.CodeOf(err) != errcode.Internal || txn.AsError(err).Details[errdetail.Key] != key),
+			!bad && err != nil && txn.CodeOf(err) != errcode.NotFound:
+			t.Errorf("%s: %v", key, err)
+		}
+	}
+	for round := 0; !mixed.Load() && !t.Failed(); round++ {
+		var wg sync.WaitGroup
+		for i := range 20 {
+			wg.Go(func() {
+				key := fmt.Sprint([]string{"bad", "good"}[i%2], round, ".", i)
+				_, err := txn.Do(ctx, r.client, listStep(txn.CommandRead, key))
+				check(key, err)
+			})
+		}
+		wg.Wait()
+	}
+	keys := []string{"bad", "good"}
+	found, err := p.Read(ctx, Read{Concern: "list", Keys: slices.Clone(keys)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, key := range keys {
+		check(key, found[i].Err)
+	}
+}
