@@ -167,14 +167,14 @@ func (s *Service) watermark(ctx context.Context, concern, key string) (int64, er
 	defer admin.Close()
 	names := s.Router.Names()
 	tp := kafka.TopicPartition{Topic: names.StorageTopic(concern), Partition: kafka.PartitionFor([]byte(key), s.Router.Partitions(concern))}
-	offsets, err := admin.GroupOffsets(ctx, names.StorageGroup(concern, s.Databases[at].Target), []kafka.TopicPartition{tp})
+	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, s.Databases[at].Target), []kafka.TopicPartition{tp})
 	if err != nil {
 		return 0, unavailable(err)
 	}
-	if offsets[tp] < 0 {
+	if !positions[tp].IsGenuine() {
 		return kafka.OffsetBeginning, nil
 	}
-	return offsets[tp], nil
+	return positions[tp].Offset, nil
 }
 
 // differences says in what a row differs from the committed state.

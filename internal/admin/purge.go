@@ -124,15 +124,15 @@ func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) 
 		return nil, err
 	}
 	out := make([]*adminv1.Purged, 0, len(tps))
-	var read map[kafka.TopicPartition]int64
+	var read map[kafka.TopicPartition]kafka.Position
 	if t.group != "" {
-		if read, err = admin.GroupOffsets(ctx, t.group, tps); err != nil {
+		if read, err = admin.GroupPositions(ctx, t.group, tps); err != nil {
 			return nil, err
 		}
 	}
 	for _, tp := range tps {
 		f := &adminv1.Purged{Topic: tp.Topic, Partition: tp.Partition, From: from[tp], To: to[tp]}
-		if position := max(read[tp], f.From); t.group != "" && position < f.To {
+		if position := max(read[tp].Done(), f.From); t.group != "" && position < f.To {
 			f.To = position
 			f.Kept = fmt.Sprintf("what lies behind offset %d was not processed yet", f.To)
 		}

@@ -338,6 +338,12 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		e.What, e.Text = "received", fmt.Sprintf("the sequence numbers accepted from writer %016x", k.Received.GetWriter())
 	case *rkcyv1.StateRecord_Snapshot:
 		e.What, e.Text = "snapshot", fmt.Sprintf("all that is live follows: %d records", k.Snapshot.GetRecords())
+	case *rkcyv1.StateRecord_Checkpoint:
+		c := k.Checkpoint
+		e.What, e.Text = "checkpoint", fmt.Sprintf("epoch %d, next offset %d, change %d", c.GetEpoch(), c.GetNext(), c.GetChanges())
+		if c.GetWriter() != 0 {
+			e.Text += fmt.Sprintf(", journal %s[%d]@%d", c.GetJournalTopic(), c.GetJournalPartition(), c.GetJournalOffset())
+		}
 	case *rkcyv1.StateRecord_Cut:
 		e.What, e.Text = "cut", fmt.Sprintf("snapshots have what was decided before cut %d", k.Cut.GetNumber())
 	case *rkcyv1.StateRecord_Deferred:

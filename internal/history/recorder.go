@@ -119,10 +119,10 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 		}
 		r.take(records)
 	}
-	read, offsets := map[int32]span{}, map[kafka.TopicPartition]int64{}
+	read, offsets := map[int32]span{}, map[kafka.TopicPartition]kafka.Position{}
 	for partition, s := range r.read {
 		if s.next != s.from {
-			read[partition], offsets[kafka.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, s.next
+			read[partition], offsets[kafka.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, kafka.Position{Offset: s.next, Note: "recorded"}
 		}
 	}
 	if len(read) == 0 {
@@ -139,7 +139,7 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	clear(r.list)
 	r.list, r.bytes = r.list[:0], 0
 	// The table says where to go on; by these offsets records are deleted, and people see how far it is.
-	if err := group.CommitOffsets(offsets); err != nil {
+	if err := group.Commit(offsets); err != nil {
 		r.cfg.Logger.Debug("the offsets of the history are not committed", "error", err)
 	}
 	return nil

@@ -118,8 +118,25 @@ func (w Watermark) Position() Position {
 	return Position{Offset: w.Next, Note: strconv.FormatUint(w.Number, 10)}
 }
 
-// Watermark returns the watermark that a group has committed; the zero value if none.
+// IsGenuine reports whether a member of the group committed the position. Members of groups whose
+// positions others rely on always add a note; the tools that reset offsets do not.
+func (at Position) IsGenuine() bool { return at.Offset >= 0 && at.Note != "" }
+
+// Done returns the offset before which the group is known to have handled all records: 0 unless the
+// position is genuine.
+func (at Position) Done() int64 {
+	if !at.IsGenuine() {
+		return 0
+	}
+	return at.Offset
+}
+
+// Watermark returns the watermark that a group has committed, or the zero value if the offset
+// is missing or was reset.
 func (at Position) Watermark() Watermark {
-	number, _ := strconv.ParseUint(at.Note, 10, 64) // 0 if nothing was applied yet
-	return Watermark{max(at.Offset, 0), number}
+	number, err := strconv.ParseUint(at.Note, 10, 64)
+	if err != nil || !at.IsGenuine() {
+		return Watermark{}
+	}
+	return Watermark{at.Offset, number}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
@@ -44,6 +45,10 @@ type chores struct {
 	lateFor uint64
 	// idle has when positions of consumers without a process were last renewed, by group.
 	idle map[string]time.Time
+	// checkpoints tell which journal records are still needed.
+	checkpoints processor.Checkpoints
+	// journalEnds are the end offsets of the journals in the previous round.
+	journalEnds map[kafka.TopicPartition]int64
 }
 
 // steward returns a service that acts as who does the chores.

@@ -33,6 +33,11 @@ func (n *Node) Trim(ctx context.Context, admin *kafka.Admin, router *topology.Ro
 	n.chores(admin, router).trim(ctx, now)
 }
 
+// JournalTrimmer returns a function that runs one round of journal trimming.
+func (n *Node) JournalTrimmer(admin *kafka.Admin, router *topology.Router) func(context.Context) error {
+	return n.chores(admin, router).deleteJournals
+}
+
 // Restore puts the settings of topics right.
 func (n *Node) Restore(ctx context.Context, admin *kafka.Admin, router *topology.Router) error {
 	return n.chores(admin, router).restore(ctx, router.Config())

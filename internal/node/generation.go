@@ -252,12 +252,12 @@ func passedBy(
 				continue
 			}
 		}
-		applied, err := admin.GroupOffsets(ctx, names.StorageGroup(name, t), tps)
+		applied, err := admin.GroupPositions(ctx, names.StorageGroup(name, t), tps)
 		if err != nil {
 			return false, err
 		}
 		for i, end := range r.GetStorageEnds() {
-			if max(applied[tps[i]], 0) < end {
+			if applied[tps[i]].Done() < end {
 				return false, nil
 			}
 		}

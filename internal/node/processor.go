@@ -4,10 +4,12 @@ import (
 	"context"
 	"sync"
 
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -83,8 +85,17 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 				Storage: names.StorageTopic(name), Error: names.ErrorTopic(name), Journal: names.JournalTopic(name),
 			},
 			StorageGroup: names.StorageGroup(name, primary.GetName()),
-			Parent:       c.Mapping.Related,
-			Retired:      retiredTopics(v.GetConfig(), names, name),
+			Applied: func(ctx context.Context, partition int32) (kafka.Watermark, error) {
+				published, err := topology.ConcernOf(v.GetConfig(), name)
+				if err != nil {
+					return kafka.Watermark{}, err
+				}
+				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
+				marks, err := r.targets[primary.GetName()].Watermarks(ctx, []storage.Partition{at})
+				return marks[at], err
+			},
+			Parent:  c.Mapping.Related,
+			Retired: retiredTopics(v.GetConfig(), names, name),
 		})
 	}
 	p, err := processor.New(cfg)
@@ -105,7 +116,7 @@ func retiredTopics(p *rkcyv1.PlatformConfig, names topology.Names, name string) 
 	for _, r := range c.GetRetired() {
 		out = append(out, processor.Retired{
 			Process: names.Of(name, topology.KindProcess, r.GetGeneration()), Journal: names.Of(name, topology.KindJournal, r.GetGeneration()),
-			Ends: r.GetProcessEnds(),
+			State: names.Of(name, topology.KindState, r.GetGeneration()), Ends: r.GetProcessEnds(),
 		})
 	}
 	return out

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
@@ -49,14 +48,14 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 		return err
 	}
 	names := c.router.Names()
-	var journals, process []kafka.TopicPartition
+	var journals, states []kafka.TopicPartition
 	add := func(name string, generation uint32, partitions int32) {
 		for i := range partitions {
 			at := func(kind topology.Kind) kafka.TopicPartition {
 				return kafka.TopicPartition{Topic: names.Of(name, kind, generation), Partition: i}
 			}
 			if exist[at(topology.KindJournal).Topic] > 0 {
-				journals, process = append(journals, at(topology.KindJournal)), append(process, at(topology.KindProcess))
+				journals, states = append(journals, at(topology.KindJournal)), append(states, at(topology.KindState))
 			}
 		}
 	}
@@ -66,25 +65,23 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 			add(k.GetName(), r.GetGeneration(), r.GetPartitions())
 		}
 	}
-	// First the ends: who begins a journal afterwards notes no offset before them.
-	ends, err := c.admin.EndOffsets(ctx, journals)
-	if err != nil {
+	// The limit is where the journals ended in the previous round. A checkpoint that was written since then, or is
+	// still on its way, names no earlier offset.
+	ends := c.journalEnds
+	if c.journalEnds, err = c.admin.EndOffsets(ctx, journals); err != nil {
 		return err
 	}
-	noted, err := c.admin.GroupPositions(ctx, names.ProcessGroup(), process)
-	if err != nil {
+	if err := c.checkpoints.Update(ctx, c.cfg.log(), c.admin, states); err != nil {
 		return err
 	}
-	starts, err := processor.JournalStarts(noted)
-	if err != nil {
-		return err
-	}
+	starts := c.checkpoints.JournalStarts()
 	begins, err := c.admin.LowWatermarks(ctx, journals)
 	if err != nil {
 		return err
 	}
 	before := map[kafka.TopicPartition]int64{}
-	for tp, end := range ends {
+	for _, tp := range journals {
+		end := ends[tp]
 		if from, needed := starts[tp]; needed {
 			end = min(end, from)
 		}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -365,60 +366,80 @@ func TestSettingsAreRestored(t *testing.T) {
 	}
 }
 
-// A position that the brokers have forgotten is not taken for that of a new
-// partition: everything would take effect once more.
-func TestForgottenPosition(t *testing.T) {
+// When the offsets of all groups have expired and old changes are deleted, a processor resumes from its
+// checkpoints and from the applied offsets in the database, without a storage worker.
+func TestGroupOffsetsExpire(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
-	b := newBank(t, client(t, n), 4)
-	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
+	dsn, names := w.cfg.GetStorage().GetTargets()[0].GetDsn(), w.cfg.Names()
+	b := newBank(t, client(t, n), 8)
+	b.check(t, dsn)
 	stop()
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	eventually(t, "the group is forgotten", func() bool { return admin.DeleteGroups(t.Context(), []string{w.cfg.Names().ProcessGroup()}) == nil })
-	if _, err := w.repartition(t, t.Context(), 3); err == nil || !strings.Contains(err.Error(), "offsets.retention.minutes") {
-		t.Errorf("another number of partitions: %v", err)
-	}
-	w.partitions(2)
-
-	said := make(chan string, 1)
-	cfg := node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true},
-		Logger: slog.New(slog.NewTextHandler(lineWriter(func(line string) {
-			if strings.Contains(line, "offsets.retention.minutes") {
-				select {
-				case said <- line:
-				default:
-				}
-			}
-		}), nil)),
-	}
-	processor, err := node.New(cfg)
+	changes := names.StorageTopic("character")
+	applied, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "main"), []kafka.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() { done <- processor.Run(ctx) }()
-	select {
-	case line := <-said:
-		t.Log(line)
-	case <-time.After(time.Minute):
-		t.Error("nobody was told")
+	if err := admin.DeleteRecordsBefore(t.Context(), applied); err != nil {
+		t.Fatal(err)
 	}
-	select {
-	case <-processor.Ready():
-		t.Error("it serves")
-	default:
+	for _, group := range []string{names.ProcessGroup(), names.StorageGroup("character", "main")} {
+		eventually(t, "the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
 	}
-	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
+	if _, err := w.repartition(t, t.Context(), 3); err == nil || !strings.Contains(err.Error(), "start the storage worker") {
+		t.Errorf("a change of partitions that cannot tell which changes to move: %v", err)
 	}
+	w.partitions(2)
+	n, _ = w.start(t, node.Roles{Edge: true, Processor: true})
+	b.client = client(t, n)
+	b.check(t, dsn)
+}
+
+// Journals are trimmed up to the checkpoints, also under load, and the next owner finds what it needs.
+func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	edge, _ := w.start(t, node.Roles{Edge: true, Storage: true})
+	first, stopFirst := w.start(t, node.Roles{Processor: true})
+	b := newBank(t, client(t, edge), 8)
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	current, err := registry.Current(t.Context(), w.stream, w.cfg.Names())
+	if err != nil {
+		t.Fatal(err)
+	}
+	router := topology.NewRouter(current.GetConfig())
+	var journals []kafka.TopicPartition
+	for _, c := range router.Config().GetConcerns() {
+		for i := range c.GetPartitions() {
+			journals = append(journals, kafka.TopicPartition{Topic: router.Names().JournalTopic(c.GetName()), Partition: i})
+		}
+	}
+	load, stop := context.WithCancel(t.Context())
+	defer stop()
+	b.run(load, t, 2)
+	trim := first.JournalTrimmer(admin, router)
+	b.until(t, "a journal is trimmed", func() bool {
+		if err := trim(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		lows, err := admin.LowWatermarks(t.Context(), journals)
+		return err == nil && slices.Max(slices.Collect(maps.Values(lows))) > 50
+	})
+	stop()
+	b.wg.Wait()
+	stopFirst()
+	w.start(t, node.Roles{Processor: true})
+	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
 type lineWriter func(string)

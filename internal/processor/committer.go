@@ -108,6 +108,7 @@ func (c *committer) close() {
 func (c *committer) commit(b *batch) error {
 	s := &sending{batch: b, copies: b.copies()}
 	if !b.isEmpty() {
+		b.offset = c.journal.Next()
 		value := b.marshal(c.buffer[:0])
 		s.bytes = min(int64(len(value)), sendingBytes)
 		if c.room.Acquire(c.ctx, s.bytes) != nil {

@@ -60,7 +60,7 @@ func (w *worker) askForLease() {
 }
 
 // leaseOf returns the partition of a state topic by which the lease for process
-// partitions is renewed. Those of former generations have none, and need none.
+// partitions is renewed. Those of former generations need no lease.
 func (p *Processor) leaseOf(owned []kafka.TopicPartition) (kafka.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.retired == nil {

@@ -2,6 +2,7 @@ package processor
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -28,6 +29,7 @@ type servedConcern struct {
 	commands     *commandSet
 	topics       Topics
 	storageGroup string
+	applied      func(ctx context.Context, partition int32) (kafka.Watermark, error) // see Served.Applied
 	// retired is set for a process topic of a former generation.
 	retired *retired
 	// parent says that instances of a Concern that is not served here refer to this one.

@@ -36,15 +36,19 @@ type effects struct {
 // batch is all that follows from some inputs.
 type batch struct {
 	number uint64
+	// offset is the end of the journal just before the batch is appended.
+	offset int64
 	effects
 	parts []batchPart
 	// state is what became of holds and parked visits. It stays in the journal.
 	state []kafka.Record
 	// saved is what the state topics lack, positions where all partitions are; only of a
-	// checkpoint. snapshots are the partitions whose saved records make the ones before useless.
+	// checkpoint.
 	saved     []kafka.Record
 	positions []batchPart
-	snapshots []kafka.TopicPartition
+	// obsolete has, for each state partition that gets a snapshot, the offset before which records can be
+	// deleted once the batch has arrived.
+	obsolete map[kafka.TopicPartition]int64
 	// submitted are the records that came directly.
 	submitted []*submission
 }
@@ -79,7 +83,9 @@ func (e *engine) finish(checkpoint bool) *batch {
 	clear(e.out.answers)
 	f := flight{number: e.building}
 	for _, p := range e.order {
-		if p.isTouched() {
+		// A snapshot is always committed. That proves that the writer was not sealed when the last checkpoint was
+		// acknowledged, so a truncation up to that checkpoint deletes nothing of a later owner.
+		if p.isTouched() || checkpoint && p.state.needsSnapshot(e.cfg.stateRecords) {
 			p.touched = false
 			emit := e.stateEmitter(p, &b.state)
 			p.saveFresh()
@@ -94,7 +100,10 @@ func (e *engine) finish(checkpoint bool) *batch {
 		if checkpoint {
 			b.positions = append(b.positions, p.place())
 			if p.state.save(e.cfg.stateRecords, e.stateEmitter(p, &b.saved)) {
-				b.snapshots = append(b.snapshots, p.tp)
+				if b.obsolete == nil {
+					b.obsolete = map[kafka.TopicPartition]int64{}
+				}
+				b.obsolete[p.stateTP()] = p.checkpointOffset
 			}
 		}
 	}

@@ -17,7 +17,7 @@ import (
 // What still comes there is passed on to the current one, and what names it as a
 // place is understood.
 type Retired struct {
-	Process, Journal string
+	Process, State, Journal string
 	// Ends are the offsets, by partition, up to which its records are in the current one.
 	Ends []int64
 }
@@ -144,7 +144,7 @@ func (p *Processor) addRetired(s Served, set *commandSet) error {
 	}
 	for _, r := range s.Retired {
 		p.served[r.Process] = &servedConcern{
-			commands: set, topics: Topics{Process: r.Process, Journal: r.Journal},
+			commands: set, topics: Topics{Process: r.Process, State: r.State, Journal: r.Journal},
 			retired: &retired{s.Definition.Name, s.Topics.Process, counter.Partitions(s.Definition.Name), r.Ends},
 		}
 		p.retired[r.Process] = s.Definition.Name

@@ -534,8 +534,10 @@ func TestLoneReadsLeaveNothing(t *testing.T) {
 			t.Errorf("%s: %d answers", step, s.answers)
 		}
 	}
-	if n := x.end(kafka.TopicPartition{Topic: "state.alpha"}); n != 0 {
-		t.Errorf("%d state records", n)
+	for _, r := range x.read(kafka.TopicPartition{Topic: "state.alpha"}, 0) {
+		if string(r.Key) != CheckpointKey {
+			t.Errorf("the state topic has a record with the key %q", r.Key)
+		}
 	}
 }
 
@@ -630,7 +632,7 @@ func FuzzEngine(f *testing.F) {
 				t.Fatalf("%v is not in the error topic", in.fault)
 			}
 			e.committed()
-			e.arrived(b, map[kafka.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
+			e.arrived(map[kafka.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
 		}
 	})
 }

@@ -67,9 +67,9 @@ func FuzzRestore(f *testing.F) {
 			}
 			e.begin(time.UnixMilli(1+turn<<40), nil)
 			e.expire()
-			b := e.finish(true)
+			e.finish(true)
 			e.committed()
-			e.arrived(b, map[kafka.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+			e.arrived(map[kafka.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
 		}
 	})
 }

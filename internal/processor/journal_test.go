@@ -10,22 +10,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )
 
-// What was sent again says where partitions end, but for those that got nothing: a new owner would
-// wait for ever for a record that nobody has written.
+// The replay of a tail moves the end of the storage partition only if it wrote there. Otherwise a new owner
+// would wait forever for a record that does not exist.
 func TestCheckpointAfterATail(t *testing.T) {
-	state, storage := kafka.TopicPartition{Topic: "state"}, kafka.TopicPartition{Topic: "storage"}
+	storage := kafka.TopicPartition{Topic: "storage"}
 	for name, c := range map[string]struct {
-		last         map[kafka.TopicPartition]int64
-		from         checkpoint
-		state, after int64
+		last       map[kafka.TopicPartition]int64
+		from, want int64
 	}{
-		"nothing":          {nil, checkpoint{}, 0, 0},
-		"nothing new":      {nil, checkpoint{stateEnd: 4, storageEnd: 5}, 4, 5},
-		"the first record": {map[kafka.TopicPartition]int64{storage: 0}, checkpoint{}, 0, 1},
-		"some":             {map[kafka.TopicPartition]int64{state: 7, storage: 2}, checkpoint{stateEnd: 4, storageEnd: 5}, 8, 5},
+		"nothing":          {nil, 0, 0},
+		"nothing new":      {nil, 5, 5},
+		"the first record": {map[kafka.TopicPartition]int64{storage: 0}, 0, 1},
+		"an earlier one":   {map[kafka.TopicPartition]int64{storage: 2}, 5, 5},
 	} {
-		if got := c.from.sent(c.last, state, storage); got.stateEnd != c.state || got.storageEnd != c.after {
-			t.Errorf("%s: %d and %d, want %d and %d", name, got.stateEnd, got.storageEnd, c.state, c.after)
+		if got := (checkpoint{storageEnd: c.from}).follow(kafka.TopicPartition{}, storage, newTail(0), c.last); got.storageEnd != c.want {
+			t.Errorf("%s: the storage partition ends at %d, want %d", name, got.storageEnd, c.want)
 		}
 	}
 }
@@ -58,6 +57,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 		t.Fatal(err)
 	}
 	c := newCommitter(t.Context(), journal, producer, producer)
+	w.fast, w.bulk = producer, producer
 	w.committer.Store(c)
 	return w, c
 }
@@ -176,8 +176,23 @@ func TestRoundsKeepOrder(t *testing.T) {
 // A record of another program may have any bytes as the key of a header. The next owner must still be able to read the commit.
 func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 	b := &batch{effects: effects{messages: []kafka.Record{{Topic: "t", Value: []byte("v"), Headers: []kafka.Header{{Key: "\xff"}}}}}}
-	left := newTail(1)
+	left := newTail(0)
 	if err := left.add(b.marshal(nil)); err != nil || len(left.messages) != 1 || string(left.messages[0].Value) != "v" {
 		t.Errorf("%v, %v", left.messages, err)
+	}
+}
+
+// The client can append a commit again after later ones. If a checkpoint covers it, a replay would bring
+// back locks that have ended.
+func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
+	left := newTail(8)
+	for _, offset := range []int64{7, 8} {
+		b := &batch{offset: offset, state: []kafka.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
+		if err := left.add(b.marshal(nil)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(left.state) != 1 || string(left.state[0].Key) != "8" {
+		t.Errorf("got the state records %v, want only that of commit 8", left.state)
 	}
 }

@@ -180,7 +180,10 @@ func (k *kin) takeOver(concerns ...string) {
 		for _, rec := range storage[r.p.watermark:] { // no further, so that the database is asked
 			k.must(r.change(rec))
 		}
-		r.follow(checkpoint{})
+		for _, rec := range k.log[tpOfTopic(s.topics.State)] {
+			r.p.epoch = max(r.p.epoch, rec.Number>>40)
+		}
+		r.p.epoch++
 		r.finish(k.engines[c], k.committed[tpOfTopic(s.topics.Process)])
 	}
 }
@@ -252,7 +255,7 @@ func (k *kin) work(concern string, crash bool) bool {
 		k.committed[p.tp] = p.next
 	}
 	e.committed()
-	e.arrived(b, last)
+	e.arrived(last)
 	return true
 }
 

@@ -38,9 +38,11 @@ type partition struct {
 	epoch uint64
 	// storageEnd is behind the last storage record that has arrived.
 	storageEnd int64
-	// noted is its last checkpoint.
-	noted   batchPart
-	notedMs int64
+	// checkpoint is the last one that the engine produced, at checkpointMs (Unix ms).
+	checkpoint   checkpoint
+	checkpointMs int64
+	// checkpointOffset is the offset of the last acknowledged checkpoint in the state partition.
+	checkpointOffset int64
 	// expiry is not after the earliest deadline of a parked visit, Unix ms.
 	expiry int64
 	// parkedBytes is the size of what waits behind holds.

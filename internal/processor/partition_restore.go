@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -26,9 +27,15 @@ import (
 type restorer struct {
 	p *partition
 	// stamps has the newest stamp of each key of the state topic, and floor that of the last
-	// snapshot; newest is the newest of all.
-	stamps        map[string]uint64
-	floor, newest uint64
+	// snapshot.
+	stamps map[string]uint64
+	floor  uint64
+	// checkpoint is the current one among the records read so far.
+	checkpoint checkpoint
+	// read is the offset after the last state record.
+	read int64
+	// truncated reports that state records were deleted and no complete snapshot has followed yet.
+	truncated bool
 	// snapshots have the keys that are missing of each, by stamp.
 	snapshots map[uint64]*snapshotRead
 	changes   kafka.Sequence
@@ -49,10 +56,23 @@ type snapshotRead struct {
 // newRestorer returns one for a partition whose primary target has the storage records up to
 // the number watermark.
 func newRestorer(p *partition, watermark uint64) *restorer {
-	p.watermark, p.changes = watermark, watermark
 	r := &restorer{p: p, stamps: map[string]uint64{}, snapshots: map[uint64]*snapshotRead{}, cache: newCache(math.MaxInt64)}
-	r.changes.Begin(watermark)
+	r.setApplied(watermark)
 	return r
+}
+
+// setApplied sets the number of the last change that the primary target has. Call it before change.
+func (r *restorer) setApplied(number uint64) {
+	r.p.watermark, r.p.changes = number, number
+	r.changes.Begin(number)
+}
+
+// checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
+func (r *restorer) checkComplete(state kafka.TopicPartition, end int64) error {
+	if r.truncated || r.read < end {
+		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks records that no snapshot replaces; %s", state.Topic, state.Partition, dataLossRemedy)
+	}
+	return nil
 }
 
 // reserve makes room for instances before any is read. Growing the map takes a seventh of a large takeover.
@@ -67,9 +87,14 @@ func (r *restorer) reserve(instances int64) {
 func (r *restorer) stateRecord(rec kafka.Record) error {
 	s := r.p.state
 	s.records++
-	s.end = max(s.end, rec.Offset+1)
-	r.newest = max(r.newest, rec.Number)
+	r.truncated, r.read = r.truncated || rec.Offset > r.read, rec.Offset+1
 	key := string(rec.Key)
+	if key == CheckpointKey {
+		return r.checkpoint.read(rec)
+	}
+	if r.p.concern != nil && r.p.concern.retired != nil {
+		return nil // the state has moved to the next generation
+	}
 	record := &rkcyv1.StateRecord{}
 	if len(rec.Value) > 0 {
 		err := proto.Unmarshal(rec.Value, record)
@@ -108,7 +133,7 @@ func (r *restorer) replace(stamp uint64) {
 	if len(part.seen) < part.records || stamp <= r.floor {
 		return
 	}
-	r.floor, r.p.state.records = stamp, part.records+1
+	r.floor, r.p.state.records, r.truncated = stamp, part.records+1, false
 	for key, was := range r.stamps {
 		if was < stamp {
 			delete(r.p.state.live, key)

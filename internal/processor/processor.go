@@ -37,6 +37,9 @@ type Served struct {
 	// StorageGroup is the consumer group of the primary target's storage
 	// worker. Its committed offsets are the watermarks.
 	StorageGroup string
+	// Applied, if not nil, reads the applied offset of a storage partition from the primary target.
+	// It is called when the offset of StorageGroup has expired or was reset.
+	Applied func(ctx context.Context, partition int32) (kafka.Watermark, error)
 	// Parent says that instances of other Concerns refer to this one. It is known without
 	// where those are served, too.
 	Parent bool
@@ -218,7 +221,7 @@ func New(cfg Config) (*Processor, error) {
 				p.queues[c] = &callQueue{}
 			}
 		}
-		p.served[s.Topics.Process] = &servedConcern{commands: set, topics: s.Topics, storageGroup: s.StorageGroup, parent: s.Parent}
+		p.served[s.Topics.Process] = &servedConcern{commands: set, topics: s.Topics, storageGroup: s.StorageGroup, applied: s.Applied, parent: s.Parent}
 		if err := p.addRetired(s, set); err != nil {
 			return nil, err
 		}

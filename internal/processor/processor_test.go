@@ -77,7 +77,12 @@ func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1
 
 func newRig(t *testing.T, partitions int32) *rig {
 	t.Helper()
-	r := &rig{t: t, cfg: kafkatest.Config(t), prefix: kafkatest.Name("rig"), partitions: partitions}
+	return newRigOn(t, kafkatest.Config(t), partitions)
+}
+
+func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
+	t.Helper()
+	r := &rig{t: t, cfg: cfg, prefix: kafkatest.Name("rig"), partitions: partitions}
 	admin, err := kafka.NewAdmin(r.cfg)
 	if err != nil {
 		t.Fatal(err)

@@ -52,6 +52,8 @@ type movedPartition struct {
 	process []kafka.Record
 	// end is behind the last storage record that counts.
 	end int64
+	// number is the sequence number of that record.
+	number uint64
 }
 
 // NewMover returns a mover. watermarks has, for each old partition, the number of the last
@@ -63,7 +65,7 @@ func NewMover(m Move, watermarks []kafka.Watermark) *Mover {
 	mv := &Mover{move: m, changes: map[string]kafka.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
 	for i := range mv.parts {
 		tp := kafka.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
-		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next}
+		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next, number: watermarks[i].Number}
 		mv.parts[i].changes.Begin(watermarks[i].Number)
 	}
 	return mv
@@ -82,7 +84,7 @@ func (m *Mover) Change(r kafka.Record) error {
 	if !p.changes.Take(&r) {
 		return nil
 	}
-	p.end = r.Offset + 1
+	p.end, p.number = r.Offset+1, r.Number
 	c, err := wire.Change(r.Value)
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
@@ -125,43 +127,56 @@ func (m *Mover) StorageEnds() []int64 {
 	return ends
 }
 
-// checkpoint returns where a new partition begins, once Records has been called.
-func (m *Mover) checkpoint(partition int32) checkpoint {
-	return checkpoint{changes: m.numbers[partition]}
+// Check returns an error if state records or changes of an old partition are missing. Call it when all were given.
+func (m *Mover) Check(partition int32, s Settled) error {
+	p := &m.parts[partition]
+	if err := p.state.checkComplete(kafka.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
+		return err
+	}
+	if p.number < s.Changes {
+		return txn.Errorf(errcode.FailedPrecondition, "%s[%d] no longer has change %d, and the storage group does not show it as applied; "+
+			"start the storage worker of the primary target, which repairs the group's offsets, and try again", m.move.From.Storage, partition, p.number+1)
+	}
+	return nil
 }
 
-// Positions returns what the processors' group has to note of the new partitions. last has the
-// offsets of the last records that were written.
-func (m *Mover) Positions(last map[kafka.TopicPartition]int64) map[kafka.TopicPartition]kafka.Position {
-	out := map[kafka.TopicPartition]kafka.Position{}
+// Checkpoints returns the first checkpoints of the new partitions, to be written after the result of
+// Records. last has the offset of the last of those records in each partition.
+func (m *Mover) Checkpoints(last map[kafka.TopicPartition]int64) []kafka.Record {
+	var out []kafka.Record
 	for i := range m.move.Partitions {
-		end := func(topic string) int64 {
-			if at, written := last[kafka.TopicPartition{Topic: topic, Partition: i}]; written {
-				return at + 1
-			}
-			return 0
+		c := checkpoint{epoch: 1, changes: m.numbers[i]}
+		if at, written := last[kafka.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
+			c.storageEnd = at + 1
 		}
-		c := m.checkpoint(i)
-		c.stateEnd, c.storageEnd = end(m.move.To.State), end(m.move.To.Storage)
-		out[kafka.TopicPartition{Topic: m.move.To.Process, Partition: i}] = c.position()
+		out = append(out, c.record(kafka.TopicPartition{Topic: m.move.To.State, Partition: i}))
 	}
 	return out
 }
 
-// Settled is where a process partition is that nobody works on.
+// Settled is the position of a process partition that has no owner.
 type Settled struct {
-	// Next is the offset of the next record; -1: it was never served.
+	// Next is the offset of the next process record.
 	Next int64
-	// StateEnd and StorageEnd are behind all that processors have written there.
+	// Changes is the sequence number of the last change.
+	Changes uint64
+	// StateEnd and StorageEnd are the offsets after all records that processors have committed.
 	StateEnd, StorageEnd int64
 }
 
-// Settle ends all work on the partitions of a group, of which the caller is the only member: what
-// their owners have committed is sent, if it may not have been. It notes that they are about to
-// move: a processor that takes one over looks first whether they have.
-func Settle(ctx context.Context, log kafka.Config, group *kafka.Group, topics map[string]Topics, partitions []kafka.TopicPartition) (map[kafka.TopicPartition]Settled, error) {
-	at, err := group.Committed(ctx, partitions)
-	if err != nil {
+// Settle takes over the process partitions of a group, of which the caller is the only member, and replays the
+// journals of their owners. The new epoch is marked as moving, so a processor that takes over a partition
+// later first checks for a new version of the platform.
+func Settle(
+	ctx context.Context, log kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]Topics, partitions []kafka.TopicPartition,
+) (map[kafka.TopicPartition]Settled, error) {
+	states, storages := make([]kafka.TopicPartition, len(partitions)), make([]kafka.TopicPartition, len(partitions))
+	for i, tp := range partitions {
+		states[i] = kafka.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
+		storages[i] = kafka.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
+	}
+	var checkpoints Checkpoints
+	if err := checkpoints.Update(ctx, log, admin, states); err != nil {
 		return nil, err
 	}
 	log = log.WithDefaults()
@@ -171,40 +186,47 @@ func Settle(ctx context.Context, log kafka.Config, group *kafka.Group, topics ma
 		return nil, err
 	}
 	defer producer.Close()
-	out, notes := map[kafka.TopicPartition]Settled{}, map[kafka.TopicPartition]kafka.Position{}
-	type left struct {
-		*tail
-		last map[kafka.TopicPartition]int64
+	lows, err := admin.LowWatermarks(ctx, partitions)
+	if err != nil {
+		return nil, err
 	}
-	tails := map[tailAt]left{}
-	for _, tp := range partitions {
-		c, err := checkpointOf(at[tp])
-		if err != nil {
-			return nil, err
-		}
-		if c.next < 0 {
-			out[tp] = Settled{Next: -1}
-			continue
-		}
+	ends, err := admin.EndOffsets(ctx, slices.Concat(partitions, storages))
+	if err != nil {
+		return nil, err
+	}
+	tails, bids, offsets := map[journalPosition]*leftTail{}, make([]*bid, len(partitions)), map[kafka.TopicPartition]kafka.Position{}
+	for i, tp := range partitions {
+		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.writer != 0 {
-			key := tailAt{c.journal, c.writer, c.from}
-			l, known := tails[key]
-			if !known {
-				l.tail = newTail(c.writer)
-				if l.last, err = l.sendAgain(ctx, log, producer, c); err != nil {
+			left := tails[c.tailStart()]
+			if left == nil {
+				left = &leftTail{tail: newTail(c.from)}
+				if left.last, err = left.tail.sendAgain(ctx, log, producer, c); err != nil {
 					return nil, err
 				}
-				tails[key] = l
+				tails[c.tailStart()] = left
 			}
-			c = c.follow(tp, l.tail).sent(l.last, kafka.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition},
-				kafka.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition})
-			c.writer, c.journal, c.from = 0, kafka.TopicPartition{}, 0
+			c = c.follow(tp, storages[i], left.tail, left.last)
 		}
-		c.moving = true
-		notes[tp] = c.position()
-		out[tp] = Settled{c.next, c.stateEnd, c.storageEnd}
+		// An owner that missed the announcement may have gone beyond the end that was read.
+		if err := c.checkRetained(tp, lows[tp], max(ends[tp], c.next), read+ends[storages[i]] > 0); err != nil {
+			return nil, err
+		}
+		bids[i], offsets[tp] = &bid{state: states[i], first: c.successor(journalPosition{}), read: read}, c.position()
+		bids[i].first.moving = true
 	}
-	return out, group.Commit(notes)
+	if err := group.Commit(offsets); err != nil { // proves the membership, as in worker.adopt
+		return nil, err
+	}
+	placeBids(ctx, log, producer, bids)
+	out := map[kafka.TopicPartition]Settled{}
+	for i, b := range bids {
+		if b.err != nil {
+			return nil, b.err
+		}
+		out[partitions[i]] = Settled{Next: b.first.next, Changes: b.first.changes, StateEnd: b.offset + 1, StorageEnd: b.first.storageEnd}
+	}
+	return out, nil
 }
 
 // Moved counts what a Mover takes along.

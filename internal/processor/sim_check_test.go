@@ -388,6 +388,8 @@ func TestSimulationFinds(t *testing.T) {
 		"reads that wait for no hold":          func(s *sim) { s.readsPastHolds = true },
 		"reads that wait for no commit":        func(s *sim) { s.readsPastCommits = true },
 		"missing entries":                      func(s *sim) { s.entriesOff = true },
+		"checkpoints in group offsets":         func(s *sim) { s.offsetsOnly = true },
+		"epochs without compare-and-set":       func(s *sim) { s.bidsOff = true },
 		"no seal":                              func(s *sim) { s.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.orderOff = true },
 		"messages that come twice":             func(s *sim) { s.numbersOff = true },

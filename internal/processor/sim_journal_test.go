@@ -58,6 +58,7 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 		return true
 	}
 	if !b.isEmpty() {
+		b.offset = w.next
 		value := b.marshal(nil)
 		s.checkSizes(b, value)
 		counts, at := s.counts(w.journal, w.writer), int64(len(s.journals[w.journal]))
@@ -149,26 +150,14 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 
 // arrived is called when all effects of a batch have.
 func (s *sim) arrived(w *simWorker, item simItem) {
-	for tp, before := range w.engine.arrived(item.batch, item.last) {
-		s.truncations = append(s.truncations, truncation{tp, before})
+	w.engine.arrived(item.last)
+	for _, tp := range sortedPartitions(item.batch.obsolete) {
+		s.truncations = append(s.truncations, truncation{tp, item.batch.obsolete[tp]})
 	}
 	if s.rng.IntN(2) == 0 || s.table {
 		s.truncate()
 	}
-	for tp, at := range w.engine.checkpoints(item.batch, w.writer, w.journal, item.from) {
-		s.note(w, tp, at)
-	}
-}
-
-// note commits an offset of the group, which refuses it from members of the past.
-func (s *sim) note(w *simWorker, tp kafka.TopicPartition, at kafka.Position) bool {
-	if w.generation != s.generation {
-		return false
-	}
-	c, err := checkpointOf(at)
-	s.must(err)
-	s.noted[tp] = c
-	return true
+	s.writeCheckpoints(w, w.engine.checkpoints(item.batch, journalPosition{w.writer, w.journal, item.from}))
 }
 
 // rebalance gives the partitions to others. Some workers do not hear of it until a commit of theirs
@@ -199,28 +188,33 @@ func (s *sim) rebalance(all bool) {
 
 // release ends the work on all partitions of a worker in order, so that nobody needs its journal.
 func (s *sim) release(w *simWorker) {
-	if w.generation != s.generation || w.writer == 0 {
-		return
+	if s.settle(w) {
+		s.writeCheckpoints(w, w.engine.finalCheckpoints(w.owns))
+		s.say("partitions released in order")
+	}
+}
+
+// settle saves the state of a worker and delivers all its effects. It reports whether that succeeded.
+func (s *sim) settle(w *simWorker) bool {
+	if w.writer == 0 {
+		return false
 	}
 	s.deliver(w.out, w, -1)
 	if w.writer == 0 {
-		return // it broke
+		return false // it broke
 	}
 	b := w.engine.finish(true)
 	if !b.isEmpty() {
 		w.flight = b
 		if s.land(w, true) {
-			return
+			return false
 		}
 	} else {
 		w.engine.committed()
 		s.dispatch(w, b)
 		s.deliver(w.out, w, -1)
 	}
-	for tp, at := range w.engine.settled(w.owns, 0, kafka.TopicPartition{}, 0) {
-		s.note(w, tp, at)
-	}
-	s.say("partitions released in order")
+	return w.writer != 0
 }
 
 // join tells a worker what is its own now.
@@ -257,23 +251,32 @@ func (s *sim) restore(w *simWorker) {
 	}
 }
 
-// adopt goes on with the restores of a worker: takes over what is to be restored, takes in what was.
+// adopt advances the restores of a worker by one step each: read the partition and prove the membership, or place the
+// bid. A worker that was removed from the group after its proof still places its bid.
 func (s *sim) adopt(w *simWorker, calm bool) {
-	if w.flight != nil || w.generation != s.generation {
-		return // the group refuses to note that it has begun
+	if w.flight != nil {
+		return
 	}
 	w.restoring = slices.DeleteFunc(w.restoring, func(r *simRestore) bool {
 		switch {
-		case !calm && s.rng.IntN(3) == 0:
+		case !calm && s.rng.IntN(3) == 0, r.restorer == nil && w.generation != s.generation:
 			return false
 		case r.restorer == nil:
 			s.takeOver(w, r, calm)
 			return false
 		}
-		if unread := s.read(r.restorer.p.tp, r.next); len(unread) > 0 {
-			r.restorer.p.backlog = unread[len(unread)-1].Offset + 1
+		p := r.restorer.p
+		b := &bid{state: p.stateTP(), first: r.from.successor(journalPosition{w.writer, w.journal, w.next}), read: r.restorer.read, restorer: r.restorer}
+		if !s.placeBid(b, calm) {
+			*r = simRestore{tp: r.tp}
+			return false
 		}
-		r.restorer.finish(w.engine, r.next)
+		s.commitOffset(w, r.tp, b.first)
+		if unread := s.read(p.tp, b.first.next); len(unread) > 0 {
+			p.backlog = unread[len(unread)-1].Offset + 1
+		}
+		p.begin(b)
+		r.restorer.finish(w.engine, b.first.next)
 		return true
 	})
 }
@@ -281,7 +284,18 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 // takeOver does what worker.takeOver does: the former owner is ended, its effects are sent again, and
 // state and storage partitions are read.
 func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
-	c := s.noted[r.tp]
+	served := s.served[r.tp.Topic]
+	storage := kafka.TopicPartition{Topic: served.topics.Storage, Partition: r.tp.Partition}
+	restorer := newRestorer(newPartition(r.tp, served), s.watermarks[storage].Number)
+	s.readState(restorer)
+	c := restorer.checkpoint
+	if s.offsetsOnly {
+		c = s.offsets[r.tp]
+		c.epoch = restorer.checkpoint.epoch
+	}
+	if served.retired != nil {
+		c.next = max(c.next, served.retired.ends[r.tp.Partition])
+	}
 	if c.writer != 0 {
 		t := s.tail(c)
 		records := slices.Concat(t.state, t.changes, t.messages, t.answers)
@@ -290,17 +304,23 @@ func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 			s.append(records[:s.rng.IntN(len(records)+1)])
 			return
 		}
-		s.append(records)
-		c = c.follow(r.tp, t)
+		c = c.follow(r.tp, storage, t, s.append(records))
+		s.readState(restorer)
 	}
 	if w.writer == 0 {
 		s.claim(w)
 	}
-	s.readPartition(r, c)
-	c.storageEnd = r.restorer.p.storageEnd
-	r.restorer.follow(c)
-	r.next = c.next
-	s.note(w, r.tp, r.restorer.p.checkpoint(c.next, w.writer, w.journal, w.next).position())
+	if served.retired == nil {
+		state := restorer.p.stateTP()
+		s.must(restorer.checkComplete(state, s.end(state)))
+		for _, rec := range s.read(storage, s.watermarks[storage].Next) {
+			s.must(restorer.change(rec))
+		}
+		if got := restorer.p.changes; got != c.changes && !s.offsetsOnly {
+			s.fail("%s[%d] has %d changes, not %d", storage.Topic, storage.Partition, got, c.changes)
+		}
+	}
+	r.restorer, r.from = restorer, c
 }
 
 // claim gives a worker the journal of its first partition.
@@ -319,7 +339,7 @@ func (s *sim) tail(c checkpoint) *tail {
 	if !s.sealOff && s.counts(c.journal, c.writer) {
 		s.journals[c.journal] = append(s.journals[c.journal], journaled{kind: 's', writer: c.writer})
 	}
-	t := newTail(c.writer)
+	t := newTail(c.from)
 	for _, r := range s.journals[c.journal][c.from:] {
 		switch {
 		case r.kind == 'c' && r.writer != c.writer, r.kind == 's' && r.writer == c.writer:
@@ -331,15 +351,9 @@ func (s *sim) tail(c checkpoint) *tail {
 	return t
 }
 
-func (s *sim) readPartition(r *simRestore, c checkpoint) {
-	served := s.served[r.tp.Topic]
-	if served.retired != nil {
-		r.restorer = newRestorer(newPartition(r.tp, served), 0)
-		return
-	}
-	storage := kafka.TopicPartition{Topic: served.topics.Storage, Partition: r.tp.Partition}
-	stateTP := kafka.TopicPartition{Topic: served.topics.State, Partition: r.tp.Partition}
-	r.restorer = newRestorer(newPartition(r.tp, served), s.watermarks[storage].Number)
+// readState gives a restorer the records of its state partition that it has not seen yet.
+func (s *sim) readState(r *restorer) {
+	stateTP := r.p.stateTP()
 	give := func(rec kafka.Record) {
 		if s.snapshotMarkOff && string(rec.Key) == snapshotKey {
 			return
@@ -347,17 +361,17 @@ func (s *sim) readPartition(r *simRestore, c checkpoint) {
 		if s.stampsOff {
 			rec.Number = 1
 		}
-		if err := r.restorer.stateRecord(rec); err != nil {
+		if err := r.stateRecord(rec); err != nil {
 			s.fail("%v", err)
 		}
 	}
 	// Truncation may overtake the reader, which then goes on behind it.
-	records := s.read(stateTP, 0)
+	records := s.read(stateTP, r.read)
 	at := 0
 	if len(records) > 0 {
 		at = s.rng.IntN(len(records))
 	}
-	from := int64(0)
+	from := r.read
 	for _, rec := range records[:at] {
 		give(rec)
 		from = rec.Offset + 1
@@ -367,15 +381,6 @@ func (s *sim) readPartition(r *simRestore, c checkpoint) {
 	}
 	for _, rec := range s.read(stateTP, from) {
 		give(rec)
-	}
-	for _, rec := range s.read(storage, s.watermarks[storage].Next) {
-		if err := r.restorer.change(rec); err != nil {
-			s.fail("%v", err)
-		}
-	}
-	r.restorer.p.storageEnd = s.end(storage)
-	if got := r.restorer.p.changes; got != c.changes {
-		s.fail("%s[%d] has %d changes, not %d", storage.Topic, storage.Partition, got, c.changes)
 	}
 }
 

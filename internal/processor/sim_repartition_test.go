@@ -1,9 +1,7 @@
 package processor
 
 import (
-	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"testing"
 
@@ -34,6 +32,8 @@ type simFormer struct {
 	process, storage string
 	count            int32
 	ends             []int64
+	state            string
+	processEnds      []int64
 }
 
 func (s *sim) move() {
@@ -110,7 +110,7 @@ func (s *sim) repartition() {
 		return
 	}
 	from := s.served[s.topic(c)]
-	old := simFormer{process: s.topic(c), storage: from.topics.Storage, count: s.count(c)}
+	old := simFormer{process: s.topic(c), state: from.topics.State, storage: from.topics.Storage, count: s.count(c)}
 	s.moving.generations[c]++
 	to := Topics{
 		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), Error: from.topics.Error, Journal: "journal." + c + s.suffix(c),
@@ -123,7 +123,7 @@ func (s *sim) repartition() {
 	for i := range old.count {
 		watermarks[i] = s.watermarks[at(old.storage, i)]
 	}
-	s.settleAll()
+	settled := s.settleAll()
 	m := NewMover(Move{Concern: c, From: from.topics, To: to, Partitions: partitions, FromPartitions: old.count}, watermarks)
 	for i := range old.count {
 		process := at(old.process, i)
@@ -142,20 +142,19 @@ func (s *sim) repartition() {
 				s.must(m.Change(r))
 			}
 		}
-		for _, r := range s.read(process, s.noted[process].next) {
+		for _, r := range s.read(process, settled[process].next) {
 			if s.moving.forget != "process" {
 				s.must(m.Process(r))
 			}
 		}
-		s.noted[process] = checkpoint{next: s.end(process)}
+		old.processEnds = append(old.processEnds, s.end(process))
 	}
 	records, _, err := m.Records()
 	s.must(err)
 	old.ends = m.StorageEnds()
 	s.say("%s moves from %d to %d partitions: %d records", c, old.count, partitions, len(records))
-	s.append(records)
+	s.append(m.Checkpoints(s.append(records)))
 	for i := range partitions {
-		s.noted[at(to.Process, i)] = m.checkpoint(i)
 		s.moving.copied[at(to.Storage, i)] = s.end(at(to.Storage, i))
 	}
 	s.moving.counts[c] = partitions
@@ -164,7 +163,7 @@ func (s *sim) repartition() {
 	s.served[to.Process] = &servedConcern{commands: from.commands, topics: to}
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &servedConcern{
-			commands: from.commands, topics: Topics{Process: f.process, Journal: "journal." + f.process}, retired: &retired{c, to.Process, partitions, nil},
+			commands: from.commands, topics: Topics{Process: f.process, State: f.state, Journal: "journal." + f.process}, retired: &retired{c, to.Process, partitions, f.processEnds},
 		}
 		if s.moving.forget != "names" {
 			s.moving.retired[f.process] = c
@@ -183,19 +182,24 @@ func receivedOf(r kafka.Record) *rkcyv1.Received {
 	return state.GetReceived()
 }
 
-// settleAll does for every partition what a takeover begins with.
-func (s *sim) settleAll() {
-	for _, tp := range slices.SortedFunc(maps.Keys(s.noted), func(a, b kafka.TopicPartition) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	}) {
-		if c := s.noted[tp]; c.writer != 0 {
+// settleAll does what Settle does, and returns the checkpoints that begin the new epochs.
+func (s *sim) settleAll() map[kafka.TopicPartition]checkpoint {
+	settled := map[kafka.TopicPartition]checkpoint{}
+	for _, tp := range s.processPartitions() {
+		topics := s.served[tp.Topic].topics
+		state := kafka.TopicPartition{Topic: topics.State, Partition: tp.Partition}
+		c, read := s.checkpoint(tp), s.end(state)
+		if c.writer != 0 {
 			t := s.tail(c)
-			s.append(slices.Concat(t.state, t.changes, t.messages, t.answers))
-			c = c.follow(tp, t)
-			c.writer = 0
-			s.noted[tp] = c
+			c = c.follow(tp, kafka.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.append(slices.Concat(t.state, t.changes, t.messages, t.answers)))
 		}
+		b := &bid{state: state, first: c.successor(journalPosition{}), read: read}
+		if !s.placeBid(b, true) {
+			s.fail("%v", b.err)
+		}
+		settled[tp] = b.first
 	}
+	return settled
 }
 
 func (s *sim) must(err error) {

@@ -118,7 +118,7 @@ type sim struct {
 	log        map[kafka.TopicPartition][]kafka.Record
 	start      map[kafka.TopicPartition]int64 // log start after DeleteRecords
 	journals   map[kafka.TopicPartition][]journaled
-	noted      map[kafka.TopicPartition]checkpoint // with the group's offsets
+	offsets    map[kafka.TopicPartition]checkpoint // the group's offsets, as if they held whole checkpoints
 	writers    uint64
 	lanes      map[kafka.TopicPartition]*simLane // of the edge
 	database   map[string]*rkcyv1.Instance       // concern/key
@@ -180,6 +180,10 @@ type sim struct {
 	indirect, overtakingOff       bool
 	cutsOff, heldOff, requestsOff bool
 	earlyCalls, forgetful         bool
+	// offsetsOnly resumes from the group offset instead of the state partition.
+	offsetsOnly bool
+	// bidsOff makes every bid for an epoch win.
+	bidsOff bool
 	// asks have made the cuts 1, 2, …; knownCut is the last that an answer knew.
 	asks     []simAsk
 	knownCut uint64
@@ -217,8 +221,8 @@ type simWorker struct {
 
 type simRestore struct {
 	tp       kafka.TopicPartition
-	restorer *restorer // nil: has not been read
-	next     int64
+	restorer *restorer  // nil: has not been read
+	from     checkpoint // of the previous owner, after its tail
 }
 
 type simTxn struct {
@@ -289,7 +293,7 @@ func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{
 		t: t, rng: rand.New(rand.NewPCG(seed, 17)),
 		log: map[kafka.TopicPartition][]kafka.Record{}, start: map[kafka.TopicPartition]int64{},
-		lanes: map[kafka.TopicPartition]*simLane{}, journals: map[kafka.TopicPartition][]journaled{}, noted: map[kafka.TopicPartition]checkpoint{},
+		lanes: map[kafka.TopicPartition]*simLane{}, journals: map[kafka.TopicPartition][]journaled{}, offsets: map[kafka.TopicPartition]checkpoint{},
 		feed: map[kafka.TopicPartition][]*rkcyv1.Change{}, database: map[string]*rkcyv1.Instance{},
 		watermarks: map[kafka.TopicPartition]kafka.Watermark{}, served: map[string]*servedConcern{},
 		history: map[string][]state{}, txns: map[txn.ID]*simTxn{}, parts: map[txn.ID]*simPart{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{}, now: time.UnixMilli(1_000_000),
@@ -494,6 +498,10 @@ func describeRecord(r kafka.Record) string {
 	at := fmt.Sprintf("%s[%d]@%d", r.Topic, r.Partition, r.Offset)
 	var m proto.Message = &rkcyv1.ProcessRecord{}
 	switch {
+	case strings.HasPrefix(r.Topic, "state") && string(r.Key) == CheckpointKey:
+		var c checkpoint
+		_ = c.read(r)
+		return fmt.Sprintf("%s checkpoint %+v", at, c)
 	case strings.HasPrefix(r.Topic, "state") && len(r.Key) != 25:
 		return fmt.Sprintf("%s %q, %d bytes", at, r.Key, len(r.Value))
 	case strings.HasPrefix(r.Topic, "state") && r.Value == nil:
@@ -685,7 +693,11 @@ func (s *sim) run(events int) {
 		case n < 98:
 			s.interfere()
 		default:
+			s.disturbOffsets()
 			s.rebalance(false)
+		}
+		if s.rng.IntN(200) == 0 {
+			s.changeJournal(s.workers[s.rng.IntN(len(s.workers))])
 		}
 		s.stray(false)
 		if s.clock%50 == 49 {

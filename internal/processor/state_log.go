@@ -21,9 +21,8 @@ type stateLog struct {
 	// batchBytes is the size of the batch being built, to which set adds. It is nil during a restore.
 	batchBytes *int
 
-	// records counts those of the state topic since the last snapshot; end is behind the last.
+	// records counts those of the state topic since the last snapshot, including checkpoints.
 	records int
-	end     int64
 }
 
 // keySet has keys in the order in which they were added.
@@ -88,13 +87,15 @@ func (s *stateLog) flush(emit func(key string, record *rkcyv1.StateRecord)) {
 	s.dirty.clear()
 }
 
-// save does the same for the state topic, after flush. Past limit records it writes a snapshot of
+// needsSnapshot reports whether the state topic has more than limit records, most of them obsolete.
+func (s *stateLog) needsSnapshot(limit int) bool {
+	return s.records > limit && s.records > 4*len(s.live)
+}
+
+// save does the same as flush for the state topic, after flush. Past limit records it writes a snapshot of
 // all that is live, and reports that everything before it can be deleted.
 func (s *stateLog) save(limit int, emit func(key string, record *rkcyv1.StateRecord)) (snapshot bool) {
-	if len(s.unsaved.keys) == 0 {
-		return false
-	}
-	if s.records > limit && s.records > 4*len(s.live) {
+	if s.needsSnapshot(limit) {
 		emit(snapshotKey, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Snapshot{Snapshot: &rkcyv1.Snapshot{Records: uint32(len(s.live))}}}) //nolint:gosec // few
 		clear(s.saved)
 		for _, key := range slices.Sorted(maps.Keys(s.live)) {

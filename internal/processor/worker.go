@@ -18,7 +18,7 @@ import (
 // anything: the resolution of deadlines of parked visits, and how soon a restored partition starts.
 const pollWait = 50 * time.Millisecond
 
-// checkpointInterval is how often a worker notes where its partitions are. Whoever takes them over
+// checkpointInterval is how often a worker writes checkpoints of its partitions. Whoever takes them over
 // has to read that much of the journal.
 const checkpointInterval = 500 * time.Millisecond
 
@@ -88,11 +88,12 @@ type worker struct {
 	// checked is when the last checkpoint began, dirty that something was committed since.
 	checked time.Time
 	dirty   bool
-	// notes are positions that the group was not told yet; noting ends when it was told others.
-	notes  map[kafka.TopicPartition]kafka.Position
-	noting chan struct{}
-	// released are the positions of paused partitions.
-	released map[kafka.TopicPartition]kafka.Position
+	// checkpoints are those not written yet, by process partition.
+	checkpoints map[kafka.TopicPartition]checkpoint
+	// checkpointWrite is the write in progress, or nil.
+	checkpointWrite *checkpointWrite
+	// fetched has the offset after the last record that was polled from each process partition.
+	fetched map[kafka.TopicPartition]int64
 
 	wg sync.WaitGroup
 	//nolint:containedctx // the lifetime of restores that the rebalance callback starts
@@ -113,8 +114,9 @@ type worker struct {
 }
 
 type restoredPartition struct {
-	ctx        context.Context //nolint:containedctx // tells whether the restore was cancelled
-	restorer   *restorer
+	ctx      context.Context //nolint:containedctx // tells whether the restore was cancelled
+	restorer *restorer
+	// checkpoint is that of the previous owner, advanced to the end of its journal.
 	checkpoint checkpoint
 }
 
@@ -122,8 +124,8 @@ func newWorker(p *Processor, index int) *worker {
 	w := &worker{
 		p: p, cfg: p.cfg, index: index,
 		restoring: map[kafka.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
-		watermarks: map[kafka.TopicPartition]uint64{}, notes: map[kafka.TopicPartition]kafka.Position{},
-		released: map[kafka.TopicPartition]kafka.Position{},
+		watermarks: map[kafka.TopicPartition]uint64{}, checkpoints: map[kafka.TopicPartition]checkpoint{},
+		fetched:  map[kafka.TopicPartition]int64{},
 		assigned: make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
 		called: make(chan *called, 256), calls: map[kafka.TopicPartition]callScope{},
 	}
@@ -260,7 +262,9 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 		if err != nil {
 			return err
 		}
-		if len(records) > 0 {
+		if err := w.checkFetched(records); err != nil {
+			w.startAgain(err)
+		} else if len(records) > 0 {
 			w.process(records, nil)
 		}
 	case f := <-w.poller.calls:
@@ -411,7 +415,7 @@ func (w *worker) settle() bool {
 			return false // it failed, and has no more news
 		}
 		if left == 0 {
-			w.awaitNotes()
+			w.awaitCheckpoints()
 			return true
 		}
 		select {
@@ -435,42 +439,12 @@ func (w *worker) takeArrived() (left int) {
 	}
 	arrived, left := c.take()
 	for _, s := range arrived {
-		w.truncate(w.engine.arrived(s.batch, s.last))
-		maps.Copy(w.notes, w.engine.checkpoints(s.batch, c.journal.Writer(), c.journal.Partition(), s.from))
+		w.engine.arrived(s.last)
+		w.truncate(s.batch.obsolete)
+		maps.Copy(w.checkpoints, w.engine.checkpoints(s.batch, journalPosition{c.journal.Writer(), c.journal.Partition(), s.from}))
 	}
-	w.note()
+	w.flushCheckpoints()
 	return left
-}
-
-// note tells the group of positions, unless it is being told others.
-func (w *worker) note() {
-	select {
-	case <-w.noting:
-		w.noting = nil
-	default:
-	}
-	if w.noting != nil || len(w.notes) == 0 {
-		return
-	}
-	notes, done := w.notes, make(chan struct{})
-	w.notes, w.noting = map[kafka.TopicPartition]kafka.Position{}, done
-	w.wg.Go(func() {
-		defer close(done)
-		if err := w.group.Commit(notes); err != nil {
-			// The next checkpoint has newer ones.
-			w.cfg.Logger.Debug("positions could not be noted", "error", err)
-		}
-	})
-}
-
-// awaitNotes returns once the group is not being told anything, so that nothing of it can
-// arrive after the partitions have gone to others.
-func (w *worker) awaitNotes() {
-	if w.noting != nil {
-		<-w.noting
-		w.noting = nil
-	}
-	clear(w.notes)
 }
 
 // load reads the instances that the inputs and the parked visits need, with

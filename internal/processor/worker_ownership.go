@@ -1,7 +1,9 @@
 package processor
 
 import (
-	"maps"
+	"cmp"
+	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -34,7 +36,8 @@ func (w *worker) startAgain(why error) {
 
 // giveUp ends the journal.
 func (w *worker) giveUp() {
-	w.awaitNotes()
+	w.awaitCheckpoints()
+	clear(w.checkpoints)
 	w.claiming.Lock()
 	defer w.claiming.Unlock()
 	if c := w.committer.Swap(nil); c != nil {
@@ -55,7 +58,6 @@ func (w *worker) gain(tps []kafka.TopicPartition) {
 	w.owned = append(w.owned, tps...)
 	w.mu.Unlock()
 	for _, tp := range tps {
-		delete(w.released, tp)
 		w.restore(tp)
 	}
 	w.publish() // before others may see it as joined
@@ -86,19 +88,27 @@ func (w *worker) lose(tps []kafka.TopicPartition, lost bool) {
 	}
 }
 
-// changeJournal makes the worker another writer, in the journal of a partition that it has.
+// changeJournal moves the worker to the journal of a partition that it still owns. Each of its
+// partitions begins a new epoch.
 func (w *worker) changeJournal() {
 	if !w.settle() {
 		return
 	}
 	w.giveUp()
-	err := w.claim(w.base)
-	if err == nil {
-		j := w.committer.Load().journal
-		err = w.group.Commit(w.engine.settled(w.ownedPartitions(), j.Writer(), j.Partition(), j.Next()))
-	}
-	if err != nil {
+	if err := w.claim(w.base); err != nil {
 		w.startAgain(err)
+		return
+	}
+	bids := w.engine.journalBids(w.committer.Load().position())
+	placeBids(w.base, w.cfg.Stream, w.fast, bids)
+	for i, b := range bids {
+		if b.err != nil {
+			w.startAgain(b.err)
+			return
+		}
+		p := w.engine.order[i]
+		p.begin(b)
+		w.checkpoints[p.tp] = p.nextCheckpoint(p.place(), b.first.tailStart()) // for the group offset
 	}
 }
 
@@ -109,14 +119,11 @@ func (w *worker) release(tps []kafka.TopicPartition) {
 		w.stopCalls(tp)
 	}
 	if w.settle() {
-		notes := w.engine.settled(tps, 0, kafka.TopicPartition{}, 0)
-		if err := w.group.Commit(notes); err != nil {
-			w.cfg.Logger.Debug("the end of the work on partitions could not be noted", "error", err)
-		}
-		maps.Copy(w.released, notes)
+		w.writeCheckpoints(w.engine.finalCheckpoints(tps))
 	}
 	for _, tp := range tps {
 		w.engine.drop(tp)
+		delete(w.checkpoints, tp)
 	}
 	w.refuse(tps)
 }
@@ -128,29 +135,39 @@ func (w *worker) cancelRestore(tp kafka.TopicPartition) {
 	}
 }
 
-// adopt starts the partitions whose restore has ended. Before anything of theirs is in the journal,
-// the group notes where it will be.
+// adopt begins a new epoch for each restored partition, and starts those whose bid wins. No commit
+// may be in flight.
 func (w *worker) adopt() {
-	var ready []restoredPartition
-	notes := map[kafka.TopicPartition]kafka.Position{}
+	var bids []*bid
+	offsets := map[kafka.TopicPartition]kafka.Position{}
 	for c := w.committer.Load(); c != nil && len(w.restored) > 0; {
 		r := <-w.restored
 		if r.ctx.Err() != nil {
 			continue // revoked, or restored again, meanwhile
 		}
-		ready = append(ready, r)
-		notes[r.restorer.p.tp] = r.restorer.p.checkpoint(r.checkpoint.next, c.journal.Writer(), c.journal.Partition(), c.journal.Next()).position()
+		p := r.restorer.p
+		bids = append(bids, &bid{state: p.stateTP(), first: r.checkpoint.successor(c.position()), read: r.restorer.read, restorer: r.restorer})
+		offsets[p.tp] = r.checkpoint.position()
 	}
-	if len(ready) == 0 {
+	if len(bids) == 0 {
 		return
 	}
-	err := w.group.Commit(notes)
-	for _, r := range ready {
-		tp := r.restorer.p.tp
+	// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
+	// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
+	notMember := w.group.Commit(offsets)
+	if notMember == nil {
+		placeBids(w.base, w.cfg.Stream, w.fast, bids)
+	}
+	for _, b := range bids {
+		p := b.restorer.p
+		tp := p.tp
 		w.cancelRestore(tp)
+		err := cmp.Or(notMember, b.err)
 		if err == nil {
-			r.restorer.finish(w.engine, r.checkpoint.next)
-			err = w.group.Start(tp, r.checkpoint.next)
+			p.begin(b)
+			b.restorer.finish(w.engine, b.first.next)
+			w.fetched[tp] = b.first.next
+			err = w.group.Start(tp, b.first.next)
 		}
 		if err != nil {
 			w.cfg.Logger.Warn("partition could not be started; it is restored again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
@@ -158,9 +175,35 @@ func (w *worker) adopt() {
 			w.restore(tp)
 			continue
 		}
-		w.serveDirect(r.restorer.p)
+		w.serveDirect(p)
 	}
 	if len(w.restoring) == 0 {
 		w.tails.forget()
 	}
+}
+
+// checkFetched returns an error if the consumer has skipped process records because they were deleted,
+// which the client library does silently. The restore that follows refuses the partition.
+func (w *worker) checkFetched(records []kafka.Record) error {
+	for len(records) > 0 {
+		first, n := &records[0], 1
+		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic && records[n].Offset <= records[n-1].Offset+1 {
+			n++
+		}
+		tp := kafka.TopicPartition{Topic: first.Topic, Partition: first.Partition}
+		// The markers of another program's Kafka transactions leave gaps, too.
+		if want := w.fetched[tp]; first.Offset > want && w.engine.parts[tp] != nil {
+			ctx, cancel := context.WithTimeout(w.base, sendTimeout)
+			lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+			cancel()
+			if err != nil {
+				return err
+			}
+			if lows[tp] > want {
+				return fmt.Errorf("%s[%d]: offsets %d to %d were deleted before they were processed", tp.Topic, tp.Partition, want, first.Offset-1)
+			}
+		}
+		w.fetched[tp], records = max(w.fetched[tp], records[n-1].Offset+1), records[n:]
+	}
+	return nil
 }

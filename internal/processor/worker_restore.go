@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,22 +28,12 @@ func (w *worker) restore(tp kafka.TopicPartition) {
 	}
 	ctx, cancel := context.WithCancel(w.base)
 	w.restoring[tp] = cancel
-	released, own := w.released[tp]
-	delete(w.released, tp)
 	w.wg.Add(1)
 	go func() {
 		defer w.wg.Done()
 		defer w.stalls.clear(tp, stallRestoreFailing, stallDataLoss)
 		for attempt := 0; ; attempt++ {
-			at, err := released, error(nil)
-			if !own {
-				at, err = w.position(ctx, tp)
-			}
-			var r *restorer
-			var c checkpoint
-			if err == nil {
-				r, c, err = w.takeOver(ctx, tp, at)
-			}
+			r, c, err := w.takeOver(ctx, tp)
 			switch {
 			case err == nil:
 				select {
@@ -64,28 +55,34 @@ func (w *worker) restore(tp kafka.TopicPartition) {
 	}()
 }
 
-func (w *worker) position(ctx context.Context, tp kafka.TopicPartition) (kafka.Position, error) {
-	at, err := w.group.Committed(ctx, []kafka.TopicPartition{tp})
-	return at[tp], err
-}
-
-// takeOver follows section "Taking over a partition" of docs/design.md: it ends the former owner,
-// sends again what that may have left, and reads state and changes.
-func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition, at kafka.Position) (*restorer, checkpoint, error) {
+// takeOver follows section "Taking over a partition" of docs/design.md up to the bid, which adopt places.
+// It returns the restored partition and the previous owner's checkpoint, advanced to the end of its journal.
+func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition) (*restorer, checkpoint, error) {
 	began := time.Now()
 	served := w.p.served[tp.Topic]
 	storage := kafka.TopicPartition{Topic: served.topics.Storage, Partition: tp.Partition}
-	state := kafka.TopicPartition{Topic: served.topics.State, Partition: tp.Partition}
-	c, err := checkpointOf(at)
+	state := w.p.stateOf(tp)
+	r := newRestorer(newPartition(tp, served), 0)
+	reader, err := kafka.NewReader(w.cfg.Stream)
 	if err != nil {
-		return nil, c, err
+		return nil, checkpoint{}, err
 	}
-	if c.next < 0 && served.retired == nil {
-		if err := w.refuseForgotten(ctx, tp, state, storage); err != nil {
-			return nil, c, err
+	defer reader.Close()
+	logs := []kafka.TopicPartition{tp, state}
+	if served.retired == nil {
+		logs = append(logs, storage)
+	}
+	var ends map[kafka.TopicPartition]int64
+	readState := func() (err error) {
+		if ends, err = w.admin.EndOffsets(ctx, logs); err == nil {
+			_, err = reader.ReadUntil(ctx, state, cmp.Or(r.read, kafka.OffsetBeginning), ends[state], r.stateRecord)
 		}
+		return err
 	}
-	c.next = max(c.next, 0)
+	if err := readState(); err != nil {
+		return nil, checkpoint{}, fmt.Errorf("state: %w", err)
+	}
+	c := r.checkpoint
 	if c.moving {
 		if outdated, err := w.cfg.Outdated(ctx); err != nil || outdated {
 			return nil, c, errors.Join(errMoved, err)
@@ -97,65 +94,92 @@ func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition, at kafka
 	if c.writer != 0 {
 		left, err := w.tails.read(ctx, w, c)
 		if err != nil {
-			return nil, c, fmt.Errorf("what the former owner has left: %w", err)
+			return nil, c, fmt.Errorf("replay the journal of the previous owner: %w", err)
 		}
-		c = c.follow(tp, left.tail).sent(left.last, state, storage)
+		c = c.follow(tp, storage, left.tail, left.last)
+		if err := readState(); err != nil {
+			return nil, c, fmt.Errorf("state: %w", err)
+		}
 	}
-	if err := w.claim(ctx); err != nil {
+	if r.checkpoint.epoch != c.epoch {
+		return nil, c, fmt.Errorf("another worker has begun epoch %d", r.checkpoint.epoch)
+	}
+	lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+	if err == nil {
+		err = c.checkRetained(tp, lows[tp], ends[tp], ends[state]+ends[storage] > 0)
+	}
+	if err == nil && served.retired == nil {
+		err = r.checkComplete(state, ends[state])
+	}
+	if err == nil {
+		err = w.claim(ctx)
+	}
+	if err == nil && served.retired == nil {
+		r.p.backlog = ends[tp]
+		// The checkpoint knows the end even if a former leader has answered.
+		err = w.readChanges(ctx, reader, r, c, storage, max(ends[storage], c.storageEnd))
+	}
+	if err != nil {
 		return nil, c, err
 	}
-	r := newRestorer(newPartition(tp, served), 0)
-	if served.retired == nil {
-		if r, err = w.read(ctx, tp, c, state, storage); err != nil {
-			return nil, c, err
-		}
-	}
-	r.follow(c)
 	w.cfg.Logger.Info("partition restored", "topic", tp.Topic, "partition", tp.Partition, "offset", c.next,
 		"holds_and_parked", len(r.p.state.live), "instances", len(r.p.instances), "took", time.Since(began).Round(time.Millisecond))
 	return r, c, nil
 }
 
-// read rebuilds a partition. The ends are known from whoever wrote them, since a broker that does not
-// lead any more may tell others.
-func (w *worker) read(ctx context.Context, tp kafka.TopicPartition, c checkpoint, state, storage kafka.TopicPartition) (*restorer, error) {
-	served := w.p.served[tp.Topic]
+// applied returns how far the primary target has applied a storage partition that is not empty. The storage
+// group knows a lower bound, unless its offset has expired or was reset; then the database is asked.
+func (w *worker) applied(ctx context.Context, served *servedConcern, storage kafka.TopicPartition) (kafka.Watermark, error) {
 	positions, err := w.admin.GroupPositions(ctx, served.storageGroup, []kafka.TopicPartition{storage})
-	if err != nil {
-		return nil, fmt.Errorf("watermark: %w", err)
+	if at := positions[storage]; err != nil || at.IsGenuine() || served.applied == nil {
+		return at.Watermark(), err
 	}
-	reader, err := kafka.NewReader(w.cfg.Stream)
-	if err != nil {
-		return nil, err
+	ask, cancel := context.WithTimeout(ctx, w.cfg.LoadTimeout)
+	defer cancel()
+	mark, dbErr := served.applied(ask, storage.Partition)
+	if dbErr == nil {
+		return mark, nil
 	}
-	defer reader.Close()
-	watermark := positions[storage].Watermark()
-	r := newRestorer(newPartition(tp, served), watermark.Number)
-	ends, err := w.admin.EndOffsets(ctx, []kafka.TopicPartition{tp, state, storage})
-	if err != nil {
-		return nil, err
+	lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{storage})
+	if err != nil || lows[storage] == 0 { // all changes are still in the log
+		return kafka.Watermark{}, err
 	}
-	r.p.backlog = ends[tp]
+	return kafka.Watermark{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database: %w",
+		served.storageGroup, storage.Topic, storage.Partition, dbErr)
+}
+
+// readChanges gives r the changes that the primary target does not have yet, up to the offset end.
+func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *restorer, c checkpoint, storage kafka.TopicPartition, end int64) (err error) {
+	tp := r.p.tp
+	var watermark kafka.Watermark
+	if end > 0 {
+		if watermark, err = w.applied(ctx, r.p.concern, storage); err != nil {
+			return fmt.Errorf("applied offset: %w", err)
+		}
+	}
+	r.setApplied(watermark.Number)
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
 	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
-	changes := max(ends[storage]-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if an operator has set the offset
+	changes := max(end-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if the checkpoint is out of date
 	r.reserve(min(changes, w.cfg.OverlayBytes/int64(entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
-	if _, err := reader.ReadUntil(ctx, state, kafka.OffsetBeginning, max(ends[state], c.stateEnd), r.stateRecord); err != nil {
-		return nil, fmt.Errorf("state: %w", err)
-	}
 	change := func(rec kafka.Record) error {
 		if rec.Number%64 == 0 {
 			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
 		}
 		return r.change(rec)
 	}
-	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, max(ends[storage], c.storageEnd), change); err != nil {
-		return nil, fmt.Errorf("storage: %w", err)
+	if _, err := reader.ReadUntil(ctx, storage, watermark.Next, end, change); err != nil {
+		return fmt.Errorf("storage: %w", err)
 	}
-	if r.p.changes < c.changes {
-		return nil, txn.Errorf(errcode.DataLoss, "%s[%d] has %d changes, and %d were committed", storage.Topic, storage.Partition, r.p.changes, c.changes)
+	return checkChanges(storage, r.p.changes, c.changes)
+}
+
+// checkChanges returns a DATA_LOSS error if a storage partition yields fewer changes than were committed.
+func checkChanges(storage kafka.TopicPartition, read, committed uint64) error {
+	if read < committed {
+		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks change %d of the %d that were committed; %s", storage.Topic, storage.Partition, read+1, committed, dataLossRemedy)
 	}
-	return r, nil
+	return nil
 }
 
 // journalOf returns the journal that belongs to a process partition.
@@ -205,13 +229,7 @@ func (w *worker) prove() error {
 // tails are what former owners have left. Partitions that had the same owner share one.
 type tails struct {
 	mu sync.Mutex
-	of map[tailAt]*leftTail
-}
-
-type tailAt struct {
-	journal kafka.TopicPartition
-	writer  uint64
-	from    int64
+	of map[journalPosition]*leftTail
 }
 
 // forget drops what was read, once no partition needs it.
@@ -231,14 +249,14 @@ type leftTail struct {
 
 // read ends a writer, and returns once all that its journal has from an offset on has arrived.
 func (t *tails) read(ctx context.Context, w *worker, c checkpoint) (*leftTail, error) {
-	at := tailAt{c.journal, c.writer, c.from}
+	at := c.tailStart()
 	t.mu.Lock()
 	l := t.of[at]
 	if l == nil {
 		if t.of == nil {
-			t.of = map[tailAt]*leftTail{}
+			t.of = map[journalPosition]*leftTail{}
 		}
-		l = &leftTail{tail: newTail(c.writer), done: make(chan struct{})}
+		l = &leftTail{tail: newTail(c.from), done: make(chan struct{})}
 		t.of[at] = l
 		w.wg.Go(func() {
 			defer close(l.done)
@@ -287,15 +305,3 @@ func (t *tail) sendAgain(ctx context.Context, log kafka.Config, p *kafka.Produce
 
 // errMoved says that a later version of the platform has other partitions.
 var errMoved = errors.New("the Concern has other partitions now; this processor has not heard of it yet")
-
-// refuseForgotten returns an error if a partition without a position has effects: from
-// its beginning everything would take effect once more.
-func (w *worker) refuseForgotten(ctx context.Context, tp, state, storage kafka.TopicPartition) error {
-	ends, err := w.admin.EndOffsets(ctx, []kafka.TopicPartition{state, storage})
-	if err != nil || ends[state]+ends[storage] == 0 {
-		return err
-	}
-	return txn.Errorf(errcode.DataLoss, "%s[%d] was processed before, but the brokers have forgotten up to where: group %s was empty for longer than their offsets.retention.minutes. "+
-		"Stop the processors, set the group's offset (to the end, if everything had been processed, with kafka-consumer-groups --reset-offsets), and start them again",
-		tp.Topic, tp.Partition, w.cfg.Group)
-}

@@ -2,7 +2,6 @@ package repartition
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -10,44 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// errUsed ends the look at a partition that has records.
-var errUsed = errors.New("used")
-
-// refuseForgotten reports partitions that were processed and have no position: the
-// brokers have forgotten it. To take them for new ones would run everything that
-// their topics still have once more.
-func (r *Change) refuseForgotten(ctx context.Context, settled map[kafka.TopicPartition]processor.Settled) error {
-	reader, err := kafka.NewReader(r.log)
-	if err != nil {
-		return err
-	}
-	defer reader.Close()
-	for tp, at := range settled {
-		if at.Next >= 0 || r.topics[tp.Topic].State == "" {
-			continue
-		}
-		_, _, name, _, generation, _ := topology.ParseTopic(tp.Topic)
-		for _, kind := range []topology.Kind{topology.KindState, topology.KindStorage} {
-			beside := kafka.TopicPartition{Topic: r.old.Of(name, kind, generation), Partition: tp.Partition}
-			_, err := reader.ReadTo(ctx, beside, kafka.OffsetBeginning, func(kafka.Record) error { return errUsed })
-			switch {
-			case errors.Is(err, errUsed):
-				return txn.Errorf(errcode.DataLoss, "nothing was changed: %s[%d] was processed before, but the brokers have forgotten up to where, "+
-					"since group %s was empty for longer than their offsets.retention.minutes; set its offset first", tp.Topic, tp.Partition, r.old.ProcessGroup())
-			case err != nil:
-				return txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("%s[%d]: %w", beside.Topic, beside.Partition, err))
-			}
-		}
-	}
-	return nil
-}
 
 // resumedWait is how long it is waited for processors to work again.
 const resumedWait = 30 * time.Second

@@ -321,38 +321,42 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	}
 	r.progress(fmt.Sprintf("processors stopped after %v", r.since()))
 	failpoint.Hit(failpoint.RepartitionOwned)
-	settled, err := processor.Settle(ctx, r.log, r.group, r.topics, r.all)
-	if err != nil {
+	settled, err := processor.Settle(ctx, r.log, r.admin, r.group, r.topics, r.all)
+	if txn.CodeOf(err) == errcode.DataLoss {
+		return nil, txn.Errorf(errcode.DataLoss, "nothing was changed: %w", err)
+	} else if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
-	}
-	if err := r.refuseForgotten(ctx, settled); err != nil {
-		return nil, err
 	}
 	r.offsets = map[kafka.TopicPartition]int64{}
 	for tp, at := range settled {
-		r.offsets[tp] = max(at.Next, 0)
+		r.offsets[tp] = at.Next
 	}
 	version := &rkcyv1.PlatformVersion{
 		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted), TimeMs: time.Now().UnixMilli(), Author: r.author,
 		Reason: r.update.Reason,
 	}
 	done := &Result{Version: version, Moved: map[string]processor.Moved{}}
-	positions := map[kafka.TopicPartition]kafka.Position{}
+	offsets := map[kafka.TopicPartition]int64{}
 	for _, m := range r.update.Repartitions() {
 		mover, moved, err := r.moveConcern(ctx, m, version.GetConfig(), settled)
 		if err != nil {
 			return nil, err
 		}
 		last, err := r.producer.Deliver(ctx, mover.records).Wait(ctx)
+		if err == nil {
+			_, err = r.producer.Deliver(ctx, mover.Checkpoints(last)).Wait(ctx)
+		}
 		if err != nil {
 			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 		}
-		maps.Copy(positions, mover.Positions(last))
+		for i := range m.Partitions {
+			offsets[kafka.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
+		}
 		done.Moved[m.Concern] = moved
 		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, %d records that wait for a processor; after %v",
 			m.Concern, moved.State, moved.Changes, moved.Process, r.since()))
 	}
-	if err := r.group.Commit(positions); err != nil {
+	if err := r.group.CommitOffsets(offsets); err != nil { // fails if processors have come back
 		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", err)
 	}
 	failpoint.Hit(failpoint.RepartitionRead)
@@ -432,6 +436,11 @@ func (r *Change) moveConcern(
 	}
 	if err := g.Wait(); err != nil {
 		return nil, processor.Moved{}, fmt.Errorf("read Concern %s: %w", m.Concern, err)
+	}
+	for _, tp := range process {
+		if err := mover.Check(tp.Partition, settled[tp]); err != nil {
+			return nil, processor.Moved{}, err
+		}
 	}
 	out, moved, err := mover.Records()
 	if err != nil {

@@ -14,7 +14,7 @@ type Retention struct {
 	Topic      string
 	Partitions int32
 	// Groups are those of the writers of every target, or that of the processors:
-	// what one of them has not applied is not deleted. Without groups nothing is, unless
+	// what one of them has not applied is not deleted; an offset that was reset counts as 0. Without groups nothing is, unless
 	// Unread says that nobody has to read the records.
 	Groups []string
 	Unread bool
@@ -37,12 +37,12 @@ func (r Retention) Apply(ctx context.Context, admin *kafka.Admin, before time.Ti
 		return fmt.Errorf("retention of %s: %w", r.Topic, err)
 	}
 	for _, group := range r.Groups {
-		applied, err := admin.GroupOffsets(ctx, group, tps)
+		applied, err := admin.GroupPositions(ctx, group, tps)
 		if err != nil {
 			return fmt.Errorf("retention of %s: %w", r.Topic, err)
 		}
 		for _, tp := range tps {
-			ends[tp] = min(ends[tp], applied[tp]-r.Behind) // -1: nothing was applied
+			ends[tp] = min(ends[tp], applied[tp].Done()-r.Behind)
 		}
 	}
 	lows, err := admin.LowWatermarks(ctx, tps)

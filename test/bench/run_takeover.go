@@ -11,6 +11,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -28,7 +29,7 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 		return err
 	}
 	cfg.CacheBytes = takeoverCache
-	if err := errors.Join(r.writeChanges(ctx, cfg, r.o.Takeover, 1), positions(ctx, cfg)); err != nil {
+	if err := errors.Join(r.writeChanges(ctx, cfg, r.o.Takeover, 1), writeCheckpoints(ctx, cfg)); err != nil {
 		return err
 	}
 	// A former owner leaves the checkpoints that a real takeover begins with.
@@ -116,34 +117,16 @@ func (o *others) end() (measured, error) {
 	return o.m, o.err
 }
 
-// positions are what a group that has worked before leaves behind: without them
-// nobody takes over partitions that have state.
-func positions(ctx context.Context, cfg nodeConfig) (err error) {
+// writeCheckpoints writes the first checkpoints. Processors refuse a partition that has changes but no checkpoint.
+func writeCheckpoints(ctx context.Context, cfg nodeConfig) error {
 	p := cfg.platform()
-	topic := p.Names().ProcessTopic(concernName)
-	m := &owner{}
-	g, err := kafka.NewGroup(node.Stream(p, "bench", nil), kafka.GroupConfig{Group: p.Names().ProcessGroup(), Topics: []string{topic}}, m)
+	producer, err := kafka.NewProducer(node.Stream(p, "bench", nil))
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, g.Close()) }()
-	for len(m.owned) < cfg.Partitions && ctx.Err() == nil {
-		if _, err := g.Poll(ctx, 1, 50*time.Millisecond); err != nil {
-			return err
-		}
-	}
-	at := map[kafka.TopicPartition]int64{}
-	for _, tp := range m.owned {
-		at[tp] = 0
-	}
-	return g.CommitOffsets(at)
+	defer producer.Close()
+	to := processor.Topics{State: p.Names().StateTopic(concernName)}
+	empty := processor.NewMover(processor.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // few
+	_, err = producer.Deliver(ctx, empty.Checkpoints(nil)).Wait(ctx)
+	return err
 }
-
-// owner notes what a member of a group is assigned.
-type owner struct{ owned []kafka.TopicPartition }
-
-// Assigned implements kafka.Listener.
-func (o *owner) Assigned(tps []kafka.TopicPartition) { o.owned = append(o.owned, tps...) }
-
-// Revoked implements kafka.Listener.
-func (o *owner) Revoked([]kafka.TopicPartition, bool) { o.owned = nil }

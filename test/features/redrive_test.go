@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -378,7 +379,15 @@ func TestRedriveOfAMarker(t *testing.T) {
 		t.Fatal(err)
 	}
 	started, quarantined := false, false
-	var position kafka.Position // its note is for the next owner
+	var checkpoint *rkcyv1.Checkpoint
+	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r kafka.Record) error {
+		if s := (&rkcyv1.StateRecord{}); proto.Unmarshal(r.Value, s) == nil && s.GetCheckpoint() != nil {
+			checkpoint = s.GetCheckpoint()
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
 	eventually(t, "quarantined", func() bool {
 		records, err := group.Poll(ctx, 100, 50*time.Millisecond)
 		if err != nil {
@@ -389,12 +398,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 		past.mu.Unlock()
 		if owned && !started {
 			started = true
-			from, err := group.Committed(ctx, []kafka.TopicPartition{process})
-			if err == nil {
-				position = from[process]
-				err = group.Start(process, max(position.Offset, 0))
-			}
-			if err != nil {
+			if err := group.Start(process, checkpoint.GetNext()); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -413,9 +417,11 @@ func TestRedriveOfAMarker(t *testing.T) {
 			if err := producer.Send(ctx, names.ErrorTopic("character"), 0, r.Key, value); err != nil {
 				t.Fatal(err)
 			}
-			at := position
-			at.Offset = r.Offset + 1
-			if err := group.Commit(map[kafka.TopicPartition]kafka.Position{process: at}); err != nil {
+			checkpoint.Sequence, checkpoint.Next = checkpoint.GetSequence()+1, r.Offset+1
+			if value, err = proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: checkpoint}}); err != nil {
+				t.Fatal(err)
+			}
+			if err := producer.Send(ctx, at.Topic, at.Partition, []byte(processor.CheckpointKey), value); err != nil {
 				t.Fatal(err)
 			}
 			quarantined = true

@@ -12,6 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Journal is a partition with one writer at a time, who knows of each record whether it
@@ -129,18 +131,27 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 }
 
 // Read gives fn every record of a writer that counts, from an offset behind its claim on,
-// and ends the writer: no later record counts.
+// and ends the writer: no later record counts. If a record that it needs was deleted, it returns a DATA_LOSS error.
 func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	over := false
+	over, want := false, from
+	missing := func() error {
+		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
+			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
+	}
 	read := func(r kafka.Record) error {
-		kind, by := parseJournalKey(r.Key)
-		switch {
-		case over:
+		if over {
+			return nil
+		}
+		if r.Offset != want {
+			return missing()
+		}
+		want++
+		switch kind, by := parseJournalKey(r.Key); {
 		case ends(writer, kind, by):
 			over = true
 		case kind == journalRecord && by == writer:
@@ -152,12 +163,18 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.Top
 	if err != nil || over || failpoint.Off(failpoint.JournalSeal) {
 		return err
 	}
+	if want < next {
+		return missing()
+	}
 	// Nobody has taken it over yet. A seal also proves where the log ends, since a broker that
 	// does not lead any more gets none acknowledged.
 	sealed, err := appendOne(ctx, p, tp, journalKey(journalSeal, writer), nil)
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
-	_, err = r.ReadUntil(ctx, tp, max(next, from), sealed+1, read)
+	_, err = r.ReadUntil(ctx, tp, want, sealed+1, read)
+	if err == nil && !over {
+		return missing()
+	}
 	return err
 }

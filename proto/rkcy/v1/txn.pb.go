@@ -2164,7 +2164,10 @@ type Commit struct {
 	// For process and error topics.
 	Messages []*CommittedRecord `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
 	// For the response topic. They are sent once all messages have arrived.
-	Answers       []*CommittedRecord `protobuf:"bytes,6,rep,name=answers,proto3" json:"answers,omitempty"`
+	Answers []*CommittedRecord `protobuf:"bytes,6,rep,name=answers,proto3" json:"answers,omitempty"`
+	// The offset at which the writer expected this commit. It identifies a late duplicate of a commit
+	// that a checkpoint already covers.
+	Offset        int64 `protobuf:"varint,15,opt,name=offset,proto3" json:"offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2239,6 +2242,13 @@ func (x *Commit) GetAnswers() []*CommittedRecord {
 		return x.Answers
 	}
 	return nil
+}
+
+func (x *Commit) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
 }
 
 // CommittedPartition is what a batch did to a process partition.
@@ -3255,6 +3265,7 @@ type StateRecord struct {
 	//	*StateRecord_Snapshot
 	//	*StateRecord_Cut
 	//	*StateRecord_Deferred
+	//	*StateRecord_Checkpoint
 	Kind          isStateRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3378,6 +3389,15 @@ func (x *StateRecord) GetDeferred() *Deferred {
 	return nil
 }
 
+func (x *StateRecord) GetCheckpoint() *Checkpoint {
+	if x != nil {
+		if x, ok := x.Kind.(*StateRecord_Checkpoint); ok {
+			return x.Checkpoint
+		}
+	}
+	return nil
+}
+
 type isStateRecord_Kind interface {
 	isStateRecord_Kind()
 }
@@ -3419,6 +3439,10 @@ type StateRecord_Deferred struct {
 	Deferred *Deferred `protobuf:"bytes,14,opt,name=deferred,proto3,oneof"`
 }
 
+type StateRecord_Checkpoint struct {
+	Checkpoint *Checkpoint `protobuf:"bytes,15,opt,name=checkpoint,proto3,oneof"`
+}
+
 func (*StateRecord_Hold) isStateRecord_Kind() {}
 
 func (*StateRecord_Parked) isStateRecord_Kind() {}
@@ -3437,6 +3461,134 @@ func (*StateRecord_Cut) isStateRecord_Kind() {}
 
 func (*StateRecord_Deferred) isStateRecord_Kind() {}
 
+func (*StateRecord_Checkpoint) isStateRecord_Kind() {}
+
+// Checkpoint is the position from which a new owner resumes a process partition. The one with the
+// highest (epoch, sequence) is current; of equal ones, the first in the log. Its record has no stamp.
+type Checkpoint struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Increases with every takeover and every change of journal. The first is 1.
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Counts the checkpoints of an epoch. The one that begins the epoch has 0.
+	Sequence uint64 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	// Offset of the next process record.
+	Next int64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	// Sequence number of the last change.
+	Changes uint64 `protobuf:"varint,4,opt,name=changes,proto3" json:"changes,omitempty"`
+	// All changes up to that one precede this offset of the storage partition.
+	StorageEnd int64 `protobuf:"varint,5,opt,name=storage_end,json=storageEnd,proto3" json:"storage_end,omitempty"`
+	// A change of the partition count was about to be published.
+	Moving bool `protobuf:"varint,6,opt,name=moving,proto3" json:"moving,omitempty"`
+	// The writer that may have later commits for the partition; 0 if there is none.
+	Writer uint64 `protobuf:"fixed64,7,opt,name=writer,proto3" json:"writer,omitempty"`
+	// Where those commits begin.
+	JournalTopic     string `protobuf:"bytes,8,opt,name=journal_topic,json=journalTopic,proto3" json:"journal_topic,omitempty"`
+	JournalPartition int32  `protobuf:"varint,9,opt,name=journal_partition,json=journalPartition,proto3" json:"journal_partition,omitempty"`
+	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *Checkpoint) Reset() {
+	*x = Checkpoint{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Checkpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Checkpoint) ProtoMessage() {}
+
+func (x *Checkpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
+func (*Checkpoint) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *Checkpoint) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetNext() int64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetChanges() uint64 {
+	if x != nil {
+		return x.Changes
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetStorageEnd() int64 {
+	if x != nil {
+		return x.StorageEnd
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetMoving() bool {
+	if x != nil {
+		return x.Moving
+	}
+	return false
+}
+
+func (x *Checkpoint) GetWriter() uint64 {
+	if x != nil {
+		return x.Writer
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetJournalTopic() string {
+	if x != nil {
+		return x.JournalTopic
+	}
+	return ""
+}
+
+func (x *Checkpoint) GetJournalPartition() int32 {
+	if x != nil {
+		return x.JournalPartition
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetJournalOffset() int64 {
+	if x != nil {
+		return x.JournalOffset
+	}
+	return 0
+}
+
 // Cut is the last one that the partition's worker knew, see AskPosition.
 type Cut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3447,7 +3599,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3459,7 +3611,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3472,7 +3624,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Cut) GetNumber() uint64 {
@@ -3497,7 +3649,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3509,7 +3661,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3522,7 +3674,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -3585,7 +3737,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3749,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3762,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -3731,7 +3883,7 @@ type Quarantined struct {
 
 func (x *Quarantined) Reset() {
 	*x = Quarantined{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +3895,7 @@ func (x *Quarantined) String() string {
 func (*Quarantined) ProtoMessage() {}
 
 func (x *Quarantined) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3756,7 +3908,7 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
 func (*Quarantined) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Quarantined) GetTopic() string {
@@ -3869,7 +4021,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +4033,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +4046,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -3952,7 +4104,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3964,7 +4116,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3977,7 +4129,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -4003,7 +4155,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +4167,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +4180,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4183,7 +4335,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\"6\n" +
 	"\fPackedHeader\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xab\x02\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xc3\x02\n" +
 	"\x06Commit\x12;\n" +
 	"\n" +
 	"partitions\x18\x01 \x03(\v2\x1b.rkcy.v1.CommittedPartitionR\n" +
@@ -4192,7 +4344,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x03(\v2\x18.rkcy.v1.CommittedRecordR\x05state\x122\n" +
 	"\achanges\x18\x04 \x03(\v2\x18.rkcy.v1.CommittedRecordR\achanges\x124\n" +
 	"\bmessages\x18\x05 \x03(\v2\x18.rkcy.v1.CommittedRecordR\bmessages\x122\n" +
-	"\aanswers\x18\x06 \x03(\v2\x18.rkcy.v1.CommittedRecordR\aanswers\"v\n" +
+	"\aanswers\x18\x06 \x03(\v2\x18.rkcy.v1.CommittedRecordR\aanswers\x12\x16\n" +
+	"\x06offset\x18\x0f \x01(\x03R\x06offset\"v\n" +
 	"\x12CommittedPartition\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x12\n" +
@@ -4266,7 +4419,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tsignature\x18\f \x01(\fR\tsignature\"L\n" +
 	"\x06Waiter\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x9b\x03\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xd2\x03\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04hold\x18\x01 \x01(\v2\r.rkcy.v1.HoldH\x00R\x04hold\x12)\n" +
 	"\x06parked\x18\x02 \x01(\v2\x0f.rkcy.v1.ParkedH\x00R\x06parked\x12&\n" +
@@ -4276,8 +4429,25 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
 	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12 \n" +
 	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cut\x12/\n" +
-	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferredB\x06\n" +
-	"\x04kind\"\x1d\n" +
+	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferred\x125\n" +
+	"\n" +
+	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
+	"checkpointB\x06\n" +
+	"\x04kind\"\xb6\x02\n" +
+	"\n" +
+	"Checkpoint\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
+	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x12\n" +
+	"\x04next\x18\x03 \x01(\x03R\x04next\x12\x18\n" +
+	"\achanges\x18\x04 \x01(\x04R\achanges\x12\x1f\n" +
+	"\vstorage_end\x18\x05 \x01(\x03R\n" +
+	"storageEnd\x12\x16\n" +
+	"\x06moving\x18\x06 \x01(\bR\x06moving\x12\x16\n" +
+	"\x06writer\x18\a \x01(\x06R\x06writer\x12#\n" +
+	"\rjournal_topic\x18\b \x01(\tR\fjournalTopic\x12+\n" +
+	"\x11journal_partition\x18\t \x01(\x05R\x10journalPartition\x12%\n" +
+	"\x0ejournal_offset\x18\n" +
+	" \x01(\x03R\rjournalOffset\"\x1d\n" +
 	"\x03Cut\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\"f\n" +
 	"\bDeferred\x12\x1a\n" +
@@ -4373,7 +4543,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4418,19 +4588,20 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Entry)(nil),              // 40: rkcy.v1.Entry
 	(*Waiter)(nil),             // 41: rkcy.v1.Waiter
 	(*StateRecord)(nil),        // 42: rkcy.v1.StateRecord
-	(*Cut)(nil),                // 43: rkcy.v1.Cut
-	(*Deferred)(nil),           // 44: rkcy.v1.Deferred
-	(*Response)(nil),           // 45: rkcy.v1.Response
-	(*Quarantined)(nil),        // 46: rkcy.v1.Quarantined
-	(*Redrive)(nil),            // 47: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 48: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 49: rkcy.v1.Empty
-	nil,                        // 50: rkcy.v1.Error.DetailsEntry
-	nil,                        // 51: rkcy.v1.Transaction.HeadersEntry
+	(*Checkpoint)(nil),         // 43: rkcy.v1.Checkpoint
+	(*Cut)(nil),                // 44: rkcy.v1.Cut
+	(*Deferred)(nil),           // 45: rkcy.v1.Deferred
+	(*Response)(nil),           // 46: rkcy.v1.Response
+	(*Quarantined)(nil),        // 47: rkcy.v1.Quarantined
+	(*Redrive)(nil),            // 48: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 49: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 50: rkcy.v1.Empty
+	nil,                        // 51: rkcy.v1.Error.DetailsEntry
+	nil,                        // 52: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	50, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	51, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4440,7 +4611,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	51, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	52, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4448,7 +4619,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	45, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	46, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4475,7 +4646,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
 	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
 	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	45, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
+	46, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
 	41, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
 	11, // 48: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
 	36, // 49: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
@@ -4485,19 +4656,20 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	20, // 53: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
 	32, // 54: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
 	31, // 55: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	43, // 56: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
-	44, // 57: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	5,  // 58: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 59: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 60: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 61: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 62: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	47, // 63: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
-	64, // [64:64] is the sub-list for method output_type
-	64, // [64:64] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	44, // 56: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
+	45, // 57: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	43, // 58: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	5,  // 59: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 60: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 61: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 62: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
+	12, // 63: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
+	48, // 64: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	65, // [65:65] is the sub-list for method output_type
+	65, // [65:65] is the sub-list for method input_type
+	65, // [65:65] is the sub-list for extension type_name
+	65, // [65:65] is the sub-list for extension extendee
+	0,  // [0:65] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -4530,6 +4702,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*StateRecord_Snapshot)(nil),
 		(*StateRecord_Cut)(nil),
 		(*StateRecord_Deferred)(nil),
+		(*StateRecord_Checkpoint)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4537,7 +4710,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

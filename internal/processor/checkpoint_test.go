@@ -1,0 +1,317 @@
+package processor
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/rocketcycle/rocketcycle/internal/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
+	state := kafka.TopicPartition{Topic: "state"}
+	at := func(offset int64, epoch, sequence uint64) kafka.Record {
+		r := checkpoint{epoch: epoch, sequence: sequence}.record(state)
+		r.Offset = offset
+		return r
+	}
+	for name, c := range map[string]struct {
+		offset int64
+		gap    []kafka.Record
+		wins   bool
+	}{
+		"directly after the read":              {10, nil, true},
+		"after a late checkpoint":              {11, []kafka.Record{at(10, 4, 9)}, true},
+		"after a rival":                        {11, []kafka.Record{at(10, 5, 0)}, false},
+		"after a later epoch":                  {11, []kafka.Record{at(10, 6, 3)}, false},
+		"after a record that was deleted":      {12, []kafka.Record{at(11, 4, 9)}, false},
+		"after only records that were deleted": {12, nil, false},
+		"before the end of the read":           {0, nil, false},
+	} {
+		b := &bid{state: state, first: checkpoint{epoch: 5}, read: 10, offset: c.offset}
+		err := b.decide(func(_, _ int64, fn func(kafka.Record) error) error {
+			for _, r := range c.gap {
+				if err := fn(r); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if (err == nil) != c.wins {
+			t.Errorf("%s: got %v, want a win: %v", name, err, c.wins)
+		}
+	}
+}
+
+func TestLosingCheckpointIsNotCurrent(t *testing.T) {
+	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: kafka.TopicPartition{Topic: "journal", Partition: 1}, from: 9}
+	var got checkpoint
+	for _, c := range []checkpoint{{epoch: 4}, winner, {epoch: 5, writer: 2}, {epoch: 4, sequence: 9}} {
+		if err := got.read(c.record(kafka.TopicPartition{})); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got != winner {
+		t.Errorf("got %+v, want %+v", got, winner)
+	}
+}
+
+// crashRig is a rig whose first processor loses its connections under load, with commits in its journal that
+// no checkpoint covers.
+type crashRig struct {
+	*rig
+	admin *kafka.Admin
+	// acknowledged counts the transactions that succeeded. Each appends its id to two lists.
+	acknowledged atomic.Int64
+}
+
+const crashKeys = 8
+
+func newCrashRig(t *testing.T) *crashRig {
+	t.Helper()
+	links := devbroker.NewLinks()
+	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: links, Properties: map[string]string{"group.min.session.timeout.ms": "100"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(broker.Close)
+	r := &crashRig{rig: newRigOn(t, kafka.Config{Bootstrap: broker.Bootstrap()}, 2)}
+	if r.admin, err = kafka.NewAdmin(r.cfg); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(r.admin.Close)
+	cfg := r.config(2 * time.Second)
+	cfg.Stream.ClientID = "crashes"
+	stop := r.run(cfg)
+	t.Cleanup(func() { links.Release("crashes"); stop() })
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	for k := range crashKeys {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, fmt.Sprint("k", k))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	await(t, "checkpoints cover the new instances", func() bool {
+		offsets, err := r.admin.GroupOffsets(ctx, cfg.Group, r.partitionsOf("process"))
+		return err == nil && maps.Equal(offsets, r.ends("process"))
+	})
+	var wg sync.WaitGroup
+	for k := range crashKeys {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				b := txn.New()
+				txn.Add(b, listStep("Append", fmt.Sprint("k", k)))
+				txn.Add(b, listStep("Append", fmt.Sprint("k", (k+3)%crashKeys)))
+				if _, err := r.client.Run(ctx, b); err == nil && r.acknowledged.Add(1) == 200 {
+					links.Hold("crashes")
+					cancel()
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return r
+}
+
+// run starts a processor that gets no direct submissions, and returns the function that stops it.
+func (r *rig) run(cfg Config) (stop func()) {
+	p, err := New(cfg)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() { done <- p.Run(ctx) }()
+	return sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			r.t.Error(err)
+		}
+	})
+}
+
+func (r *rig) partitionsOf(kind string) (tps []kafka.TopicPartition) {
+	for i := range r.partitions {
+		tps = append(tps, kafka.TopicPartition{Topic: r.prefix + ".list." + kind, Partition: i})
+	}
+	return tps
+}
+
+func (r *crashRig) ends(kind string) map[kafka.TopicPartition]int64 {
+	ends, err := r.admin.EndOffsets(r.t.Context(), r.partitionsOf(kind))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return ends
+}
+
+func await(t *testing.T, what string, ok func() bool) {
+	t.Helper()
+	for end := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("timed out waiting until " + what)
+		}
+	}
+}
+
+// resetOffsets does what kafka-consumer-groups --reset-offsets does, once the group is empty.
+func (r *crashRig) resetOffsets(group string, offsets map[kafka.TopicPartition]int64) {
+	c, err := kgo.NewClient(kgo.SeedBrokers(r.cfg.Bootstrap))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer c.Close()
+	req := kmsg.NewPtrOffsetCommitRequest()
+	req.Group = group
+	for tp, offset := range offsets {
+		p := kmsg.NewOffsetCommitRequestTopicPartition()
+		p.Partition, p.Offset = tp.Partition, offset
+		id, err := kmsg.NewPtrMetadataRequest().RequestWith(r.t.Context(), c)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		for _, topic := range id.Topics {
+			if *topic.Topic == tp.Topic {
+				req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: tp.Topic, TopicID: topic.TopicID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}})
+			}
+		}
+	}
+	await(r.t, "the offsets are reset", func() bool {
+		resp, err := req.RequestWith(r.t.Context(), c)
+		return err == nil && len(resp.Topics) > 0 && resp.Topics[0].Partitions[0].ErrorCode == 0
+	})
+}
+
+// After a crash, no change of the group offsets loses, repeats or tears an acknowledged transaction.
+func TestTakeoverIgnoresGroupOffsets(t *testing.T) {
+	t.Parallel()
+	for name, damage := range map[string]func(*crashRig){
+		"reset to latest": func(r *crashRig) {
+			r.resetOffsets(r.prefix+".process", r.ends("process"))
+			r.resetOffsets(r.prefix+".storage", r.ends("storage"))
+		},
+		"expired": func(r *crashRig) {
+			await(r.t, "the group is deleted", func() bool { return r.admin.DeleteGroups(r.t.Context(), []string{r.prefix + ".process"}) == nil })
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newCrashRig(t)
+			damage(r)
+			defer r.run(r.config(0))()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			b := txn.New()
+			var reads []*txn.Handle[*list]
+			for k := range crashKeys {
+				reads = append(reads, txn.Add(b, listStep(txn.CommandRead, fmt.Sprint("k", k))))
+			}
+			res, err := r.client.Run(ctx, b)
+			if err != nil {
+				t.Fatal(err)
+			}
+			appends := map[string]int{}
+			for _, h := range reads {
+				l, err := h.Result(res)
+				if err != nil {
+					t.Fatal(err)
+				}
+				for _, id := range l.GetPaths() {
+					appends[id]++
+				}
+			}
+			for id, n := range appends {
+				if n != 2 {
+					t.Errorf("transaction %s is in %d lists, want 2", id, n)
+				}
+			}
+			if want := r.acknowledged.Load(); int64(len(appends)) < want {
+				t.Errorf("%d transactions took effect, but %d were acknowledged", len(appends), want)
+			}
+			await(t, "the group offsets are repaired", func() bool {
+				at, err := r.admin.GroupPositions(ctx, r.prefix+".process", r.partitionsOf("process"))
+				for _, p := range at {
+					if !p.IsGenuine() {
+						return false
+					}
+				}
+				return err == nil
+			})
+		})
+	}
+}
+
+// A partition that has lost records which its checkpoint needs is refused.
+func TestTakeoverRefusesDeletedRecords(t *testing.T) {
+	t.Parallel()
+	for kind, want := range map[string]string{
+		"journal": "so committed transactions may be missing",
+		"process": "must resume at offset",
+		"state":   "has no checkpoint",
+		"storage": "lacks change 1 ",
+	} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			r := newCrashRig(t)
+			producer, err := kafka.NewProducer(r.cfg)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer producer.Close()
+			for _, tp := range r.partitionsOf(kind) { // at least this record is after the checkpoint
+				if err := producer.Send(t.Context(), tp.Topic, tp.Partition, nil, nil); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := r.admin.DeleteRecordsBefore(t.Context(), r.ends(kind)); err != nil {
+				t.Fatal(err)
+			}
+			var log lockedBuffer
+			cfg := r.config(0)
+			cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+			defer r.run(cfg)()
+			await(t, "the restore fails", func() bool { return strings.Contains(log.String(), want) })
+			if !strings.Contains(log.String(), errcode.Name(errcode.DataLoss)) || strings.Contains(log.String(), "partition restored") {
+				t.Errorf("want only DATA_LOSS errors, got:\n%s", log.String())
+			}
+		})
+	}
+}
+
+// The client library skips deleted records silently; the worker must notice.
+func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	var err error
+	if w.admin, err = kafka.NewAdmin(w.cfg.Stream); err != nil {
+		t.Fatal(err)
+	}
+	defer w.admin.Close()
+	tp := kafka.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+	w.engine.add(newPartition(tp, w.p.served[tp.Topic]))
+	for range 6 {
+		if err := w.fast.Send(t.Context(), tp.Topic, 0, nil, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := w.checkFetched([]kafka.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
+		t.Errorf("a gap without a deletion: %v", err)
+	}
+	if err := w.admin.DeleteRecordsBefore(t.Context(), map[kafka.TopicPartition]int64{tp: 5}); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.checkFetched([]kafka.Record{{Topic: tp.Topic, Offset: 5}}); err == nil || !strings.Contains(err.Error(), "offsets 3 to 4") {
+		t.Errorf("got %v, want an error about offsets 3 to 4", err)
+	}
+}

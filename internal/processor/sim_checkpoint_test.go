@@ -1,0 +1,117 @@
+package processor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+func sortedPartitions[V any](m map[kafka.TopicPartition]V) []kafka.TopicPartition {
+	return slices.SortedFunc(maps.Keys(m), func(a, b kafka.TopicPartition) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+}
+
+// processPartitions returns all partitions that the group has assigned.
+func (s *sim) processPartitions() []kafka.TopicPartition {
+	all := map[kafka.TopicPartition]bool{}
+	for _, tps := range s.deal {
+		for _, tp := range tps {
+			all[tp] = true
+		}
+	}
+	return sortedPartitions(all)
+}
+
+// checkpoint returns the current checkpoint of a process partition.
+func (s *sim) checkpoint(tp kafka.TopicPartition) (c checkpoint) {
+	for _, r := range s.read(kafka.TopicPartition{Topic: s.served[tp.Topic].topics.State, Partition: tp.Partition}, 0) {
+		s.must(c.read(r))
+	}
+	return c
+}
+
+// sendLate lets a record whose send has timed out arrive later, or never.
+func (s *sim) sendLate(r kafka.Record) {
+	if s.rng.IntN(2) == 0 {
+		s.zombies = append(s.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[kafka.TopicPartition]int64{}}}})
+	}
+}
+
+// writeCheckpoints appends checkpoints. Nothing stops a worker that was removed from the group.
+func (s *sim) writeCheckpoints(w *simWorker, checkpoints map[kafka.TopicPartition]checkpoint) {
+	for _, tp := range sortedPartitions(checkpoints) {
+		c, state := checkpoints[tp], w.engine.parts[tp].stateTP()
+		if !s.table && s.rng.IntN(20) == 0 {
+			s.sendLate(c.record(state))
+			continue
+		}
+		w.engine.checkpointWritten(tp, c, s.append([]kafka.Record{c.record(state)})[state])
+		s.commitOffset(w, tp, c)
+	}
+}
+
+// commitOffset commits a group offset, and reports whether the worker is still a member.
+func (s *sim) commitOffset(w *simWorker, tp kafka.TopicPartition, c checkpoint) bool {
+	if w.generation == s.generation {
+		s.offsets[tp] = c
+	}
+	return w.generation == s.generation
+}
+
+// placeBid does what placeBids does, and reports whether the bid has won.
+func (s *sim) placeBid(b *bid, calm bool) bool {
+	record := b.first.record(b.state)
+	if !calm && s.rng.IntN(20) == 0 {
+		s.say("the bid for epoch %d of %s[%d] times out", b.first.epoch, b.state.Topic, b.state.Partition)
+		s.sendLate(record)
+		return false
+	}
+	b.offset = s.append([]kafka.Record{record})[b.state]
+	if !calm && s.rng.IntN(2) == 0 {
+		s.truncate()
+	}
+	b.err = b.decide(func(from, end int64, fn func(kafka.Record) error) error {
+		for _, r := range s.read(b.state, from) {
+			if r.Offset < end {
+				s.must(fn(r))
+			}
+		}
+		return nil
+	})
+	s.say("bid for epoch %d of %s[%d]: %v", b.first.epoch, b.state.Topic, b.state.Partition, b.err)
+	return b.err == nil || s.bidsOff
+}
+
+// changeJournal does what worker.changeJournal does.
+func (s *sim) changeJournal(w *simWorker) {
+	if w.flight != nil || len(w.restoring) > 0 || w.generation != s.generation || !s.settle(w) {
+		return
+	}
+	s.claim(w)
+	for i, b := range w.engine.journalBids(journalPosition{w.writer, w.journal, w.next}) {
+		if !s.placeBid(b, false) {
+			s.crash(w)
+			return
+		}
+		p := w.engine.order[i]
+		p.begin(b)
+		s.commitOffset(w, p.tp, b.first)
+	}
+}
+
+// disturbOffsets now and then resets or expires the group's offsets. The caller then restarts workers without warning.
+func (s *sim) disturbOffsets() {
+	switch s.rng.IntN(8) {
+	case 0:
+		s.say("the group's offsets are reset to the end")
+		for _, tp := range s.processPartitions() {
+			s.offsets[tp] = checkpoint{next: s.end(tp)}
+		}
+	case 1:
+		s.say("the group's offsets expire")
+		clear(s.offsets)
+	}
+}
