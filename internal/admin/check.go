@@ -128,6 +128,11 @@ func Check(in proto.Message) error {
 		return notNegative("offset", in.GetOffset())
 	case *adminv1.PurgeRequest:
 		return first(oneOf("kinds", in.GetKinds(), purgeKinds...), notNegative("older_than_ms", in.GetOlderThanMs()), reason(in))
+	case *adminv1.ResolveTransactionRequest:
+		if in.GetCommit() && in.GetAbort() {
+			return invalid("abort", "choose either commit or abort")
+		}
+		return first(transactionID("id", cmp.Or(in.GetId(), "none")), reason(in))
 	case *adminv1.SkipRequest:
 		return reason(in)
 	case *adminv1.RunScheduleRequest:

@@ -65,6 +65,7 @@ func operations() []operation {
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn retry ID", method: "TransactionService.RetryTransaction", examples: []string{exampleID + ` --reason "the price list is back"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
+		{use: "txn resolve ID", method: "PlatformService.ResolveTransaction", examples: []string{exampleID + " --dry-run", exampleID + ` --reason "lost marker"`, exampleID + ` --abort --reason "lost visit"`}, timeout: 10 * time.Minute, databases: true, text: of(printResolution)},
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn show ID", method: "ActivityService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: of(printTrace), failure: unknownTransaction},
@@ -283,6 +284,16 @@ func printStatus(w io.Writer, s *adminv1.PlatformStatus) {
 	for _, problem := range s.GetProblems() {
 		p("problem: %s", problem)
 	}
+}
+
+func printResolution(w io.Writer, r *adminv1.ResolveTransactionResponse) {
+	if len(r.GetAt()) > 0 {
+		writeRows(w, columns("STATE: state, CONCERN: concern, PARTITION: partition, KEY: key, ACCESS: access, ATTEMPT: attempt"), messages(r.GetAt()))
+	}
+	for _, e := range r.GetEvidence() {
+		_, _ = terminal.Fprintf(w, "evidence: %s\n", e)
+	}
+	_, _ = terminal.Fprintf(w, "result: %s\n", r.GetResult())
 }
 
 func printPlatform(w io.Writer, v *rkcyv1.PlatformVersion) {

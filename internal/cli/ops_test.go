@@ -346,6 +346,8 @@ func TestOperations(t *testing.T) {
 	s.shows(t, "no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))
 	s.shows(t, holder, "txn", "list", "--state", "holds")
+	s.want(t, 0, []string{"holds", "p1", "evidence: no response", "result: no outcome is recorded"}, "txn", "resolve", holder, "--dry-run")
+	s.want(t, 2, []string{"either commit or abort"}, "txn", "resolve", holder, "--commit", "--abort", "--reason", "both")
 	waiter := s.submit(t, 10*time.Minute, create("c3"))
 	s.shows(t, waiter, "txn", "list", "--state", "parked", "--concern", "player", "--key", "p1")
 	timed := s.submit(t, 10*time.Minute, func(b *txn.Builder) {

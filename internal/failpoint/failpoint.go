@@ -2,13 +2,14 @@
 // product's code, and switch off a mechanism to show that the suite would
 // notice.
 //
-// Nothing is active unless a program calls Set or Disable, and only the test
-// processes of test/faults do. There is no variable, flag or file that a user
+// Nothing is active unless a program calls Set, Disable or Drop, and only
+// tests do. There is no variable, flag or file that a user
 // could set by accident. While nothing is active, Hit and Off cost one atomic
 // load.
 package failpoint
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 )
@@ -88,6 +89,7 @@ func Points() []Name {
 type table struct {
 	points map[Name]*point
 	off    map[Switch]bool
+	drops  map[string]func(message any) bool // by topic
 }
 
 type point struct {
@@ -106,7 +108,7 @@ var active struct {
 func change(fn func(*table)) {
 	active.mu.Lock()
 	defer active.mu.Unlock()
-	next := &table{points: map[Name]*point{}, off: map[Switch]bool{}}
+	next := &table{points: map[Name]*point{}, off: map[Switch]bool{}, drops: map[string]func(any) bool{}}
 	if old := active.Load(); old != nil {
 		for k, v := range old.points {
 			next.points[k] = v
@@ -114,6 +116,7 @@ func change(fn func(*table)) {
 		for k, v := range old.off {
 			next.off[k] = v
 		}
+		maps.Copy(next.drops, old.drops)
 	}
 	fn(next)
 	active.Store(next)
@@ -128,6 +131,18 @@ func Set(name Name, n int, do func()) {
 
 // Disable switches a mechanism off.
 func Disable(s Switch) { change(func(t *table) { t.off[s] = true }) }
+
+// Drop makes processors lose the messages to a topic for which match returns true. They are lost
+// before they are numbered, so no gap shows. A nil match ends that.
+func Drop(topic string, match func(message any) bool) {
+	change(func(t *table) { t.drops[topic] = match })
+}
+
+// Dropped reports whether a message to a topic is to be lost.
+func Dropped(topic string, message any) bool {
+	t := active.Load()
+	return t != nil && t.drops[topic] != nil && t.drops[topic](message)
+}
 
 // Reset makes nothing active.
 func Reset() { active.Store(nil) }

@@ -322,3 +322,19 @@ func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err 
 	})
 	return found, ok, err
 }
+
+// Responses returns all recorded responses with the id of a transaction.
+func (t *Table) Responses(ctx context.Context, id txn.ID) (all []*rkcyv1.Response, err error) {
+	var transactions []byte
+	err = t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms @> $1", []any{[]int64{term(termID, id[:])}}, []any{&transactions}, func() error {
+		return each(transactions, func(response []byte) error {
+			if e, err := read(response, time.Time{}, func(int64) {}); err != nil || e.id != id {
+				return err
+			}
+			r := &rkcyv1.Response{}
+			all = append(all, r)
+			return proto.Unmarshal(response, r)
+		})
+	})
+	return all, err
+}

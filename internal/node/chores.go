@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/history"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/registry"
@@ -57,8 +58,8 @@ func (c Config) steward(router *topology.Router) *admin.Service {
 	return admin.New(admin.Config{Log: log, Router: router, Author: func(context.Context) string { return "steward " + log.ClientID }})
 }
 
-// runChores does the chores whenever this node is the steward of the platform.
-func runChores(ctx context.Context, cfg *Config, presence *presence, router *topology.Router) error {
+// runChores does the chores whenever this node is the steward of the platform. ended may be nil.
+func runChores(ctx context.Context, cfg *Config, presence *presence, router *topology.Router, ended *history.Table) error {
 	select {
 	case <-presence.announced:
 	case <-ctx.Done():
@@ -70,6 +71,7 @@ func runChores(ctx context.Context, cfg *Config, presence *presence, router *top
 	}
 	defer admin.Close()
 	c := &chores{cfg: cfg, presence: presence, admin: admin, router: router, audit: cfg.steward(router)}
+	c.audit.History = ended
 	tick := time.NewTicker(choresInterval)
 	defer tick.Stop()
 	for turn := 1; ; turn++ {
@@ -94,6 +96,7 @@ func (c *chores) look(ctx context.Context, turn int) {
 	c.trimJournals(ctx)
 	c.removeFormer(ctx, time.Now())
 	c.fenceLate(ctx)
+	c.resolveLocks(ctx)
 	if turn%driftEvery == 0 {
 		c.restoreSettings(ctx)
 	}
@@ -123,6 +126,37 @@ func (c *chores) compact(ctx context.Context) {
 	defer cancel()
 	if _, err := registry.Compact(ctx, c.cfg.log(), c.router.Names(), platformRecords, time.Now()); err != nil {
 		c.failed(ctx, "the platform topic could not be shortened", err)
+	}
+}
+
+// resolveLocks releases overdue locks whose transactions have a recorded outcome.
+func (c *chores) resolveLocks(ctx context.Context) {
+	var overdue []kafka.TopicPartition
+	for _, m := range c.presence.state.Load().Members() {
+		for _, s := range m.GetStalls() {
+			if s.GetReason() != processor.StallLockOverdue {
+				continue
+			}
+			for _, p := range s.GetPartitions() {
+				if tp := (kafka.TopicPartition{Topic: c.router.Names().ProcessTopic(s.GetConcern()), Partition: p}); !slices.Contains(overdue, tp) {
+					overdue = append(overdue, tp)
+				}
+			}
+		}
+	}
+	if len(overdue) == 0 {
+		return
+	}
+	var parents []string
+	for _, concern := range c.cfg.Application.AllConcerns() {
+		for _, r := range concern.Definition.Relations {
+			parents = append(parents, r.Parent)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, choreTimeout)
+	defer cancel()
+	if err := c.audit.ResolveLocks(ctx, overdue, parents); err != nil {
+		c.failed(ctx, "overdue locks could not be resolved", err)
 	}
 }
 

@@ -199,7 +199,7 @@ func (n *Node) Run(ctx context.Context) error {
 	parts.Go(func() { n.forgetGone(gossiping) })
 	parts.Go(func() { n.runTunnel(core) })
 	if n.cfg.Roles.Processor || n.cfg.Roles.Storage || n.cfg.Roles.Admin {
-		part("chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router) })
+		part("chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router, n.history()) })
 	}
 	if n.cfg.Roles.Processor || n.cfg.Roles.Storage {
 		part("stall monitor", n.stalls.run)

@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -174,6 +175,9 @@ func (e *engine) report(topic string, key []byte, q *rkcyv1.Quarantined) {
 
 // pass emits a record for the owner of a partition of a process topic.
 func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.ProcessRecord) {
+	if failpoint.Dropped(topic, r) {
+		return
+	}
 	m := e.record(topic, partition, key, e.marshal(r))
 	m.Packs = true
 	e.out.messages = append(e.out.messages, m)

@@ -90,6 +90,7 @@ func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.
 		e.pass(at.GetTopic(), at.GetPartition(), v.GetTxn().GetId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: marker()}})
 	}
 	if t.Response != nil {
+		t.Response.AbortedLocks = !t.Commit && len(t.Settle) > 0
 		e.stats.ended(t.Response)
 		e.answer(v, t.Response)
 		e.tellHome(v.GetTxn(), t.Response)

@@ -108,6 +108,8 @@ type hold struct {
 	bytes, total int
 	// fresh: it began in the batch being built and has no state record yet. Most end there, too.
 	fresh bool
+	// seenMs is when engine.conditions first saw the lock, Unix ms; 0 until then.
+	seenMs int64
 }
 
 // events returns what the transaction has published with the instance so far.

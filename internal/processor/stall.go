@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -37,6 +38,13 @@ const (
 	stallSequenceGap    = "sequence_gap"
 )
 
+// StallLockOverdue is the Stall.Reason of a partition with a lock older than lockOverdueAfter.
+const StallLockOverdue = "lock_overdue"
+
+// lockOverdueAfter is twice the default timeout of a transaction. A lock normally lasts milliseconds,
+// whatever its deadline. Its age is measured by the owner, so the edge's clock does not matter.
+const lockOverdueAfter = 2 * protocol.DefaultTimeout
+
 // stallGrace is how long a condition that usually ends by itself must last to be reported.
 const stallGrace = 10 * time.Second
 
@@ -58,6 +66,13 @@ func (e *engine) conditions() (out []condition) {
 		if c, ok := e.gapCondition(p); ok {
 			out = append(out, c)
 		}
+		if h, count := p.overdueLock(e.nowMs); h != nil {
+			out = append(out, condition{
+				tp: p.tp, reason: StallLockOverdue, grace: time.Second,
+				cause:  fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)", h.id, h.key, lockOverdueAfter, count),
+				remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"", h.id),
+			})
+		}
 		if e.cache.pinnedBytes > e.cfg.overlayBytes && len(p.overlay) > 0 {
 			out = append(out, condition{
 				tp: p.tp, reason: stallDatabaseBehind, grace: stallGrace,
@@ -67,6 +82,24 @@ func (e *engine) conditions() (out []condition) {
 		}
 	}
 	return out
+}
+
+// overdueLock returns the overdue lock of the oldest transaction, or nil, and the number of overdue locks.
+func (p *partition) overdueLock(nowMs int64) (oldest *hold, count int) {
+	for _, holds := range p.holds {
+		for _, h := range holds {
+			if h.seenMs == 0 {
+				h.seenMs = nowMs
+			}
+			if nowMs-h.seenMs < lockOverdueAfter.Milliseconds() {
+				continue
+			}
+			if count++; oldest == nil || slices.Compare(h.id[:], oldest.id[:]) < 0 {
+				oldest = h
+			}
+		}
+	}
+	return oldest, count
 }
 
 // restoreCondition describes a restore that failed with err.

@@ -171,6 +171,7 @@ var bounds = map[string]*regexp.Regexp{
 	telemetry.LabelTarget:    regexp.MustCompile(`^main$`),
 	telemetry.LabelSchedule:  regexp.MustCompile(`^salary$`),
 	telemetry.LabelSource:    regexp.MustCompile(`^wages$`),
+	telemetry.LabelReason:    regexp.MustCompile(`^[a-z]+_[a-z]+$`),
 }
 
 func checkBounded(t *testing.T, families map[string]*dto.MetricFamily) {

@@ -3724,6 +3724,9 @@ type Response struct {
 	Cut uint64 `protobuf:"varint,9,opt,name=cut,proto3" json:"cut,omitempty"`
 	// Of an AskPosition: the partition has no holds, so no more changes from before the cut can follow.
 	Settled bool `protobuf:"varint,10,opt,name=settled,proto3" json:"settled,omitempty"`
+	// Set with an error if the attempt had locks and abort markers were sent for them.
+	// The rejection of a duplicate request never has it.
+	AbortedLocks bool `protobuf:"varint,13,opt,name=aborted_locks,json=abortedLocks,proto3" json:"aborted_locks,omitempty"`
 	// With original_txn_id: Idempotency.signature of that transaction.
 	Signature []byte `protobuf:"bytes,14,opt,name=signature,proto3" json:"signature,omitempty"`
 	// The Transaction, serialized, for the history of ended ones. Only the record in the
@@ -3831,6 +3834,13 @@ func (x *Response) GetCut() uint64 {
 func (x *Response) GetSettled() bool {
 	if x != nil {
 		return x.Settled
+	}
+	return false
+}
+
+func (x *Response) GetAbortedLocks() bool {
+	if x != nil {
+		return x.AbortedLocks
 	}
 	return false
 }
@@ -4454,7 +4464,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\x93\x03\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xb8\x03\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -4466,7 +4476,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\achanges\x18\b \x01(\x04R\achanges\x12\x10\n" +
 	"\x03cut\x18\t \x01(\x04R\x03cut\x12\x18\n" +
 	"\asettled\x18\n" +
-	" \x01(\bR\asettled\x12\x1c\n" +
+	" \x01(\bR\asettled\x12#\n" +
+	"\raborted_locks\x18\r \x01(\bR\fabortedLocks\x12\x1c\n" +
 	"\tsignature\x18\x0e \x01(\fR\tsignature\x12\x10\n" +
 	"\x03txn\x18\x0f \x01(\fR\x03txn\x12\x19\n" +
 	"\bended_ms\x18\x10 \x01(\x03R\aendedMs\"\xfe\x02\n" +

@@ -1564,6 +1564,150 @@ func (x *Member) GetAlive() bool {
 	return false
 }
 
+type ResolveTransactionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Commit the locked values if no outcome is recorded.
+	Commit bool `protobuf:"varint,2,opt,name=commit,proto3" json:"commit,omitempty"`
+	// Discard the locked values if no outcome is recorded.
+	Abort bool `protobuf:"varint,3,opt,name=abort,proto3" json:"abort,omitempty"`
+	// Only show the locks, the evidence and what would be done.
+	DryRun bool `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// Why, for the audit log; needed.
+	Reason        string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveTransactionRequest) Reset() {
+	*x = ResolveTransactionRequest{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveTransactionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveTransactionRequest) ProtoMessage() {}
+
+func (x *ResolveTransactionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveTransactionRequest.ProtoReflect.Descriptor instead.
+func (*ResolveTransactionRequest) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ResolveTransactionRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ResolveTransactionRequest) GetCommit() bool {
+	if x != nil {
+		return x.Commit
+	}
+	return false
+}
+
+func (x *ResolveTransactionRequest) GetAbort() bool {
+	if x != nil {
+		return x.Abort
+	}
+	return false
+}
+
+func (x *ResolveTransactionRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *ResolveTransactionRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type ResolveTransactionResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "committed", "aborted" or "nothing to resolve". A dry run has "would be committed",
+	// "would be aborted" or "no outcome is recorded" instead of the first two.
+	Result string `protobuf:"bytes,1,opt,name=result,proto3" json:"result,omitempty"`
+	// The locks, waiting visits and idempotency record that the transaction had.
+	At []*WaitingTransaction `protobuf:"bytes,2,rep,name=at,proto3" json:"at,omitempty"`
+	// What the logs show about its outcome.
+	Evidence      []string `protobuf:"bytes,3,rep,name=evidence,proto3" json:"evidence,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResolveTransactionResponse) Reset() {
+	*x = ResolveTransactionResponse{}
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResolveTransactionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResolveTransactionResponse) ProtoMessage() {}
+
+func (x *ResolveTransactionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResolveTransactionResponse.ProtoReflect.Descriptor instead.
+func (*ResolveTransactionResponse) Descriptor() ([]byte, []int) {
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ResolveTransactionResponse) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *ResolveTransactionResponse) GetAt() []*WaitingTransaction {
+	if x != nil {
+		return x.At
+	}
+	return nil
+}
+
+func (x *ResolveTransactionResponse) GetEvidence() []string {
+	if x != nil {
+		return x.Evidence
+	}
+	return nil
+}
+
 type ListTransactionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only these: holds, parked, restarts, timed, calling, stuck.
@@ -1585,7 +1729,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1597,7 +1741,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[20]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1610,7 +1754,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{20}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTransactionsRequest) GetStates() []string {
@@ -1674,7 +1818,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1830,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[21]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1843,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{21}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*WaitingTransaction {
@@ -1757,7 +1901,7 @@ type SearchTransactionsRequest struct {
 
 func (x *SearchTransactionsRequest) Reset() {
 	*x = SearchTransactionsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +1913,7 @@ func (x *SearchTransactionsRequest) String() string {
 func (*SearchTransactionsRequest) ProtoMessage() {}
 
 func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[22]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +1926,7 @@ func (x *SearchTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{22}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SearchTransactionsRequest) GetKey() string {
@@ -1888,7 +2032,7 @@ type SearchTransactionsResponse struct {
 
 func (x *SearchTransactionsResponse) Reset() {
 	*x = SearchTransactionsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +2044,7 @@ func (x *SearchTransactionsResponse) String() string {
 func (*SearchTransactionsResponse) ProtoMessage() {}
 
 func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[23]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2057,7 @@ func (x *SearchTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SearchTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*SearchTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{23}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SearchTransactionsResponse) GetTransactions() []*Activity {
@@ -1947,7 +2091,7 @@ type InstanceName struct {
 
 func (x *InstanceName) Reset() {
 	*x = InstanceName{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2103,7 @@ func (x *InstanceName) String() string {
 func (*InstanceName) ProtoMessage() {}
 
 func (x *InstanceName) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[24]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2116,7 @@ func (x *InstanceName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceName.ProtoReflect.Descriptor instead.
 func (*InstanceName) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{24}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *InstanceName) GetConcern() string {
@@ -2018,7 +2162,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2174,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[25]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2187,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{25}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Activity) GetTxnId() string {
@@ -2148,7 +2292,7 @@ type ActivityStep struct {
 
 func (x *ActivityStep) Reset() {
 	*x = ActivityStep{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2160,7 +2304,7 @@ func (x *ActivityStep) String() string {
 func (*ActivityStep) ProtoMessage() {}
 
 func (x *ActivityStep) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[26]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2173,7 +2317,7 @@ func (x *ActivityStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityStep.ProtoReflect.Descriptor instead.
 func (*ActivityStep) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{26}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ActivityStep) GetConcern() string {
@@ -2215,7 +2359,7 @@ type BulkRequest struct {
 
 func (x *BulkRequest) Reset() {
 	*x = BulkRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2371,7 @@ func (x *BulkRequest) String() string {
 func (*BulkRequest) ProtoMessage() {}
 
 func (x *BulkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[27]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2384,7 @@ func (x *BulkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkRequest.ProtoReflect.Descriptor instead.
 func (*BulkRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{27}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BulkRequest) GetFilter() *ListTransactionsRequest {
@@ -2291,7 +2435,7 @@ type BulkResponse struct {
 
 func (x *BulkResponse) Reset() {
 	*x = BulkResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2303,7 +2447,7 @@ func (x *BulkResponse) String() string {
 func (*BulkResponse) ProtoMessage() {}
 
 func (x *BulkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[28]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2316,7 +2460,7 @@ func (x *BulkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkResponse.ProtoReflect.Descriptor instead.
 func (*BulkResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{28}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *BulkResponse) GetItems() []*BulkItem {
@@ -2352,7 +2496,7 @@ type BulkItem struct {
 
 func (x *BulkItem) Reset() {
 	*x = BulkItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2364,7 +2508,7 @@ func (x *BulkItem) String() string {
 func (*BulkItem) ProtoMessage() {}
 
 func (x *BulkItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[29]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2377,7 +2521,7 @@ func (x *BulkItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BulkItem.ProtoReflect.Descriptor instead.
 func (*BulkItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{29}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *BulkItem) GetTxnId() string {
@@ -2418,7 +2562,7 @@ type ListErrorsRequest struct {
 
 func (x *ListErrorsRequest) Reset() {
 	*x = ListErrorsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2574,7 @@ func (x *ListErrorsRequest) String() string {
 func (*ListErrorsRequest) ProtoMessage() {}
 
 func (x *ListErrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[30]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2443,7 +2587,7 @@ func (x *ListErrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListErrorsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{30}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ListErrorsRequest) GetConcern() string {
@@ -2491,7 +2635,7 @@ type ListErrorsResponse struct {
 
 func (x *ListErrorsResponse) Reset() {
 	*x = ListErrorsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2503,7 +2647,7 @@ func (x *ListErrorsResponse) String() string {
 func (*ListErrorsResponse) ProtoMessage() {}
 
 func (x *ListErrorsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[31]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2516,7 +2660,7 @@ func (x *ListErrorsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrorsResponse.ProtoReflect.Descriptor instead.
 func (*ListErrorsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{31}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListErrorsResponse) GetErrors() []*QuarantinedRecord {
@@ -2559,7 +2703,7 @@ type QuarantinedRecord struct {
 
 func (x *QuarantinedRecord) Reset() {
 	*x = QuarantinedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2715,7 @@ func (x *QuarantinedRecord) String() string {
 func (*QuarantinedRecord) ProtoMessage() {}
 
 func (x *QuarantinedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2728,7 @@ func (x *QuarantinedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinedRecord.ProtoReflect.Descriptor instead.
 func (*QuarantinedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *QuarantinedRecord) GetConcern() string {
@@ -2682,7 +2826,7 @@ type GetErrorRequest struct {
 
 func (x *GetErrorRequest) Reset() {
 	*x = GetErrorRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +2838,7 @@ func (x *GetErrorRequest) String() string {
 func (*GetErrorRequest) ProtoMessage() {}
 
 func (x *GetErrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +2851,7 @@ func (x *GetErrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetErrorRequest.ProtoReflect.Descriptor instead.
 func (*GetErrorRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetErrorRequest) GetConcern() string {
@@ -2760,7 +2904,7 @@ type RedriveRequest struct {
 
 func (x *RedriveRequest) Reset() {
 	*x = RedriveRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2916,7 @@ func (x *RedriveRequest) String() string {
 func (*RedriveRequest) ProtoMessage() {}
 
 func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2929,7 @@ func (x *RedriveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveRequest.ProtoReflect.Descriptor instead.
 func (*RedriveRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RedriveRequest) GetConcern() string {
@@ -2892,7 +3036,7 @@ type RedriveResponse struct {
 
 func (x *RedriveResponse) Reset() {
 	*x = RedriveResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3048,7 @@ func (x *RedriveResponse) String() string {
 func (*RedriveResponse) ProtoMessage() {}
 
 func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3061,7 @@ func (x *RedriveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveResponse.ProtoReflect.Descriptor instead.
 func (*RedriveResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RedriveResponse) GetItems() []*RedriveItem {
@@ -2960,7 +3104,7 @@ type RedriveItem struct {
 
 func (x *RedriveItem) Reset() {
 	*x = RedriveItem{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3116,7 @@ func (x *RedriveItem) String() string {
 func (*RedriveItem) ProtoMessage() {}
 
 func (x *RedriveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[36]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3129,7 @@ func (x *RedriveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveItem.ProtoReflect.Descriptor instead.
 func (*RedriveItem) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RedriveItem) GetConcern() string {
@@ -3038,7 +3182,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3194,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[37]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3207,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
 }
 
 type ListSchedulesResponse struct {
@@ -3075,7 +3219,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3087,7 +3231,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[38]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3100,7 +3244,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListSchedulesResponse) GetSchedules() []*ScheduleStatus {
@@ -3121,7 +3265,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3277,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[39]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3290,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RunScheduleRequest) GetSchedule() string {
@@ -3184,7 +3328,7 @@ type ScheduleStatus struct {
 
 func (x *ScheduleStatus) Reset() {
 	*x = ScheduleStatus{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3196,7 +3340,7 @@ func (x *ScheduleStatus) String() string {
 func (*ScheduleStatus) ProtoMessage() {}
 
 func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[40]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3209,7 +3353,7 @@ func (x *ScheduleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleStatus.ProtoReflect.Descriptor instead.
 func (*ScheduleStatus) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ScheduleStatus) GetName() string {
@@ -3293,7 +3437,7 @@ type Scope struct {
 
 func (x *Scope) Reset() {
 	*x = Scope{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3305,7 +3449,7 @@ func (x *Scope) String() string {
 func (*Scope) ProtoMessage() {}
 
 func (x *Scope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[41]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3318,7 +3462,7 @@ func (x *Scope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Scope.ProtoReflect.Descriptor instead.
 func (*Scope) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Scope) GetConcern() string {
@@ -3367,7 +3511,7 @@ type PauseRequest struct {
 
 func (x *PauseRequest) Reset() {
 	*x = PauseRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3523,7 @@ func (x *PauseRequest) String() string {
 func (*PauseRequest) ProtoMessage() {}
 
 func (x *PauseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[42]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3536,7 @@ func (x *PauseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseRequest.ProtoReflect.Descriptor instead.
 func (*PauseRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PauseRequest) GetScope() *Scope {
@@ -3419,7 +3563,7 @@ type PauseResponse struct {
 
 func (x *PauseResponse) Reset() {
 	*x = PauseResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3431,7 +3575,7 @@ func (x *PauseResponse) String() string {
 func (*PauseResponse) ProtoMessage() {}
 
 func (x *PauseResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[43]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3444,7 +3588,7 @@ func (x *PauseResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseResponse.ProtoReflect.Descriptor instead.
 func (*PauseResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PauseResponse) GetPauses() []*PauseState {
@@ -3466,7 +3610,7 @@ type PauseState struct {
 
 func (x *PauseState) Reset() {
 	*x = PauseState{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3478,7 +3622,7 @@ func (x *PauseState) String() string {
 func (*PauseState) ProtoMessage() {}
 
 func (x *PauseState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[44]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3491,7 +3635,7 @@ func (x *PauseState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseState.ProtoReflect.Descriptor instead.
 func (*PauseState) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PauseState) GetScope() *Scope {
@@ -3535,7 +3679,7 @@ type SkipRequest struct {
 
 func (x *SkipRequest) Reset() {
 	*x = SkipRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3691,7 @@ func (x *SkipRequest) String() string {
 func (*SkipRequest) ProtoMessage() {}
 
 func (x *SkipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[45]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3704,7 @@ func (x *SkipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipRequest.ProtoReflect.Descriptor instead.
 func (*SkipRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SkipRequest) GetConsumer() string {
@@ -3594,7 +3738,7 @@ type SkipResponse struct {
 
 func (x *SkipResponse) Reset() {
 	*x = SkipResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3606,7 +3750,7 @@ func (x *SkipResponse) String() string {
 func (*SkipResponse) ProtoMessage() {}
 
 func (x *SkipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[46]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3619,7 +3763,7 @@ func (x *SkipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkipResponse.ProtoReflect.Descriptor instead.
 func (*SkipResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SkipResponse) GetFailing() []*SkippableChange {
@@ -3641,7 +3785,7 @@ type SkippableChange struct {
 
 func (x *SkippableChange) Reset() {
 	*x = SkippableChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3797,7 @@ func (x *SkippableChange) String() string {
 func (*SkippableChange) ProtoMessage() {}
 
 func (x *SkippableChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[47]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3810,7 @@ func (x *SkippableChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SkippableChange.ProtoReflect.Descriptor instead.
 func (*SkippableChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SkippableChange) GetConcern() string {
@@ -3716,7 +3860,7 @@ type PurgeRequest struct {
 
 func (x *PurgeRequest) Reset() {
 	*x = PurgeRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3728,7 +3872,7 @@ func (x *PurgeRequest) String() string {
 func (*PurgeRequest) ProtoMessage() {}
 
 func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[48]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3741,7 +3885,7 @@ func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{48}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PurgeRequest) GetConcern() string {
@@ -3789,7 +3933,7 @@ type PurgeResponse struct {
 
 func (x *PurgeResponse) Reset() {
 	*x = PurgeResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3801,7 +3945,7 @@ func (x *PurgeResponse) String() string {
 func (*PurgeResponse) ProtoMessage() {}
 
 func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[49]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3814,7 +3958,7 @@ func (x *PurgeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeResponse.ProtoReflect.Descriptor instead.
 func (*PurgeResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{49}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PurgeResponse) GetPartitions() []*Purged {
@@ -3846,7 +3990,7 @@ type Purged struct {
 
 func (x *Purged) Reset() {
 	*x = Purged{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3858,7 +4002,7 @@ func (x *Purged) String() string {
 func (*Purged) ProtoMessage() {}
 
 func (x *Purged) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[50]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3871,7 +4015,7 @@ func (x *Purged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purged.ProtoReflect.Descriptor instead.
 func (*Purged) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{50}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Purged) GetTopic() string {
@@ -3922,7 +4066,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4078,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[51]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4091,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListAuditRequest) GetSinceMs() int64 {
@@ -3981,7 +4125,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3993,7 +4137,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4006,7 +4150,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListAuditResponse) GetEntries() []*AuditEntry {
@@ -4041,7 +4185,7 @@ type AuditEntry struct {
 
 func (x *AuditEntry) Reset() {
 	*x = AuditEntry{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4053,7 +4197,7 @@ func (x *AuditEntry) String() string {
 func (*AuditEntry) ProtoMessage() {}
 
 func (x *AuditEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[53]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4066,7 +4210,7 @@ func (x *AuditEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditEntry.ProtoReflect.Descriptor instead.
 func (*AuditEntry) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{53}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AuditEntry) GetId() string {
@@ -4135,7 +4279,7 @@ type ListInstancesRequest struct {
 
 func (x *ListInstancesRequest) Reset() {
 	*x = ListInstancesRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4147,7 +4291,7 @@ func (x *ListInstancesRequest) String() string {
 func (*ListInstancesRequest) ProtoMessage() {}
 
 func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[54]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4160,7 +4304,7 @@ func (x *ListInstancesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesRequest.ProtoReflect.Descriptor instead.
 func (*ListInstancesRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{54}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListInstancesRequest) GetConcern() string {
@@ -4211,7 +4355,7 @@ type ListInstancesResponse struct {
 
 func (x *ListInstancesResponse) Reset() {
 	*x = ListInstancesResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4223,7 +4367,7 @@ func (x *ListInstancesResponse) String() string {
 func (*ListInstancesResponse) ProtoMessage() {}
 
 func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[55]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4236,7 +4380,7 @@ func (x *ListInstancesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListInstancesResponse.ProtoReflect.Descriptor instead.
 func (*ListInstancesResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{55}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListInstancesResponse) GetInstances() []*ListedInstance {
@@ -4271,7 +4415,7 @@ type ListedInstance struct {
 
 func (x *ListedInstance) Reset() {
 	*x = ListedInstance{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4283,7 +4427,7 @@ func (x *ListedInstance) String() string {
 func (*ListedInstance) ProtoMessage() {}
 
 func (x *ListedInstance) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[56]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4296,7 +4440,7 @@ func (x *ListedInstance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedInstance.ProtoReflect.Descriptor instead.
 func (*ListedInstance) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{56}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListedInstance) GetKey() string {
@@ -4330,7 +4474,7 @@ type ShowInstanceRequest struct {
 
 func (x *ShowInstanceRequest) Reset() {
 	*x = ShowInstanceRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4342,7 +4486,7 @@ func (x *ShowInstanceRequest) String() string {
 func (*ShowInstanceRequest) ProtoMessage() {}
 
 func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[57]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4355,7 +4499,7 @@ func (x *ShowInstanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowInstanceRequest.ProtoReflect.Descriptor instead.
 func (*ShowInstanceRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{57}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ShowInstanceRequest) GetConcern() string {
@@ -4394,7 +4538,7 @@ type InstanceView struct {
 
 func (x *InstanceView) Reset() {
 	*x = InstanceView{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4406,7 +4550,7 @@ func (x *InstanceView) String() string {
 func (*InstanceView) ProtoMessage() {}
 
 func (x *InstanceView) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[58]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4419,7 +4563,7 @@ func (x *InstanceView) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceView.ProtoReflect.Descriptor instead.
 func (*InstanceView) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{58}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InstanceView) GetConcern() string {
@@ -4515,7 +4659,7 @@ type DatabaseRow struct {
 
 func (x *DatabaseRow) Reset() {
 	*x = DatabaseRow{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4527,7 +4671,7 @@ func (x *DatabaseRow) String() string {
 func (*DatabaseRow) ProtoMessage() {}
 
 func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[59]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4540,7 +4684,7 @@ func (x *DatabaseRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DatabaseRow.ProtoReflect.Descriptor instead.
 func (*DatabaseRow) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{59}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DatabaseRow) GetTarget() string {
@@ -4591,7 +4735,7 @@ type InstanceHistoryRequest struct {
 
 func (x *InstanceHistoryRequest) Reset() {
 	*x = InstanceHistoryRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +4747,7 @@ func (x *InstanceHistoryRequest) String() string {
 func (*InstanceHistoryRequest) ProtoMessage() {}
 
 func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[60]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +4760,7 @@ func (x *InstanceHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryRequest.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{60}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *InstanceHistoryRequest) GetConcern() string {
@@ -4659,7 +4803,7 @@ type InstanceHistoryResponse struct {
 
 func (x *InstanceHistoryResponse) Reset() {
 	*x = InstanceHistoryResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4671,7 +4815,7 @@ func (x *InstanceHistoryResponse) String() string {
 func (*InstanceHistoryResponse) ProtoMessage() {}
 
 func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[61]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4684,7 +4828,7 @@ func (x *InstanceHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceHistoryResponse.ProtoReflect.Descriptor instead.
 func (*InstanceHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{61}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *InstanceHistoryResponse) GetChanges() []*InstanceChange {
@@ -4727,7 +4871,7 @@ type InstanceChange struct {
 
 func (x *InstanceChange) Reset() {
 	*x = InstanceChange{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4739,7 +4883,7 @@ func (x *InstanceChange) String() string {
 func (*InstanceChange) ProtoMessage() {}
 
 func (x *InstanceChange) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[62]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4752,7 +4896,7 @@ func (x *InstanceChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceChange.ProtoReflect.Descriptor instead.
 func (*InstanceChange) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{62}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InstanceChange) GetOffset() int64 {
@@ -4826,7 +4970,7 @@ type ReadRecordsRequest struct {
 
 func (x *ReadRecordsRequest) Reset() {
 	*x = ReadRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4838,7 +4982,7 @@ func (x *ReadRecordsRequest) String() string {
 func (*ReadRecordsRequest) ProtoMessage() {}
 
 func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[63]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4851,7 +4995,7 @@ func (x *ReadRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ReadRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{63}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReadRecordsRequest) GetTopic() string {
@@ -4891,7 +5035,7 @@ type ReadRecordsResponse struct {
 
 func (x *ReadRecordsResponse) Reset() {
 	*x = ReadRecordsResponse{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4903,7 +5047,7 @@ func (x *ReadRecordsResponse) String() string {
 func (*ReadRecordsResponse) ProtoMessage() {}
 
 func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[64]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4916,7 +5060,7 @@ func (x *ReadRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRecordsResponse.ProtoReflect.Descriptor instead.
 func (*ReadRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{64}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReadRecordsResponse) GetRecords() []*WatchedRecord {
@@ -4948,7 +5092,7 @@ type WatchRecordsRequest struct {
 
 func (x *WatchRecordsRequest) Reset() {
 	*x = WatchRecordsRequest{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4960,7 +5104,7 @@ func (x *WatchRecordsRequest) String() string {
 func (*WatchRecordsRequest) ProtoMessage() {}
 
 func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[65]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4973,7 +5117,7 @@ func (x *WatchRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRecordsRequest.ProtoReflect.Descriptor instead.
 func (*WatchRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{65}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WatchRecordsRequest) GetConcern() string {
@@ -5045,7 +5189,7 @@ type WatchedRecord struct {
 
 func (x *WatchedRecord) Reset() {
 	*x = WatchedRecord{}
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5201,7 @@ func (x *WatchedRecord) String() string {
 func (*WatchedRecord) ProtoMessage() {}
 
 func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[66]
+	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5214,7 @@ func (x *WatchedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchedRecord.ProtoReflect.Descriptor instead.
 func (*WatchedRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{66}
+	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchedRecord) GetTimeMs() int64 {
@@ -5291,7 +5435,17 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"started_ms\x18\x06 \x01(\x03R\tstartedMs\x12\x18\n" +
 	"\aversion\x18\a \x01(\x04R\aversion\x12\x14\n" +
 	"\x05phase\x18\b \x01(\tR\x05phase\x12\x14\n" +
-	"\x05alive\x18\t \x01(\bR\x05alive\"\xd3\x01\n" +
+	"\x05alive\x18\t \x01(\bR\x05alive\"\x8a\x01\n" +
+	"\x19ResolveTransactionRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
+	"\x06commit\x18\x02 \x01(\bR\x06commit\x12\x14\n" +
+	"\x05abort\x18\x03 \x01(\bR\x05abort\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x16\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"\x83\x01\n" +
+	"\x1aResolveTransactionResponse\x12\x16\n" +
+	"\x06result\x18\x01 \x01(\tR\x06result\x121\n" +
+	"\x02at\x18\x02 \x03(\v2!.rkcy.admin.v1.WaitingTransactionR\x02at\x12\x1a\n" +
+	"\bevidence\x18\x03 \x03(\tR\bevidence\"\xd3\x01\n" +
 	"\x17ListTransactionsRequest\x12\x16\n" +
 	"\x06states\x18\x01 \x03(\tR\x06states\x12\x18\n" +
 	"\aconcern\x18\x02 \x01(\tR\aconcern\x12\x10\n" +
@@ -5583,7 +5737,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\x89\x19\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xa9\x1a\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12{\n" +
@@ -5594,7 +5748,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x10ListTransactions\x12&.rkcy.admin.v1.ListTransactionsRequest\x1a'.rkcy.admin.v1.ListTransactionsResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/platform/transactions\x12\x93\x01\n" +
 	"\x12SearchTransactions\x12(.rkcy.admin.v1.SearchTransactionsRequest\x1a).rkcy.admin.v1.SearchTransactionsResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:search\x12\x80\x01\n" +
 	"\x12CancelTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"1\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02%:\x01*\" /v1/platform/transactions:cancel\x12~\n" +
-	"\x11RetryTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"0\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/platform/transactions:retry\x12n\n" +
+	"\x11RetryTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"0\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/platform/transactions:retry\x12\x9d\x01\n" +
+	"\x12ResolveTransaction\x12(.rkcy.admin.v1.ResolveTransactionRequest\x1a).rkcy.admin.v1.ResolveTransactionResponse\"2\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/transactions:resolve\x12n\n" +
 	"\n" +
 	"ListErrors\x12 .rkcy.admin.v1.ListErrorsRequest\x1a!.rkcy.admin.v1.ListErrorsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/errors\x12|\n" +
 	"\bGetError\x12\x1e.rkcy.admin.v1.GetErrorRequest\x1a .rkcy.admin.v1.QuarantinedRecord\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/errors/{concern}/{offset}\x12v\n" +
@@ -5625,7 +5780,7 @@ func file_rkcy_admin_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_admin_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_rkcy_admin_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
 var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*GetPlatformRequest)(nil),         // 0: rkcy.admin.v1.GetPlatformRequest
 	(*ListVersionsRequest)(nil),        // 1: rkcy.admin.v1.ListVersionsRequest
@@ -5647,170 +5802,175 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*PartitionStatus)(nil),            // 17: rkcy.admin.v1.PartitionStatus
 	(*StorageStatus)(nil),              // 18: rkcy.admin.v1.StorageStatus
 	(*Member)(nil),                     // 19: rkcy.admin.v1.Member
-	(*ListTransactionsRequest)(nil),    // 20: rkcy.admin.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 21: rkcy.admin.v1.ListTransactionsResponse
-	(*SearchTransactionsRequest)(nil),  // 22: rkcy.admin.v1.SearchTransactionsRequest
-	(*SearchTransactionsResponse)(nil), // 23: rkcy.admin.v1.SearchTransactionsResponse
-	(*InstanceName)(nil),               // 24: rkcy.admin.v1.InstanceName
-	(*Activity)(nil),                   // 25: rkcy.admin.v1.Activity
-	(*ActivityStep)(nil),               // 26: rkcy.admin.v1.ActivityStep
-	(*BulkRequest)(nil),                // 27: rkcy.admin.v1.BulkRequest
-	(*BulkResponse)(nil),               // 28: rkcy.admin.v1.BulkResponse
-	(*BulkItem)(nil),                   // 29: rkcy.admin.v1.BulkItem
-	(*ListErrorsRequest)(nil),          // 30: rkcy.admin.v1.ListErrorsRequest
-	(*ListErrorsResponse)(nil),         // 31: rkcy.admin.v1.ListErrorsResponse
-	(*QuarantinedRecord)(nil),          // 32: rkcy.admin.v1.QuarantinedRecord
-	(*GetErrorRequest)(nil),            // 33: rkcy.admin.v1.GetErrorRequest
-	(*RedriveRequest)(nil),             // 34: rkcy.admin.v1.RedriveRequest
-	(*RedriveResponse)(nil),            // 35: rkcy.admin.v1.RedriveResponse
-	(*RedriveItem)(nil),                // 36: rkcy.admin.v1.RedriveItem
-	(*ListSchedulesRequest)(nil),       // 37: rkcy.admin.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),      // 38: rkcy.admin.v1.ListSchedulesResponse
-	(*RunScheduleRequest)(nil),         // 39: rkcy.admin.v1.RunScheduleRequest
-	(*ScheduleStatus)(nil),             // 40: rkcy.admin.v1.ScheduleStatus
-	(*Scope)(nil),                      // 41: rkcy.admin.v1.Scope
-	(*PauseRequest)(nil),               // 42: rkcy.admin.v1.PauseRequest
-	(*PauseResponse)(nil),              // 43: rkcy.admin.v1.PauseResponse
-	(*PauseState)(nil),                 // 44: rkcy.admin.v1.PauseState
-	(*SkipRequest)(nil),                // 45: rkcy.admin.v1.SkipRequest
-	(*SkipResponse)(nil),               // 46: rkcy.admin.v1.SkipResponse
-	(*SkippableChange)(nil),            // 47: rkcy.admin.v1.SkippableChange
-	(*PurgeRequest)(nil),               // 48: rkcy.admin.v1.PurgeRequest
-	(*PurgeResponse)(nil),              // 49: rkcy.admin.v1.PurgeResponse
-	(*Purged)(nil),                     // 50: rkcy.admin.v1.Purged
-	(*ListAuditRequest)(nil),           // 51: rkcy.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),          // 52: rkcy.admin.v1.ListAuditResponse
-	(*AuditEntry)(nil),                 // 53: rkcy.admin.v1.AuditEntry
-	(*ListInstancesRequest)(nil),       // 54: rkcy.admin.v1.ListInstancesRequest
-	(*ListInstancesResponse)(nil),      // 55: rkcy.admin.v1.ListInstancesResponse
-	(*ListedInstance)(nil),             // 56: rkcy.admin.v1.ListedInstance
-	(*ShowInstanceRequest)(nil),        // 57: rkcy.admin.v1.ShowInstanceRequest
-	(*InstanceView)(nil),               // 58: rkcy.admin.v1.InstanceView
-	(*DatabaseRow)(nil),                // 59: rkcy.admin.v1.DatabaseRow
-	(*InstanceHistoryRequest)(nil),     // 60: rkcy.admin.v1.InstanceHistoryRequest
-	(*InstanceHistoryResponse)(nil),    // 61: rkcy.admin.v1.InstanceHistoryResponse
-	(*InstanceChange)(nil),             // 62: rkcy.admin.v1.InstanceChange
-	(*ReadRecordsRequest)(nil),         // 63: rkcy.admin.v1.ReadRecordsRequest
-	(*ReadRecordsResponse)(nil),        // 64: rkcy.admin.v1.ReadRecordsResponse
-	(*WatchRecordsRequest)(nil),        // 65: rkcy.admin.v1.WatchRecordsRequest
-	(*WatchedRecord)(nil),              // 66: rkcy.admin.v1.WatchedRecord
-	nil,                                // 67: rkcy.admin.v1.PlatformAction.SettingsEntry
-	nil,                                // 68: rkcy.admin.v1.PlatformStatus.WaitingEntry
-	(*v1.PlatformVersion)(nil),         // 69: rkcy.v1.PlatformVersion
-	(*WaitingTransaction)(nil),         // 70: rkcy.admin.v1.WaitingTransaction
-	(*v1.Error)(nil),                   // 71: rkcy.v1.Error
-	(TransactionStatus_State)(0),       // 72: rkcy.admin.v1.TransactionStatus.State
-	(*structpb.Value)(nil),             // 73: google.protobuf.Value
-	(*v1.ScheduleRun)(nil),             // 74: rkcy.v1.ScheduleRun
+	(*ResolveTransactionRequest)(nil),  // 20: rkcy.admin.v1.ResolveTransactionRequest
+	(*ResolveTransactionResponse)(nil), // 21: rkcy.admin.v1.ResolveTransactionResponse
+	(*ListTransactionsRequest)(nil),    // 22: rkcy.admin.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 23: rkcy.admin.v1.ListTransactionsResponse
+	(*SearchTransactionsRequest)(nil),  // 24: rkcy.admin.v1.SearchTransactionsRequest
+	(*SearchTransactionsResponse)(nil), // 25: rkcy.admin.v1.SearchTransactionsResponse
+	(*InstanceName)(nil),               // 26: rkcy.admin.v1.InstanceName
+	(*Activity)(nil),                   // 27: rkcy.admin.v1.Activity
+	(*ActivityStep)(nil),               // 28: rkcy.admin.v1.ActivityStep
+	(*BulkRequest)(nil),                // 29: rkcy.admin.v1.BulkRequest
+	(*BulkResponse)(nil),               // 30: rkcy.admin.v1.BulkResponse
+	(*BulkItem)(nil),                   // 31: rkcy.admin.v1.BulkItem
+	(*ListErrorsRequest)(nil),          // 32: rkcy.admin.v1.ListErrorsRequest
+	(*ListErrorsResponse)(nil),         // 33: rkcy.admin.v1.ListErrorsResponse
+	(*QuarantinedRecord)(nil),          // 34: rkcy.admin.v1.QuarantinedRecord
+	(*GetErrorRequest)(nil),            // 35: rkcy.admin.v1.GetErrorRequest
+	(*RedriveRequest)(nil),             // 36: rkcy.admin.v1.RedriveRequest
+	(*RedriveResponse)(nil),            // 37: rkcy.admin.v1.RedriveResponse
+	(*RedriveItem)(nil),                // 38: rkcy.admin.v1.RedriveItem
+	(*ListSchedulesRequest)(nil),       // 39: rkcy.admin.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 40: rkcy.admin.v1.ListSchedulesResponse
+	(*RunScheduleRequest)(nil),         // 41: rkcy.admin.v1.RunScheduleRequest
+	(*ScheduleStatus)(nil),             // 42: rkcy.admin.v1.ScheduleStatus
+	(*Scope)(nil),                      // 43: rkcy.admin.v1.Scope
+	(*PauseRequest)(nil),               // 44: rkcy.admin.v1.PauseRequest
+	(*PauseResponse)(nil),              // 45: rkcy.admin.v1.PauseResponse
+	(*PauseState)(nil),                 // 46: rkcy.admin.v1.PauseState
+	(*SkipRequest)(nil),                // 47: rkcy.admin.v1.SkipRequest
+	(*SkipResponse)(nil),               // 48: rkcy.admin.v1.SkipResponse
+	(*SkippableChange)(nil),            // 49: rkcy.admin.v1.SkippableChange
+	(*PurgeRequest)(nil),               // 50: rkcy.admin.v1.PurgeRequest
+	(*PurgeResponse)(nil),              // 51: rkcy.admin.v1.PurgeResponse
+	(*Purged)(nil),                     // 52: rkcy.admin.v1.Purged
+	(*ListAuditRequest)(nil),           // 53: rkcy.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),          // 54: rkcy.admin.v1.ListAuditResponse
+	(*AuditEntry)(nil),                 // 55: rkcy.admin.v1.AuditEntry
+	(*ListInstancesRequest)(nil),       // 56: rkcy.admin.v1.ListInstancesRequest
+	(*ListInstancesResponse)(nil),      // 57: rkcy.admin.v1.ListInstancesResponse
+	(*ListedInstance)(nil),             // 58: rkcy.admin.v1.ListedInstance
+	(*ShowInstanceRequest)(nil),        // 59: rkcy.admin.v1.ShowInstanceRequest
+	(*InstanceView)(nil),               // 60: rkcy.admin.v1.InstanceView
+	(*DatabaseRow)(nil),                // 61: rkcy.admin.v1.DatabaseRow
+	(*InstanceHistoryRequest)(nil),     // 62: rkcy.admin.v1.InstanceHistoryRequest
+	(*InstanceHistoryResponse)(nil),    // 63: rkcy.admin.v1.InstanceHistoryResponse
+	(*InstanceChange)(nil),             // 64: rkcy.admin.v1.InstanceChange
+	(*ReadRecordsRequest)(nil),         // 65: rkcy.admin.v1.ReadRecordsRequest
+	(*ReadRecordsResponse)(nil),        // 66: rkcy.admin.v1.ReadRecordsResponse
+	(*WatchRecordsRequest)(nil),        // 67: rkcy.admin.v1.WatchRecordsRequest
+	(*WatchedRecord)(nil),              // 68: rkcy.admin.v1.WatchedRecord
+	nil,                                // 69: rkcy.admin.v1.PlatformAction.SettingsEntry
+	nil,                                // 70: rkcy.admin.v1.PlatformStatus.WaitingEntry
+	(*v1.PlatformVersion)(nil),         // 71: rkcy.v1.PlatformVersion
+	(*WaitingTransaction)(nil),         // 72: rkcy.admin.v1.WaitingTransaction
+	(*v1.Error)(nil),                   // 73: rkcy.v1.Error
+	(TransactionStatus_State)(0),       // 74: rkcy.admin.v1.TransactionStatus.State
+	(*structpb.Value)(nil),             // 75: google.protobuf.Value
+	(*v1.ScheduleRun)(nil),             // 76: rkcy.v1.ScheduleRun
 }
 var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	3,  // 0: rkcy.admin.v1.ListVersionsResponse.versions:type_name -> rkcy.admin.v1.VersionEntry
-	69, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
+	71, // 1: rkcy.admin.v1.VersionEntry.version:type_name -> rkcy.v1.PlatformVersion
 	9,  // 2: rkcy.admin.v1.UpdatePlatformResponse.actions:type_name -> rkcy.admin.v1.PlatformAction
 	19, // 3: rkcy.admin.v1.UpdatePlatformResponse.acknowledged:type_name -> rkcy.admin.v1.Member
 	19, // 4: rkcy.admin.v1.UpdatePlatformResponse.missing:type_name -> rkcy.admin.v1.Member
 	19, // 5: rkcy.admin.v1.UpdatePlatformResponse.fenced:type_name -> rkcy.admin.v1.Member
 	10, // 6: rkcy.admin.v1.UpdatePlatformResponse.repartition:type_name -> rkcy.admin.v1.Repartition
-	67, // 7: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
+	69, // 7: rkcy.admin.v1.PlatformAction.settings:type_name -> rkcy.admin.v1.PlatformAction.SettingsEntry
 	15, // 8: rkcy.admin.v1.PlatformStatus.workers:type_name -> rkcy.admin.v1.Worker
 	16, // 9: rkcy.admin.v1.PlatformStatus.concerns:type_name -> rkcy.admin.v1.ConcernStatus
 	18, // 10: rkcy.admin.v1.PlatformStatus.storage:type_name -> rkcy.admin.v1.StorageStatus
 	19, // 11: rkcy.admin.v1.PlatformStatus.members:type_name -> rkcy.admin.v1.Member
-	44, // 12: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
-	70, // 13: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
-	68, // 14: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
+	46, // 12: rkcy.admin.v1.PlatformStatus.pauses:type_name -> rkcy.admin.v1.PauseState
+	72, // 13: rkcy.admin.v1.PlatformStatus.oldest_open:type_name -> rkcy.admin.v1.WaitingTransaction
+	70, // 14: rkcy.admin.v1.PlatformStatus.waiting:type_name -> rkcy.admin.v1.PlatformStatus.WaitingEntry
 	14, // 15: rkcy.admin.v1.PlatformStatus.databases:type_name -> rkcy.admin.v1.DatabaseStatus
 	13, // 16: rkcy.admin.v1.PlatformStatus.sources:type_name -> rkcy.admin.v1.SourceStatus
 	17, // 17: rkcy.admin.v1.ConcernStatus.partitions:type_name -> rkcy.admin.v1.PartitionStatus
-	70, // 18: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
-	25, // 19: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
-	24, // 20: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
-	26, // 21: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
-	71, // 22: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
-	20, // 23: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
-	29, // 24: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
-	72, // 25: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	71, // 26: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	32, // 27: rkcy.admin.v1.ListErrorsResponse.errors:type_name -> rkcy.admin.v1.QuarantinedRecord
-	73, // 28: rkcy.admin.v1.QuarantinedRecord.record:type_name -> google.protobuf.Value
-	36, // 29: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
-	72, // 30: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
-	40, // 31: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
-	74, // 32: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
-	41, // 33: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
-	44, // 34: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
-	41, // 35: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
-	47, // 36: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	50, // 37: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.Purged
-	53, // 38: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
-	56, // 39: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
-	73, // 40: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
-	73, // 41: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
-	70, // 42: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
-	70, // 43: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
-	59, // 44: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
-	73, // 45: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
-	62, // 46: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
-	73, // 47: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
-	66, // 48: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
-	73, // 49: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
-	0,  // 50: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
-	1,  // 51: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
-	4,  // 52: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
-	6,  // 53: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
-	7,  // 54: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
-	11, // 55: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
-	20, // 56: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
-	22, // 57: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
-	27, // 58: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	27, // 59: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
-	30, // 60: rkcy.admin.v1.PlatformService.ListErrors:input_type -> rkcy.admin.v1.ListErrorsRequest
-	33, // 61: rkcy.admin.v1.PlatformService.GetError:input_type -> rkcy.admin.v1.GetErrorRequest
-	34, // 62: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
-	34, // 63: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
-	37, // 64: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
-	39, // 65: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
-	42, // 66: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
-	42, // 67: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
-	45, // 68: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
-	48, // 69: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
-	51, // 70: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
-	54, // 71: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
-	57, // 72: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
-	60, // 73: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
-	63, // 74: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
-	65, // 75: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
-	69, // 76: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
-	2,  // 77: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
-	5,  // 78: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
-	8,  // 79: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	8,  // 80: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
-	12, // 81: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
-	21, // 82: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
-	23, // 83: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
-	28, // 84: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	28, // 85: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
-	31, // 86: rkcy.admin.v1.PlatformService.ListErrors:output_type -> rkcy.admin.v1.ListErrorsResponse
-	32, // 87: rkcy.admin.v1.PlatformService.GetError:output_type -> rkcy.admin.v1.QuarantinedRecord
-	35, // 88: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
-	35, // 89: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
-	38, // 90: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	38, // 91: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
-	43, // 92: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
-	43, // 93: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
-	46, // 94: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
-	49, // 95: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
-	52, // 96: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
-	55, // 97: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
-	58, // 98: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
-	61, // 99: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
-	64, // 100: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
-	66, // 101: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
-	76, // [76:102] is the sub-list for method output_type
-	50, // [50:76] is the sub-list for method input_type
-	50, // [50:50] is the sub-list for extension type_name
-	50, // [50:50] is the sub-list for extension extendee
-	0,  // [0:50] is the sub-list for field type_name
+	72, // 18: rkcy.admin.v1.ResolveTransactionResponse.at:type_name -> rkcy.admin.v1.WaitingTransaction
+	72, // 19: rkcy.admin.v1.ListTransactionsResponse.transactions:type_name -> rkcy.admin.v1.WaitingTransaction
+	27, // 20: rkcy.admin.v1.SearchTransactionsResponse.transactions:type_name -> rkcy.admin.v1.Activity
+	26, // 21: rkcy.admin.v1.SearchTransactionsResponse.instances:type_name -> rkcy.admin.v1.InstanceName
+	28, // 22: rkcy.admin.v1.Activity.steps:type_name -> rkcy.admin.v1.ActivityStep
+	73, // 23: rkcy.admin.v1.Activity.error:type_name -> rkcy.v1.Error
+	22, // 24: rkcy.admin.v1.BulkRequest.filter:type_name -> rkcy.admin.v1.ListTransactionsRequest
+	31, // 25: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
+	74, // 26: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	73, // 27: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
+	34, // 28: rkcy.admin.v1.ListErrorsResponse.errors:type_name -> rkcy.admin.v1.QuarantinedRecord
+	75, // 29: rkcy.admin.v1.QuarantinedRecord.record:type_name -> google.protobuf.Value
+	38, // 30: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
+	74, // 31: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
+	42, // 32: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
+	76, // 33: rkcy.admin.v1.ScheduleStatus.runs:type_name -> rkcy.v1.ScheduleRun
+	43, // 34: rkcy.admin.v1.PauseRequest.scope:type_name -> rkcy.admin.v1.Scope
+	46, // 35: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
+	43, // 36: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
+	49, // 37: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
+	52, // 38: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.Purged
+	55, // 39: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
+	58, // 40: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
+	75, // 41: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
+	75, // 42: rkcy.admin.v1.InstanceView.committed:type_name -> google.protobuf.Value
+	72, // 43: rkcy.admin.v1.InstanceView.holders:type_name -> rkcy.admin.v1.WaitingTransaction
+	72, // 44: rkcy.admin.v1.InstanceView.queue:type_name -> rkcy.admin.v1.WaitingTransaction
+	61, // 45: rkcy.admin.v1.InstanceView.databases:type_name -> rkcy.admin.v1.DatabaseRow
+	75, // 46: rkcy.admin.v1.DatabaseRow.row:type_name -> google.protobuf.Value
+	64, // 47: rkcy.admin.v1.InstanceHistoryResponse.changes:type_name -> rkcy.admin.v1.InstanceChange
+	75, // 48: rkcy.admin.v1.InstanceChange.instance:type_name -> google.protobuf.Value
+	68, // 49: rkcy.admin.v1.ReadRecordsResponse.records:type_name -> rkcy.admin.v1.WatchedRecord
+	75, // 50: rkcy.admin.v1.WatchedRecord.record:type_name -> google.protobuf.Value
+	0,  // 51: rkcy.admin.v1.PlatformService.GetPlatform:input_type -> rkcy.admin.v1.GetPlatformRequest
+	1,  // 52: rkcy.admin.v1.PlatformService.ListVersions:input_type -> rkcy.admin.v1.ListVersionsRequest
+	4,  // 53: rkcy.admin.v1.PlatformService.DiffVersions:input_type -> rkcy.admin.v1.DiffVersionsRequest
+	6,  // 54: rkcy.admin.v1.PlatformService.UpdatePlatform:input_type -> rkcy.admin.v1.UpdatePlatformRequest
+	7,  // 55: rkcy.admin.v1.PlatformService.RollbackPlatform:input_type -> rkcy.admin.v1.RollbackPlatformRequest
+	11, // 56: rkcy.admin.v1.PlatformService.GetStatus:input_type -> rkcy.admin.v1.GetStatusRequest
+	22, // 57: rkcy.admin.v1.PlatformService.ListTransactions:input_type -> rkcy.admin.v1.ListTransactionsRequest
+	24, // 58: rkcy.admin.v1.PlatformService.SearchTransactions:input_type -> rkcy.admin.v1.SearchTransactionsRequest
+	29, // 59: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	29, // 60: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
+	20, // 61: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
+	32, // 62: rkcy.admin.v1.PlatformService.ListErrors:input_type -> rkcy.admin.v1.ListErrorsRequest
+	35, // 63: rkcy.admin.v1.PlatformService.GetError:input_type -> rkcy.admin.v1.GetErrorRequest
+	36, // 64: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
+	36, // 65: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
+	39, // 66: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
+	41, // 67: rkcy.admin.v1.PlatformService.RunSchedule:input_type -> rkcy.admin.v1.RunScheduleRequest
+	44, // 68: rkcy.admin.v1.PlatformService.Pause:input_type -> rkcy.admin.v1.PauseRequest
+	44, // 69: rkcy.admin.v1.PlatformService.Resume:input_type -> rkcy.admin.v1.PauseRequest
+	47, // 70: rkcy.admin.v1.PlatformService.Skip:input_type -> rkcy.admin.v1.SkipRequest
+	50, // 71: rkcy.admin.v1.PlatformService.Purge:input_type -> rkcy.admin.v1.PurgeRequest
+	53, // 72: rkcy.admin.v1.PlatformService.ListAudit:input_type -> rkcy.admin.v1.ListAuditRequest
+	56, // 73: rkcy.admin.v1.PlatformService.ListInstances:input_type -> rkcy.admin.v1.ListInstancesRequest
+	59, // 74: rkcy.admin.v1.PlatformService.ShowInstance:input_type -> rkcy.admin.v1.ShowInstanceRequest
+	62, // 75: rkcy.admin.v1.PlatformService.InstanceHistory:input_type -> rkcy.admin.v1.InstanceHistoryRequest
+	65, // 76: rkcy.admin.v1.PlatformService.ReadRecords:input_type -> rkcy.admin.v1.ReadRecordsRequest
+	67, // 77: rkcy.admin.v1.PlatformService.WatchRecords:input_type -> rkcy.admin.v1.WatchRecordsRequest
+	71, // 78: rkcy.admin.v1.PlatformService.GetPlatform:output_type -> rkcy.v1.PlatformVersion
+	2,  // 79: rkcy.admin.v1.PlatformService.ListVersions:output_type -> rkcy.admin.v1.ListVersionsResponse
+	5,  // 80: rkcy.admin.v1.PlatformService.DiffVersions:output_type -> rkcy.admin.v1.DiffVersionsResponse
+	8,  // 81: rkcy.admin.v1.PlatformService.UpdatePlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	8,  // 82: rkcy.admin.v1.PlatformService.RollbackPlatform:output_type -> rkcy.admin.v1.UpdatePlatformResponse
+	12, // 83: rkcy.admin.v1.PlatformService.GetStatus:output_type -> rkcy.admin.v1.PlatformStatus
+	23, // 84: rkcy.admin.v1.PlatformService.ListTransactions:output_type -> rkcy.admin.v1.ListTransactionsResponse
+	25, // 85: rkcy.admin.v1.PlatformService.SearchTransactions:output_type -> rkcy.admin.v1.SearchTransactionsResponse
+	30, // 86: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	30, // 87: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
+	21, // 88: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
+	33, // 89: rkcy.admin.v1.PlatformService.ListErrors:output_type -> rkcy.admin.v1.ListErrorsResponse
+	34, // 90: rkcy.admin.v1.PlatformService.GetError:output_type -> rkcy.admin.v1.QuarantinedRecord
+	37, // 91: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
+	37, // 92: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
+	40, // 93: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	40, // 94: rkcy.admin.v1.PlatformService.RunSchedule:output_type -> rkcy.admin.v1.ListSchedulesResponse
+	45, // 95: rkcy.admin.v1.PlatformService.Pause:output_type -> rkcy.admin.v1.PauseResponse
+	45, // 96: rkcy.admin.v1.PlatformService.Resume:output_type -> rkcy.admin.v1.PauseResponse
+	48, // 97: rkcy.admin.v1.PlatformService.Skip:output_type -> rkcy.admin.v1.SkipResponse
+	51, // 98: rkcy.admin.v1.PlatformService.Purge:output_type -> rkcy.admin.v1.PurgeResponse
+	54, // 99: rkcy.admin.v1.PlatformService.ListAudit:output_type -> rkcy.admin.v1.ListAuditResponse
+	57, // 100: rkcy.admin.v1.PlatformService.ListInstances:output_type -> rkcy.admin.v1.ListInstancesResponse
+	60, // 101: rkcy.admin.v1.PlatformService.ShowInstance:output_type -> rkcy.admin.v1.InstanceView
+	63, // 102: rkcy.admin.v1.PlatformService.InstanceHistory:output_type -> rkcy.admin.v1.InstanceHistoryResponse
+	66, // 103: rkcy.admin.v1.PlatformService.ReadRecords:output_type -> rkcy.admin.v1.ReadRecordsResponse
+	68, // 104: rkcy.admin.v1.PlatformService.WatchRecords:output_type -> rkcy.admin.v1.WatchedRecord
+	78, // [78:105] is the sub-list for method output_type
+	51, // [51:78] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_admin_v1_platform_proto_init() }
@@ -5821,14 +5981,14 @@ func file_rkcy_admin_v1_platform_proto_init() {
 	file_rkcy_admin_v1_admin_proto_init()
 	file_rkcy_admin_v1_platform_proto_msgTypes[6].OneofWrappers = []any{}
 	file_rkcy_admin_v1_platform_proto_msgTypes[7].OneofWrappers = []any{}
-	file_rkcy_admin_v1_platform_proto_msgTypes[41].OneofWrappers = []any{}
+	file_rkcy_admin_v1_platform_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_admin_v1_platform_proto_rawDesc), len(file_rkcy_admin_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   69,
+			NumMessages:   71,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -32,6 +32,7 @@ const (
 	PlatformService_SearchTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/SearchTransactions"
 	PlatformService_CancelTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/CancelTransactions"
 	PlatformService_RetryTransactions_FullMethodName  = "/rkcy.admin.v1.PlatformService/RetryTransactions"
+	PlatformService_ResolveTransaction_FullMethodName = "/rkcy.admin.v1.PlatformService/ResolveTransaction"
 	PlatformService_ListErrors_FullMethodName         = "/rkcy.admin.v1.PlatformService/ListErrors"
 	PlatformService_GetError_FullMethodName           = "/rkcy.admin.v1.PlatformService/GetError"
 	PlatformService_Redrive_FullMethodName            = "/rkcy.admin.v1.PlatformService/Redrive"
@@ -103,6 +104,13 @@ type PlatformServiceClient interface {
 	CancelTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
 	// Goes on with every stuck saga that a filter names.
 	RetryTransactions(ctx context.Context, in *BulkRequest, opts ...grpc.CallOption) (*BulkResponse, error)
+	// Releases the locks of a transaction whose marker or visit was lost.
+	//
+	// It shows the locks and the evidence, and applies the outcome that the response topic or
+	// the history has recorded. If there is none, choose commit or abort. That cancels the
+	// transaction first, needs every partition to be served, and is rejected if the evidence
+	// contradicts it. An idempotency key that still waits for the outcome is released, too.
+	ResolveTransaction(ctx context.Context, in *ResolveTransactionRequest, opts ...grpc.CallOption) (*ResolveTransactionResponse, error)
 	// Lists quarantined records, the newest first.
 	//
 	// These are records that nobody could read, and steps whose handler panicked. Later
@@ -290,6 +298,16 @@ func (c *platformServiceClient) RetryTransactions(ctx context.Context, in *BulkR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(BulkResponse)
 	err := c.cc.Invoke(ctx, PlatformService_RetryTransactions_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *platformServiceClient) ResolveTransaction(ctx context.Context, in *ResolveTransactionRequest, opts ...grpc.CallOption) (*ResolveTransactionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ResolveTransactionResponse)
+	err := c.cc.Invoke(ctx, PlatformService_ResolveTransaction_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -518,6 +536,13 @@ type PlatformServiceServer interface {
 	CancelTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
 	// Goes on with every stuck saga that a filter names.
 	RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error)
+	// Releases the locks of a transaction whose marker or visit was lost.
+	//
+	// It shows the locks and the evidence, and applies the outcome that the response topic or
+	// the history has recorded. If there is none, choose commit or abort. That cancels the
+	// transaction first, needs every partition to be served, and is rejected if the evidence
+	// contradicts it. An idempotency key that still waits for the outcome is released, too.
+	ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error)
 	// Lists quarantined records, the newest first.
 	//
 	// These are records that nobody could read, and steps whose handler panicked. Later
@@ -640,6 +665,9 @@ func (UnimplementedPlatformServiceServer) CancelTransactions(context.Context, *B
 }
 func (UnimplementedPlatformServiceServer) RetryTransactions(context.Context, *BulkRequest) (*BulkResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RetryTransactions not implemented")
+}
+func (UnimplementedPlatformServiceServer) ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ResolveTransaction not implemented")
 }
 func (UnimplementedPlatformServiceServer) ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListErrors not implemented")
@@ -886,6 +914,24 @@ func _PlatformService_RetryTransactions_Handler(srv interface{}, ctx context.Con
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlatformServiceServer).RetryTransactions(ctx, req.(*BulkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PlatformService_ResolveTransaction_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResolveTransactionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlatformServiceServer).ResolveTransaction(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PlatformService_ResolveTransaction_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlatformServiceServer).ResolveTransaction(ctx, req.(*ResolveTransactionRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1217,6 +1263,10 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RetryTransactions",
 			Handler:    _PlatformService_RetryTransactions_Handler,
+		},
+		{
+			MethodName: "ResolveTransaction",
+			Handler:    _PlatformService_ResolveTransaction_Handler,
 		},
 		{
 			MethodName: "ListErrors",

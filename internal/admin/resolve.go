@@ -1,0 +1,402 @@
+package admin
+
+// A lock ends when its marker arrives. If a marker or a visit is lost, the code in this file sends the
+// marker instead. Markers name an attempt and are idempotent, so sending one again is harmless; the
+// only danger is a marker with the wrong decision. See "Resolving locks" in docs/design.md.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Actions in the audit log. The first actionDecide of a transaction is binding.
+const (
+	actionResolve = "resolve"
+	actionDecide  = "decide"
+)
+
+// resolution is the state of one transaction that is being resolved.
+type resolution struct {
+	logSearch
+	id txn.ID
+	// at lists the transaction's locks, waiting visits and running idempotency record.
+	at      []*adminv1.WaitingTransaction
+	outcome outcome
+	// change is a change that the transaction committed, or nil. retained is set if the response topic
+	// reaches back to its submission. Both are looked up only if the outcome is not sufficient.
+	change   *rkcyv1.Change
+	retained bool
+	evidence []string
+}
+
+// ResolveTransaction implements adminv1.PlatformServiceServer.
+func (s *Service) ResolveTransaction(ctx context.Context, in *adminv1.ResolveTransactionRequest) (*adminv1.ResolveTransactionResponse, error) {
+	if err := Check(in); err != nil {
+		return nil, err
+	}
+	search, err := s.newLogSearch()
+	if err != nil {
+		return nil, err
+	}
+	defer search.admin.Close()
+	r := &resolution{logSearch: search}
+	r.id, _ = txn.ParseID(in.GetId()) // Check has parsed it
+	if in.GetDryRun() {
+		return r.run(ctx, in)
+	}
+	op, err := s.Begin(ctx, in.GetReason(), actionResolve, "transaction "+r.id.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	out, err := r.run(ctx, in)
+	if err != nil {
+		_ = s.End(ctx, op, err.Error()) // the caller needs the first error
+		return nil, err
+	}
+	return out, s.End(ctx, op, out.GetResult())
+}
+
+func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequest) (*adminv1.ResolveTransactionResponse, error) {
+	if err := r.gather(ctx); err != nil {
+		return nil, err
+	}
+	out := &adminv1.ResolveTransactionResponse{Result: "nothing to resolve", At: r.at, Evidence: r.evidence}
+	switch chosen := in.GetCommit() || in.GetAbort(); {
+	case len(r.at) == 0:
+		return out, nil
+	case r.recorded():
+	case chosen:
+		if err := r.force(ctx, in); err != nil {
+			return nil, err
+		}
+	case in.GetDryRun():
+		out.Result = "no outcome is recorded"
+		return out, nil
+	default:
+		return nil, r.reject("has no recorded outcome", "read the runbook partition-stalled, then choose --commit or --abort")
+	}
+	if committed := r.outcome.committed > 0; in.GetCommit() && !committed || in.GetAbort() && committed {
+		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
+	}
+	out.Result, out.Evidence = r.result(), r.evidence
+	if in.GetDryRun() {
+		out.Result = "would be " + out.GetResult()
+		return out, nil
+	}
+	sent, err := r.send(ctx)
+	if err == nil {
+		err = r.awaitProcessed(ctx, sent)
+	}
+	return out, err
+}
+
+func (r *resolution) result() string { return choose(r.outcome.committed > 0, "committed", "aborted") }
+
+// reject returns an error that includes the evidence.
+func (r *resolution) reject(why, remedy string) error {
+	return txn.Errorf(errcode.FailedPrecondition, "transaction %s %s (%s); %s", r.id, why, strings.Join(r.evidence, "; "), remedy)
+}
+
+func (r *resolution) addEvidence(format string, args ...any) {
+	r.evidence = append(r.evidence, fmt.Sprintf(format, args...))
+}
+
+// gather reads the state of the transaction and all evidence for its outcome.
+func (r *resolution) gather(ctx context.Context) (err error) {
+	r.evidence, r.change = nil, nil
+	if r.at, err = r.whereabouts(ctx, r.id); err != nil || len(r.at) == 0 {
+		return err
+	}
+	// The whole topic is read, so that clock skew cannot hide a response.
+	logged, err := r.loggedResponses(ctx, []txn.ID{r.id}, time.UnixMilli(0))
+	if err != nil {
+		return err
+	}
+	responses, historyErr := r.addHistory(ctx, r.id, logged[r.id])
+	r.outcome = outcomeOf(responses)
+	switch final := r.outcome.final; {
+	case final == nil:
+		r.addEvidence("no response shows how it ended")
+	case final.GetError() == nil:
+		r.addEvidence("its response shows that attempt %d committed", final.GetAttempts())
+	default:
+		r.addEvidence("its response shows that attempt %d failed with %s", final.GetAttempts(), errcode.Name(final.GetError().GetCode()))
+	}
+	if r.recorded() {
+		return nil
+	}
+	if r.retained, err = r.responsesRetained(ctx, r.id); err != nil {
+		return err
+	}
+	switch {
+	case r.retained:
+		r.addEvidence("the response topic reaches back to its submission")
+	case historyErr != nil:
+		return txn.Errorf(errcode.Unavailable, "the outcome of transaction %s may be in the history, which cannot be read; start the primary database", r.id)
+	default:
+		r.addEvidence("its response may have been deleted, and the history %s", choose(r.History == nil, "was not searched", "has none"))
+	}
+	var place string
+	if r.change, place, err = r.findChange(ctx, r.id); r.change != nil {
+		r.addEvidence("attempt %d committed a change at %s", r.change.GetAttempt(), place)
+	} else {
+		r.addEvidence("the storage topics have no change by it")
+	}
+	return err
+}
+
+// recorded reports whether the outcome is sufficient to release everything that the transaction has.
+func (r *resolution) recorded() bool {
+	return r.outcome.final != nil && !slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
+		return at.GetState() != stateClaims && (at.GetState() != StateHolds || r.outcome.marker(r.id, at.GetAttempt()) == nil)
+	})
+}
+
+// force sets the outcome to the operator's choice, unless the evidence contradicts it or a recorded
+// outcome turns up.
+//
+// That no response was found proves nothing while a visit can still run. So the transaction is cancelled in all
+// partitions first. Once they have processed the cancel, it either has a response or can never commit.
+func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
+	all := r.partitions(r.Router.Names().ProcessTopic)
+	recheck := func() error {
+		if err := r.awaitProcessed(ctx, all); err != nil {
+			return err
+		}
+		if err := r.gather(ctx); err != nil || r.recorded() {
+			return err
+		}
+		if len(r.at) == 0 {
+			return txn.Errorf(errcode.FailedPrecondition, "transaction %s has ended meanwhile; %s shows how", r.id, r.command("txn show "+r.id.String()))
+		}
+		return r.checkChoice(in.GetCommit())
+	}
+	if err := r.checkUnpaused(ctx); err != nil {
+		return err
+	}
+	if err := recheck(); err != nil || r.recorded() { // before the cancel, which would abort a transaction that is only slow
+		return err
+	}
+	if !in.GetDryRun() {
+		// The cancel outlives the deadline, after which partitions reject the transaction anyway.
+		expires := max(r.Now().UnixMilli(), r.id.Time().UnixMilli()) + (txn.MaxTimeout + clockSkew).Milliseconds()
+		cancel := &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: r.id[:], ExpiresMs: expires}}
+		if err := r.tellAll(ctx, r.id, &rkcyv1.ProcessRecord{Kind: cancel}); err != nil {
+			return err
+		}
+		if err := recheck(); err != nil || r.recorded() {
+			return err
+		}
+	}
+	return r.decide(ctx, in)
+}
+
+func (r *resolution) checkUnpaused(ctx context.Context) error {
+	state, err := r.state(ctx)
+	if err != nil {
+		return err
+	}
+	for _, op := range state.Pauses {
+		if concern := op.GetScope().GetConcern(); concern != "" {
+			return r.reject("may be in the backlog of the paused Concern "+concern, "resume it first")
+		}
+	}
+	return nil
+}
+
+// checkChoice returns an error if the evidence contradicts a commit or an abort.
+func (r *resolution) checkChoice(commit bool) error {
+	for _, at := range r.at {
+		if at.GetState() != StateHolds && at.GetState() != stateClaims {
+			return r.reject(fmt.Sprintf("is still waiting (%s) at %s %q", at.GetState(), at.GetConcern(), at.GetKey()),
+				"wait for it, or end it with "+r.command("txn cancel "+r.id.String()))
+		}
+	}
+	switch {
+	case !commit && r.change != nil:
+		return r.reject("has committed", "choose --commit")
+	case commit && r.change == nil && r.retained:
+		return r.reject("has not committed", "choose --abort")
+	}
+	return nil
+}
+
+// decide records the operator's choice in the audit log, and sets the outcome to it. The first decision
+// is binding, so a resolution that was interrupted, or runs twice at once, cannot send both kinds of markers.
+func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
+	const commitFormat = "commit attempt %d"
+	prefix, decision := "transaction "+r.id.String()+": ", "abort"
+	if in.GetCommit() {
+		attempt := r.change.GetAttempt()
+		if r.change == nil {
+			for _, at := range r.at {
+				attempt = max(attempt, at.GetAttempt())
+			}
+		}
+		decision = fmt.Sprintf(commitFormat, max(attempt, 1))
+	}
+	if !in.GetDryRun() {
+		op, err := r.Begin(ctx, in.GetReason(), actionDecide, prefix+decision, nil)
+		if err == nil {
+			err = r.End(ctx, op, "recorded")
+		}
+		if err != nil {
+			return err
+		}
+	}
+	state, err := r.state(ctx)
+	if err != nil {
+		return err
+	}
+	for _, op := range state.Operations {
+		if first, ok := strings.CutPrefix(op.GetSubject(), prefix); ok && op.GetAction() == actionDecide {
+			decision = first
+			r.addEvidence("%s decided to %s", op.GetAuthor(), decision)
+			break
+		}
+	}
+	failure := txn.Errorf(errcode.Aborted, "an operator aborted the transaction; nothing took effect")
+	r.outcome = outcome{abortedThrough: math.MaxUint32}
+	if attempt := uint32(0); decision != "abort" {
+		if _, err := fmt.Sscanf(decision, commitFormat, &attempt); err != nil {
+			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", decision, err)
+		}
+		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost")
+		r.outcome = outcome{abortedThrough: attempt - 1, committed: attempt, cut: r.change.GetCut()}
+	}
+	r.outcome.final = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
+	if !r.recorded() {
+		return r.reject("has a lock of an attempt after the one that committed", "this is a bug; please report it")
+	}
+	return nil
+}
+
+// send sends the markers and then the outcome for the idempotency record, which answers waiting retries. It
+// returns the partitions that it has written to. r.recorded must be true.
+func (r *resolution) send(ctx context.Context) (sent []kafka.TopicPartition, err error) {
+	producer, err := kafka.NewProducer(r.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer producer.Close()
+	type target struct {
+		tp      kafka.TopicPartition
+		attempt uint32 // 0 for the idempotency record
+	}
+	done := map[target]bool{}
+	for _, state := range []string{StateHolds, stateClaims} {
+		for _, at := range r.at {
+			to := target{r.processPartition(at), at.GetAttempt()}
+			if at.GetState() != state || done[to] {
+				continue
+			}
+			value, err := proto.Marshal(r.release(at))
+			if err == nil {
+				err = producer.Send(ctx, to.tp.Topic, to.tp.Partition, r.id[:], value)
+			}
+			if err != nil {
+				return nil, err
+			}
+			if done[to] = true; !slices.Contains(sent, to.tp) {
+				sent = append(sent, to.tp)
+			}
+		}
+	}
+	return sent, nil
+}
+
+// release returns the message that ends a lock or a running idempotency record.
+func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessRecord {
+	if at.GetState() == StateHolds {
+		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: r.outcome.marker(r.id, at.GetAttempt())}}
+	}
+	response := proto.CloneOf(r.outcome.final)
+	response.Txn, response.EndedMs = nil, 0
+	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: at.GetKey(), Response: response}}}
+}
+
+func (s *Service) processPartition(at *adminv1.WaitingTransaction) kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: s.Router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
+}
+
+// ResolveLocks resolves the transactions that have locks in the given process partitions and whose outcome is
+// recorded. It is safe at any time, also in several processes at once.
+//
+// It does not commit a lock on one of the parents, the Concerns that others refer to: an update about a child
+// has to arrive before that marker, and may have been lost with it.
+func (s *Service) ResolveLocks(ctx context.Context, tps []kafka.TopicPartition, parents []string) error {
+	search, err := s.newLogSearch()
+	if err != nil {
+		return err
+	}
+	defer search.admin.Close()
+	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StateHolds}})
+	if err != nil {
+		return err
+	}
+	var ids []txn.ID // oldest first
+	for _, lock := range locks {
+		if id, err := txn.ParseID(lock.GetTxnId()); err == nil && slices.Contains(tps, s.processPartition(lock)) && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	if len(ids) == 0 {
+		return nil
+	}
+	logged, err := search.loggedResponses(ctx, ids, ids[0].Time().Add(-clockSkew))
+	if err != nil {
+		return err
+	}
+	// Markers are sent before their response. A lock that outlasts this wait has lost its marker.
+	if err := search.awaitProcessed(ctx, tps); err != nil {
+		return err
+	}
+	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StateHolds}}); err != nil {
+		return err
+	}
+	var errs []error
+	for _, id := range ids {
+		if slices.ContainsFunc(locks, func(lock *adminv1.WaitingTransaction) bool { return lock.GetTxnId() == id.String() }) {
+			responses, err := search.addHistory(ctx, id, logged[id])
+			r := &resolution{logSearch: search, id: id, outcome: outcomeOf(responses)}
+			errs = append(errs, err, r.runUnattended(ctx, parents))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// runUnattended resolves the transaction if that needs no operator.
+func (r *resolution) runUnattended(ctx context.Context, parents []string) (err error) {
+	if r.outcome.final == nil {
+		return nil
+	}
+	if r.at, err = r.whereabouts(ctx, r.id); err != nil || len(r.at) == 0 || !r.recorded() {
+		return err
+	}
+	if slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
+		return at.GetState() == StateHolds && at.GetAttempt() == r.outcome.committed && slices.Contains(parents, at.GetConcern())
+	}) {
+		return nil
+	}
+	op, err := r.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
+	if err != nil {
+		return err
+	}
+	if _, err := r.send(ctx); err != nil {
+		return err
+	}
+	return r.End(ctx, op, r.result())
+}
