@@ -26,7 +26,7 @@ type Node struct {
 	Tunnel      string   `json:"tunnel,omitempty"`
 	HTTP        string   `json:"http,omitempty"`
 	GRPC        string   `json:"grpc,omitempty"`
-	// Addr is where it hears gossip.
+	// Addr is the node's gossip address, as host:port.
 	Addr string `json:"addr"`
 }
 
@@ -39,24 +39,24 @@ type Cluster struct {
 
 	mu        sync.Mutex
 	nodes     map[string]Node
-	self      Node // as the others hear of it
+	self      Node // this node as the other members see it
 	followers map[*follower]struct{}
-	closed    bool // and says so to others
-	gone      bool // and nobody listens any more
+	closed    bool // Close was called; the node's metadata announces that it is leaving
+	gone      bool // memberlist has shut down; later events are ignored
 
-	complained atomic.Int64 // when it was logged last that a node was refused
+	complained atomic.Int64 // time of the last warning about a rejected node, in Unix ms
 }
 
-// leaveWait is how long a node that goes tries to tell the others.
+// leaveWait bounds the wait for a metadata update or leave message to be broadcast.
 const leaveWait = 2 * time.Second
 
-// streamWait is how long another node may take to answer when it is joined, and to
-// exchange state: one that is switched off does not even refuse.
+// streamWait is the TCP timeout for joins and state exchanges. A host that is powered off does not
+// reject the connection, so only a timeout detects it.
 const streamWait = 2 * time.Second
 
-// Open starts to listen, and joins others. It fails if addresses to join are
-// given and none of them answers; a node that comes back later finds the others
-// by itself as long as one of them remembers it.
+// Open starts listening for gossip and joins the cluster. It fails if cfg.Join is not empty and
+// none of its addresses responds. A node that comes back later rejoins automatically as long as
+// another member still remembers it.
 func Open(cfg Config) (*Cluster, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -70,7 +70,7 @@ func Open(cfg Config) (*Cluster, error) {
 	m.ProbeInterval, m.ProbeTimeout = cfg.pace, cfg.pace/2
 	m.GossipInterval, m.PushPullInterval = cfg.pace/10, 15*cfg.pace
 	m.SuspicionMult, m.TCPTimeout = 3, streamWait
-	// One that failed is told of for a while, and then forgotten.
+	// After this time, a node with a different address may reuse the ID of a failed node.
 	m.DeadNodeReclaimTime = 30 * cfg.pace
 	m.Logger = slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	if len(cfg.Keys) > 0 {
@@ -86,7 +86,7 @@ func Open(cfg Config) (*Cluster, error) {
 	m.Events, m.Alive = events{c}, guard{c}
 	list, err := memberlist.Create(m)
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "cluster: cannot listen at %s: %w", cfg.Listen, err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "cluster: cannot listen on %s: %w", cfg.Listen, err)
 	}
 	c.list = list
 	if len(cfg.Join) > 0 {
@@ -97,18 +97,18 @@ func Open(cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// Join makes this node and others known to each other. It fails with
-// errcode.Unavailable if none of the addresses answers.
+// Join contacts the nodes at addrs and exchanges membership with them. It fails with
+// errcode.Unavailable if none of them responds.
 func (c *Cluster) Join(addrs []string) error {
 	if _, err := c.list.Join(addrs); err != nil {
 		return txn.Errorf(errcode.Unavailable,
-			"cluster: none of %s could be joined; are they there, of platform %s, and do they have the same key? %w",
+			"cluster: cannot join any of %s; check that they are running, belong to platform %s and use the same key: %w",
 			strings.Join(addrs, ", "), c.cfg.Label, err)
 	}
 	return nil
 }
 
-// Serve tells the others where clients reach this node.
+// Serve announces the HTTP and gRPC addresses at which clients reach this node.
 func (c *Cluster) Serve(http, grpc string) error {
 	c.mu.Lock()
 	changed := c.cfg
@@ -117,19 +117,19 @@ func (c *Cluster) Serve(http, grpc string) error {
 		c.mu.Unlock()
 		return err
 	}
-	c.cfg.HTTP, c.cfg.GRPC = http, grpc // the rest is read without the lock
+	c.cfg.HTTP, c.cfg.GRPC = http, grpc // the other fields are read without the lock
 	closed := c.closed
 	c.mu.Unlock()
 	if closed {
 		return nil
 	}
 	if err := c.list.UpdateNode(leaveWait); err != nil {
-		return fmt.Errorf("cluster: %w", err) // others hear of it with the next exchange of state
+		return fmt.Errorf("cluster: %w", err) // the next state exchange still propagates the update
 	}
 	return nil
 }
 
-// Close tells the others that this node goes, and stops.
+// Close announces that this node is leaving and stops gossiping.
 func (c *Cluster) Close() error {
 	c.mu.Lock()
 	if c.closed {
@@ -142,7 +142,7 @@ func (c *Cluster) Close() error {
 	}
 	c.mu.Unlock()
 	if err := errors.Join(c.list.UpdateNode(leaveWait), c.list.Leave(leaveWait)); err != nil {
-		c.cfg.Logger.Info("cluster: nobody has heard that this node goes; they find out by themselves", "error", err)
+		c.cfg.Logger.Info("cluster: cannot announce that this node is leaving; other nodes will detect it as failed", "error", err)
 	}
 	err := c.list.Shutdown()
 	c.mu.Lock()
@@ -161,15 +161,14 @@ func (c *Cluster) Self() Node {
 	return c.self
 }
 
-// Nodes returns all members that are thought to be there, this one included, in
-// order of role and id.
+// Nodes returns all members believed to be alive, including this node, sorted by role and ID.
 func (c *Cluster) Nodes() []Node {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.sorted(func(Node) bool { return true })
 }
 
-// Find returns the member of an id.
+// Find returns the member with the given ID.
 func (c *Cluster) Find(id string) (Node, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,21 +205,23 @@ func (c *Cluster) count() int {
 	return len(c.nodes)
 }
 
-// Own replaces what this node says that it owns: partitions by topic.
+// Own announces the partitions that this node owns, by topic. It replaces the previous
+// announcement.
 func (c *Cluster) Own(partitions map[string][]int32) { c.own.set(partitions, time.Now().UnixMilli()) }
 
-// Owner returns who said last that it owns a partition, of those who are there,
-// and the epoch of that.
+// Owner returns the live member that most recently announced ownership of a partition, and the
+// epoch of that announcement.
 func (c *Cluster) Owner(topic string, partition int32) (owner Node, epoch int64, ok bool) {
 	id, epoch := c.own.owner(topic, partition)
 	owner, ok = c.Find(id)
 	return owner, epoch, ok
 }
 
-// Tell replaces what this node tells all others besides, at most MaxNote bytes.
+// Tell publishes an opaque note to all members, replacing this node's previous note. A note longer
+// than MaxNote bytes is ignored.
 func (c *Cluster) Tell(note []byte) { c.own.tell(note, time.Now().UnixMilli()) }
 
-// Told returns what the nodes that are there tell, by id.
+// Told returns the notes of all live members, by node ID.
 func (c *Cluster) Told() map[string][]byte {
 	out := map[string][]byte{}
 	for _, claim := range c.own.all() {
@@ -232,7 +233,7 @@ func (c *Cluster) Told() map[string][]byte {
 }
 
 func nodeOf(n *memberlist.Node) Node {
-	m, _ := parseMeta(n.Meta) // guard has read it
+	m, _ := parseMeta(n.Meta) // guard has already validated the metadata
 	return Node{
 		ID: n.Name, Role: m.Role, ReplicaSets: m.ReplicaSets, Tunnel: m.Tunnel, HTTP: m.HTTP, GRPC: m.GRPC,
 		Addr: net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),

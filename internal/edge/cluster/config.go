@@ -18,32 +18,37 @@ import (
 
 // Config configures a Cluster.
 type Config struct {
-	// Label is the platform and environment. Nodes of another label are refused.
+	// Label identifies the platform and environment. Nodes with a different label are rejected.
 	Label string
-	// ID of this node. Default: a new one, which is right for every process.
+	// ID identifies this node. The default, a random UUID, suits any process.
 	ID string
-	// Role is what it does, and ReplicaSets the groups of like nodes that it is in,
-	// as role/name.
-	Role        string
+	// Role is the node's function, such as "edge".
+	Role string
+	// ReplicaSets lists the groups of equivalent nodes that this node belongs to, each as
+	// role/name.
 	ReplicaSets []string
-	// Tunnel is where other nodes reach its internal services, HTTP and GRPC are
-	// where clients reach it; each may be empty.
-	Tunnel, HTTP, GRPC string
-	// Listen is where gossip is heard, as host:port; port 0 picks a free one. Both
-	// UDP and TCP are used. Default 127.0.0.1:0.
+	// Tunnel is the host:port at which other nodes reach this node's internal services. It may be
+	// empty.
+	Tunnel string
+	// HTTP is the host:port at which clients reach the HTTP API. It may be empty.
+	HTTP string
+	// GRPC is the host:port at which clients reach the gRPC API. It may be empty.
+	GRPC string
+	// Listen is the gossip address, as IP:port, for both UDP and TCP. Port 0 picks a free port.
+	// Default 127.0.0.1:0.
 	Listen string
-	// Join are addresses of other nodes, any of which is enough.
+	// Join lists the gossip addresses of other nodes. Reaching one of them is enough.
 	Join []string
-	// Keys encrypt the gossip: the first for what is sent, each for what is heard.
-	// Without any, Listen must be a loopback address.
+	// Keys encrypt the gossip. The first key encrypts outgoing messages, and any key may decrypt
+	// incoming ones. Without keys, Listen must be a loopback address.
 	Keys   [][]byte
 	Logger *slog.Logger
 
-	// pace is the time between two probes of other nodes. Default 1 s.
+	// pace is the interval between failure-detection probes. Default 1 s.
 	pace time.Duration
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	if c.ID == "" {
 		c.ID = uuid.NewString()
@@ -60,11 +65,11 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	if c.Label == "" || c.Role == "" {
-		faults = append(faults, errors.New("label and role are needed"))
+		faults = append(faults, errors.New("label and role are required"))
 	}
 	if len(c.Label) > memberlist.LabelMaxSize {
 		faults = append(faults, fmt.Errorf("the label has %d bytes; at most %d are allowed", len(c.Label), memberlist.LabelMaxSize))
@@ -76,9 +81,9 @@ func (c Config) Validate() error {
 	case ip == nil:
 		faults = append(faults, fmt.Errorf("listen: %q is not an IP address", host))
 	case ip.IsUnspecified():
-		faults = append(faults, fmt.Errorf("listen: %s is no address that others could be told; name that by which they reach this machine", host))
+		faults = append(faults, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case len(c.Keys) == 0 && !ip.IsLoopback():
-		faults = append(faults, fmt.Errorf("listen: %s is reached from other machines, which needs a key", host))
+		faults = append(faults, fmt.Errorf("listen: %s is not a loopback address, so a gossip key is required", host))
 	}
 	for _, addr := range c.Join {
 		if _, port, err := splitAddr(addr); err != nil || port == 0 {
@@ -91,7 +96,7 @@ func (c Config) Validate() error {
 		}
 	}
 	if m, err := parseMeta(c.meta(false)); err != nil && m.Role != "" {
-		faults = append(faults, fmt.Errorf("others would refuse this node: %w", err))
+		faults = append(faults, fmt.Errorf("other nodes would reject this node: %w", err))
 	}
 	if n := len(c.meta(true)); n > memberlist.MetaMaxSize {
 		faults = append(faults, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
@@ -102,47 +107,47 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// meta is what others are told of the node with its name.
+// meta is the metadata that memberlist distributes along with a node's name.
 type meta struct {
 	Role        string   `json:"r"`
 	ReplicaSets []string `json:"s,omitempty"`
 	Tunnel      string   `json:"t,omitempty"`
 	HTTP        string   `json:"h,omitempty"`
 	GRPC        string   `json:"g,omitempty"`
-	// Leaving is told before the node goes: memberlist does not tell one that goes
-	// from one that failed (its Node.State is hidden by another field).
+	// Leaving is set before a graceful shutdown. Memberlist's events do not distinguish a node that
+	// left from a failed one (its Node.State is shadowed by another field).
 	Leaving bool `json:"l,omitempty"`
 }
 
 func (c Config) meta(leaving bool) []byte {
 	m := meta{Role: c.Role, ReplicaSets: c.ReplicaSets, Tunnel: c.Tunnel, HTTP: c.HTTP, GRPC: c.GRPC, Leaving: leaving}
 	raw, err := json.Marshal(m)
-	if err != nil { // strings only
+	if err != nil { // cannot happen: meta holds only strings and a bool
 		return nil
 	}
 	return raw
 }
 
-// check reports what no honest node says of itself.
+// check rejects metadata that a correctly configured node would never send.
 func (m meta) check() error {
 	if m.Role == "" || len(m.Role) > 64 {
-		return errors.New("it has no role, or one that is too long")
+		return errors.New("role must be 1 to 64 bytes long")
 	}
 	for _, addr := range []string{m.Tunnel, m.HTTP, m.GRPC} {
 		if addr == "" {
 			continue
 		}
 		if _, port, err := splitAddr(addr); err != nil || port == 0 {
-			return fmt.Errorf("its address %q is not host:port", addr)
+			return fmt.Errorf("address %q is not host:port", addr)
 		}
 	}
 	return nil
 }
 
-// parseMeta reads what a node says of itself.
+// parseMeta decodes and validates a node's metadata.
 func parseMeta(raw []byte) (m meta, err error) {
 	if err := json.Unmarshal(raw, &m); err != nil {
-		return meta{}, fmt.Errorf("what it says of itself cannot be read: %w", err)
+		return meta{}, fmt.Errorf("invalid node metadata: %w", err)
 	}
 	return m, m.check()
 }
@@ -154,7 +159,7 @@ func splitAddr(addr string) (host string, port int, err error) {
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
-		return "", 0, fmt.Errorf("%q has no port", addr)
+		return "", 0, fmt.Errorf("%q has no valid port", addr)
 	}
 	return host, int(n), nil
 }

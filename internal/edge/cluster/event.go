@@ -9,18 +9,18 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Kind says what happened to a member.
+// Kind is the type of a membership event.
 type Kind int
 
 // Kinds of events.
 const (
-	// Join: it is there.
+	// Join means that the node has become a member.
 	Join Kind = iota + 1
-	// Update: what it says of itself has changed.
+	// Update means that the node's metadata has changed.
 	Update
-	// Leave: it has said that it goes.
+	// Leave means that the node has shut down gracefully.
 	Leave
-	// Fail: it does not answer any more.
+	// Fail means that the node has stopped responding.
 	Fail
 )
 
@@ -29,15 +29,15 @@ func (k Kind) String() string {
 	return map[Kind]string{Join: "join", Update: "update", Leave: "leave", Fail: "fail"}[k]
 }
 
-// Event is a change of the membership.
+// Event is a membership change.
 type Event struct {
 	Kind Kind
 	Node Node
 }
 
-// Follow calls f for every member that is there, as Join, and then for every
-// change, in order, until ctx or the cluster ends. There may be many followers;
-// one that takes its time holds up no other.
+// Follow calls f with a Join event for each current member, and then for every membership change,
+// in order, until ctx is done or the cluster is closed. Any number of goroutines may call Follow; a
+// slow one does not delay the others.
 func (c *Cluster) Follow(ctx context.Context, f func(Event)) {
 	own := &follower{wake: make(chan struct{}, 1)}
 	c.mu.Lock()
@@ -70,8 +70,8 @@ func (c *Cluster) Follow(ctx context.Context, f func(Event)) {
 	}
 }
 
-// follower has the events that one follower was not told of yet. They are few: one
-// per change of a member.
+// follower queues the undelivered events of one Follow call. The queue is unbounded, but it grows
+// by only one event per membership change.
 type follower struct {
 	mu    sync.Mutex
 	queue []Event
@@ -108,13 +108,13 @@ func (f *follower) take() ([]Event, bool) {
 	return batch, f.ended
 }
 
-// events hears of members from memberlist.
+// events receives membership changes from memberlist.
 type events struct{ c *Cluster }
 
 func (e events) happened(kind Kind, n *memberlist.Node) {
 	c, node := e.c, nodeOf(n)
 	c.mu.Lock()
-	if c.gone { // timers of memberlist go on
+	if c.gone { // memberlist's timers can fire after shutdown
 		c.mu.Unlock()
 		return
 	}
@@ -141,7 +141,7 @@ func (e events) NotifyJoin(n *memberlist.Node) { e.happened(Join, n) }
 
 // NotifyUpdate implements memberlist.EventDelegate.
 func (e events) NotifyUpdate(n *memberlist.Node) {
-	if m, _ := parseMeta(n.Meta); !m.Leaving { // else its Leave follows
+	if m, _ := parseMeta(n.Meta); !m.Leaving { // for a leaving node, a Leave event follows
 		e.happened(Update, n)
 	}
 }
@@ -155,21 +155,21 @@ func (e events) NotifyLeave(n *memberlist.Node) {
 	}
 }
 
-// guard keeps nodes out that memberlist would take in.
+// guard rejects nodes with invalid metadata or an oversized ID.
 type guard struct{ c *Cluster }
 
-// NotifyAlive implements memberlist.AliveDelegate: a node for which it returns an
-// error does not become a member.
+// NotifyAlive implements memberlist.AliveDelegate. Returning an error keeps the node from becoming
+// a member.
 func (g guard) NotifyAlive(n *memberlist.Node) error {
 	_, err := parseMeta(n.Meta)
 	if err == nil && len(n.Name) > maxID {
-		err = fmt.Errorf("its id has %d bytes; at most %d are allowed", len(n.Name), maxID)
+		err = fmt.Errorf("node ID has %d bytes; at most %d are allowed", len(n.Name), maxID)
 	}
 	if last, now := g.c.complained.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 && g.c.complained.CompareAndSwap(last, now) {
-		g.c.cfg.Logger.Warn("cluster: a node was refused", "addr", n.Address(), "reason", err)
+		g.c.cfg.Logger.Warn("cluster: rejected a node", "addr", n.Address(), "reason", err)
 	}
 	return err
 }
 
-// maxID is the longest id of a node, in bytes.
+// maxID is the maximum length of a node ID, in bytes.
 const maxID = 128

@@ -14,16 +14,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// NewKey returns a new key, as a line of a key file.
+// NewKey returns a random 32-byte key, encoded as a line of a key file.
 func NewKey() string {
 	var key [32]byte
-	_, _ = rand.Read(key[:]) // never fails, as documented
+	_, _ = rand.Read(key[:]) // documented never to fail
 	return base64.StdEncoding.EncodeToString(key[:])
 }
 
-// ParseKeys reads a key file: one key a line, in base64; # begins a comment. The
-// first key encrypts. To change it, add the new one at the end everywhere, move it
-// to the front everywhere, then remove the old one.
+// ParseKeys parses a key file, which has one base64 key per line; # starts a comment. The first key
+// encrypts. To rotate keys, append the new key on every node, then move it to the front on every
+// node, and finally remove the old key.
 func ParseKeys(file []byte) ([][]byte, error) {
 	var keys [][]byte
 	lines := bufio.NewScanner(bytes.NewReader(file))
@@ -37,7 +37,7 @@ func ParseKeys(file []byte) ([][]byte, error) {
 			err = memberlist.ValidateKey(key)
 		}
 		if err != nil {
-			// Without the line itself: it may be a key.
+			// Do not quote the line, which may contain a secret.
 			return nil, txn.Errorf(errcode.InvalidArgument, "key file: line %d is not a key of 16, 24 or 32 bytes in base64", n)
 		}
 		keys = append(keys, key)
@@ -46,16 +46,16 @@ func ParseKeys(file []byte) ([][]byte, error) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "key file: %w", err)
 	}
 	if len(keys) == 0 {
-		return nil, txn.Errorf(errcode.InvalidArgument, "key file: there is no key in it")
+		return nil, txn.Errorf(errcode.InvalidArgument, "key file: no key found")
 	}
 	return keys, nil
 }
 
-// SetKeys replaces the keys, the first being the one that encrypts. It needs a
-// cluster that was opened with keys.
+// SetKeys replaces the gossip keys. The first key encrypts. It fails if keys is empty or the
+// cluster was opened without keys.
 func (c *Cluster) SetKeys(keys [][]byte) error {
 	if c.keys == nil || len(keys) == 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "cluster: a node changes its keys, it cannot begin or end to have some")
+		return txn.Errorf(errcode.FailedPrecondition, "cluster: encryption cannot be turned on or off while the node is running; restart it")
 	}
 	for _, key := range keys {
 		if err := c.keys.AddKey(key); err != nil {

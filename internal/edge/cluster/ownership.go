@@ -8,25 +8,26 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// claim is what one node says of one topic. It fits into one packet: 4,096
-// partitions are 512 bytes.
+// claim announces which partitions of one topic a node owns. It fits in one packet: the bitmap for
+// 4,096 partitions takes 512 bytes.
 type claim struct {
 	Node  string `json:"n"`
 	Topic string `json:"t"`
-	// Epoch rises with every change, and across nodes with the clock.
+	// Epoch increases with every change. It follows the wall clock in milliseconds, so epochs of
+	// different nodes are roughly comparable.
 	Epoch int64 `json:"e"`
-	// Bits has bit p of byte p/8 set for each partition p that is owned. Of noteTopic it is
-	// the node's note.
+	// Bits is a bitmap of the owned partitions: bit p%8 of byte p/8 is set for partition p. For
+	// noteTopic it holds the node's note instead.
 	Bits []byte `json:"b"`
 }
 
-// noteTopic is no topic: what is claimed of it is what the node tells.
+// noteTopic is the pseudo-topic under which a node publishes its note.
 const noteTopic = ""
 
-// MaxNote is how long a note may be, so that it fits into a packet.
+// MaxNote is the maximum length of a note in bytes, chosen to fit in one packet.
 const MaxNote = 600
 
-// maxPartitions and maxClaims bound what is believed of others.
+// maxPartitions and maxClaims bound the memory used for announcements from other nodes.
 const (
 	maxPartitions = 4096
 	maxClaims     = 10_000
@@ -39,8 +40,8 @@ func (c claim) has(partition int32) bool {
 
 type claimKey struct{ node, topic string }
 
-// ownership is who says that it owns what. Each claim goes out as a broadcast when
-// it changes, and all of them with every exchange of state between two nodes.
+// ownership holds the latest announcement for each node and topic. An announcement is broadcast
+// when it changes, and every state exchange between two nodes includes all of them.
 type ownership struct {
 	self  string
 	alive func(id string) bool
@@ -55,7 +56,7 @@ func newOwnership(self string, alive func(string) bool) *ownership {
 	return &ownership{self: self, alive: alive, claims: map[claimKey]claim{}}
 }
 
-// set replaces this node's claims.
+// set replaces this node's partition announcements.
 func (o *ownership) set(partitions map[string][]int32, nowMs int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -96,7 +97,7 @@ func (o *ownership) claim(c claim) {
 	}
 }
 
-// hear takes a claim of another node, if it is newer than what is known.
+// hear stores another node's announcement if it is newer than the stored one.
 func (o *ownership) hear(c claim) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -105,17 +106,17 @@ func (o *ownership) hear(c claim) {
 		return
 	}
 	if _, known := o.claims[key]; !known && len(o.claims) >= maxClaims {
-		// A node that is about to join may have spoken already, so those who are not
-		// there are let go of only when there is no room.
+		// An announcement can arrive before its node has joined, so announcements of non-members
+		// are evicted only when the table is full.
 		maps.DeleteFunc(o.claims, func(k claimKey, _ claim) bool { return k.node != o.self && !o.alive(k.node) })
 		if len(o.claims) >= maxClaims {
 			return
 		}
 	}
-	o.claim(c) // and tell others
+	o.claim(c) // also rebroadcasts it
 }
 
-// forget drops what a node that is gone has claimed.
+// forget drops the announcements of a node that has left or failed.
 func (o *ownership) forget(node string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -126,7 +127,7 @@ func (o *ownership) forget(node string) {
 	}
 }
 
-// owner returns the node with the newest claim, "" if there is none.
+// owner returns the live node that most recently announced the partition, or "" if there is none.
 func (o *ownership) owner(topic string, partition int32) (node string, epoch int64) {
 	o.mu.Lock()
 	var found []claim
@@ -145,7 +146,7 @@ func (o *ownership) owner(topic string, partition int32) (node string, epoch int
 	return node, epoch
 }
 
-// all returns the claims of nodes that are there.
+// all returns the announcements of all live nodes.
 func (o *ownership) all() []claim {
 	o.mu.Lock()
 	var out []claim
@@ -162,16 +163,16 @@ func (o *ownership) all() []claim {
 	return kept
 }
 
-// news is a claim on its way.
+// news is an encoded announcement queued for broadcast.
 type news struct {
 	name string
 	raw  []byte
 }
 
-// Invalidates implements memberlist.Broadcast; names do it.
+// Invalidates implements memberlist.Broadcast. Broadcasts are superseded by Name instead.
 func (n news) Invalidates(memberlist.Broadcast) bool { return false }
 
-// Name implements memberlist.NamedBroadcast: a newer claim replaces an older one.
+// Name implements memberlist.NamedBroadcast. A broadcast replaces a queued one with the same name.
 func (n news) Name() string { return n.name }
 
 // Message implements memberlist.Broadcast.
@@ -180,7 +181,7 @@ func (n news) Message() []byte { return n.raw }
 // Finished implements memberlist.Broadcast.
 func (n news) Finished() {}
 
-// delegate exchanges claims with other nodes.
+// delegate exchanges metadata and announcements with other nodes.
 type delegate struct{ c *Cluster }
 
 // NodeMeta implements memberlist.Delegate.
@@ -206,14 +207,14 @@ func (d delegate) GetBroadcasts(overhead, limit int) [][]byte {
 // LocalState implements memberlist.Delegate.
 func (d delegate) LocalState(bool) []byte {
 	raw, err := json.Marshal(d.c.own.all())
-	if err != nil { // strings and numbers only
+	if err != nil { // cannot happen: all fields are encodable
 		return nil
 	}
 	return raw
 }
 
-// MergeRemoteState implements memberlist.Delegate. The members of the other side
-// are known by then.
+// MergeRemoteState implements memberlist.Delegate. Memberlist calls it after merging the remote
+// member list.
 func (d delegate) MergeRemoteState(raw []byte, _ bool) {
 	var list []claim
 	if json.Unmarshal(raw, &list) != nil {

@@ -9,13 +9,13 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Subprotocols of a WebSocket.
+// WebSocket subprotocol names.
 const (
 	SubprotocolJSON  = "rkcy.edge.v1.json"
 	SubprotocolProto = "rkcy.edge.v1.proto"
 )
 
-// Codec is an encoding of frames. The zero value is Proto.
+// Codec is a frame encoding. The zero value is Proto.
 type Codec int
 
 // The encodings.
@@ -24,7 +24,7 @@ const (
 	JSON
 )
 
-// Of returns the encoding that a subprotocol stands for.
+// Of returns the codec for a WebSocket subprotocol.
 func Of(subprotocol string) (Codec, bool) {
 	switch subprotocol {
 	case SubprotocolJSON:
@@ -44,7 +44,7 @@ func (c Codec) String() string {
 	return SubprotocolProto
 }
 
-// Batch reads a batch.
+// Batch decodes a batch request.
 func (c Codec) Batch(data []byte) (*edgev1.BatchRequest, error) {
 	out := &edgev1.BatchRequest{}
 	if c == JSON {
@@ -53,8 +53,8 @@ func (c Codec) Batch(data []byte) (*edgev1.BatchRequest, error) {
 	return out, fromProto(data, out)
 }
 
-// Client reads what a client sent. With an error the frame has no more than the
-// request id of what could not be read, where there is one to be found.
+// Client decodes a frame sent by a client. On error, the returned frame carries only the request
+// ID, if one could be extracted; use RequestID to get it.
 func (c Codec) Client(data []byte) (*edgev1.ClientFrame, error) {
 	out := &edgev1.ClientFrame{}
 	read := fromProto
@@ -71,7 +71,7 @@ func (c Codec) Client(data []byte) (*edgev1.ClientFrame, error) {
 	return out, nil
 }
 
-// RequestID returns the id of what is in a frame.
+// RequestID returns the request ID of the request, batch or cancellation in f.
 func RequestID(f *edgev1.ClientFrame) string {
 	switch kind := f.GetKind().(type) {
 	case *edgev1.ClientFrame_Request:
@@ -85,8 +85,8 @@ func RequestID(f *edgev1.ClientFrame) string {
 	}
 }
 
-// Server reads what a server sent. It is for clients: fields that are newer than
-// this program are passed over.
+// Server decodes a frame sent by a server. It ignores unknown fields, so that clients keep working
+// with newer servers.
 func (c Codec) Server(data []byte) (*edgev1.ServerFrame, error) {
 	out := &edgev1.ServerFrame{}
 	if c == JSON {
@@ -95,8 +95,8 @@ func (c Codec) Server(data []byte) (*edgev1.ServerFrame, error) {
 	return out, proto.Unmarshal(data, out)
 }
 
-// Marshal writes a ClientFrame, a ServerFrame, or what is in them. Bodies must
-// be in the same encoding.
+// Marshal encodes a ClientFrame, a ServerFrame, or one of the messages they contain. Bodies must
+// already be in the codec's encoding.
 func (c Codec) Marshal(m proto.Message) ([]byte, error) {
 	if c == JSON {
 		return toJSON(m)
@@ -104,8 +104,8 @@ func (c Codec) Marshal(m proto.Message) ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-// Part writes a frame with a part of a stream, whose body is in the same encoding.
-// It is for bodies that many get.
+// Part encodes a frame that carries one message of a stream. The body must already be in the
+// codec's encoding. Part copies it without parsing, which suits bodies sent to many clients.
 func (c Codec) Part(requestID string, body []byte) ([]byte, error) {
 	if c != JSON {
 		return proto.Marshal(&edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Part{Part: &edgev1.Part{RequestId: requestID, Body: body}}})

@@ -4,12 +4,10 @@
 //	request, err := frame.JSON.Batch([]byte(`{"mode": "ORDERED", "items": [
 //		{"method": "rpg.v1.RpgService/ReadPlayer", "body": {"id": "p1"}}]}`))
 //
-// JSON is that of protobuf, with one difference: a body is not base64, it is
-// the message itself, kept as it was written until its type is known. So no
-// number in it loses digits on the way.
+// The JSON encoding is protobuf JSON, except that a body is an inline JSON message instead of
+// base64. The body is kept verbatim until its type is known, so numbers in it lose no precision.
 //
-// Nothing is passed over: a field that does not exist, one that is given twice,
-// and anything behind the first value are faults.
+// Requests are decoded strictly: unknown fields, duplicate fields and trailing data are errors.
 //
-// The package imports the protocol only and knows no method.
+// The package imports only the protocol messages and knows nothing about individual methods.
 package frame

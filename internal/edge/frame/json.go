@@ -17,18 +17,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// member is a member of a JSON object, as it was written.
+// member is a member of a JSON object, with its value unparsed.
 type member struct {
 	name  string
 	value json.RawMessage
 }
 
-// object takes a JSON object apart.
+// object splits a JSON object into its members. It rejects duplicate names.
 func object(data []byte) ([]member, error) {
 	if !utf8.Valid(data) {
 		return nil, errors.New("not valid UTF-8")
 	}
-	if !json.Valid(data) { // looks at all of it before anything is kept
+	if !json.Valid(data) { // validate the whole input first
 		var value any
 		return nil, fmt.Errorf("not valid JSON: %w", json.Unmarshal(data, &value))
 	}
@@ -59,9 +59,9 @@ func object(data []byte) ([]member, error) {
 	return out, nil
 }
 
-// CheckEscapes returns an error that says where valid JSON has half of a surrogate pair,
-// like \ud800 alone: it is no character. protojson calls it an unexpected end, and
-// encoding/json puts another character there.
+// CheckEscapes returns an error with the position of the first unpaired surrogate escape, such as a
+// lone \ud800, in otherwise valid JSON. Without this check, protojson would report an unexpected
+// end of input and encoding/json would substitute U+FFFD.
 func CheckEscapes(data []byte) error {
 	unit := func(at int) rune {
 		if at+6 > len(data) || data[at] != '\\' || data[at+1] != 'u' {
@@ -82,12 +82,13 @@ func CheckEscapes(data []byte) error {
 		case utf16.DecodeRune(r, unit(at+6)) != utf8.RuneError:
 			at += 12
 		default:
-			return fmt.Errorf("%s is half of a surrogate pair, and no character (at byte %d)", data[at:at+6], at+1)
+			return fmt.Errorf("%s is an unpaired surrogate, not a valid character (at byte %d)", data[at:at+6], at+1)
 		}
 	}
 }
 
-// without returns the object less some members, and those.
+// without removes the named members from a JSON object. It returns the remaining object and the
+// removed values.
 func without(data []byte, names ...string) (rest []byte, taken map[string]json.RawMessage, err error) {
 	members, err := object(data)
 	if err != nil {
@@ -121,7 +122,7 @@ next:
 
 func isNull(raw json.RawMessage) bool { return raw == nil || string(raw) == "null" }
 
-// elements takes a JSON array apart.
+// elements splits a JSON array into its elements.
 func elements(raw json.RawMessage) (out []json.RawMessage, err error) {
 	if isNull(raw) {
 		return nil, nil
@@ -174,7 +175,7 @@ func clientFromJSON(data []byte, out *edgev1.ClientFrame) error {
 		return err
 	}
 	if len(members) != 1 {
-		return errors.New("a frame has exactly one of request, batch, cancel")
+		return errors.New("a frame must have exactly one of request, batch, cancel")
 	}
 	switch m := members[0]; m.name {
 	case "request":
@@ -187,7 +188,7 @@ func clientFromJSON(data []byte, out *edgev1.ClientFrame) error {
 		kind := &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{}}
 		out.Kind, err = kind, plain(m.value, kind.Cancel)
 	default:
-		return fmt.Errorf("a frame has exactly one of request, batch, cancel; not %q", m.name)
+		return fmt.Errorf("unknown field %q; a frame must have exactly one of request, batch, cancel", m.name)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", members[0].name, err)
@@ -195,7 +196,7 @@ func clientFromJSON(data []byte, out *edgev1.ClientFrame) error {
 	return nil
 }
 
-// idInJSON looks for the request id in a frame that could not be read.
+// idInJSON extracts the request ID, if possible, from a frame that failed to decode.
 func idInJSON(data []byte) string {
 	var found map[string]struct {
 		ID any `json:"request_id"`
@@ -220,7 +221,7 @@ func answerFromJSON(data []byte, out *edgev1.Answer) error {
 	}
 	if body := taken["body"]; body != nil {
 		if out.GetOutcome() != nil {
-			return errors.New("both a body and an error, or a body of what was only accepted")
+			return errors.New("a response with an error or a pending outcome must not have a body")
 		}
 		out.Outcome = &edgev1.Answer_Body{Body: body}
 	}
@@ -284,7 +285,7 @@ func responseFromJSON(data []byte, out *edgev1.BatchResponse) error {
 	return nil
 }
 
-// Envelope reads a single envelope in JSON.
+// Envelope decodes a single envelope.
 func (c Codec) Envelope(data []byte) (*edgev1.Envelope, error) {
 	out := &edgev1.Envelope{}
 	if c == JSON {
@@ -293,7 +294,7 @@ func (c Codec) Envelope(data []byte) (*edgev1.Envelope, error) {
 	return out, fromProto(data, out)
 }
 
-// Response reads the results of a batch, as clients get them.
+// Response decodes a batch response.
 func (c Codec) Response(data []byte) (*edgev1.BatchResponse, error) {
 	out := &edgev1.BatchResponse{}
 	if c == JSON {
@@ -304,8 +305,8 @@ func (c Codec) Response(data []byte) (*edgev1.BatchResponse, error) {
 
 var protoPrefix = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?(\(line \d+:\d+\): )?`)
 
-// plain reads a message that has no body. Positions would be those in what is
-// left of the frame, so they are not told.
+// plain strictly decodes a message that has no body. It strips positions from errors, because they
+// refer to the re-encoded remainder of the frame and not to the client's input.
 func plain(data []byte, m proto.Message) error {
 	if err := protojson.Unmarshal(data, m); err != nil {
 		return errors.New(strings.ReplaceAll(protoPrefix.ReplaceAllString(err.Error(), ""), "\u00a0", " "))
@@ -317,7 +318,7 @@ func lenient(data []byte, m proto.Message) error {
 	return protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(data, m)
 }
 
-// toJSON writes a message whose bodies are JSON.
+// toJSON encodes a message whose bodies are already JSON.
 func toJSON(m proto.Message) ([]byte, error) {
 	var b bytes.Buffer
 	if err := writeJSON(&b, m); err != nil {
@@ -398,19 +399,19 @@ func wrap(b *bytes.Buffer, name string, m proto.Message) error {
 	return err
 }
 
-// with writes a message with one more member.
+// with writes m as a JSON object and, unless raw is empty, appends raw as the member name.
 func with(b *bytes.Buffer, m proto.Message, name string, raw []byte) error {
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if err != nil {
 		return err
 	}
-	if err := json.Compact(b, text); err != nil { // its white space is random
+	if err := json.Compact(b, text); err != nil { // protojson randomizes its whitespace
 		return err
 	}
 	if len(raw) == 0 {
 		return nil
 	}
-	b.Truncate(b.Len() - 1) // the brace
+	b.Truncate(b.Len() - 1) // drop the closing brace
 	if !bytes.HasSuffix(b.Bytes(), []byte("{")) {
 		b.WriteByte(',')
 	}

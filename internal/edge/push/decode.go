@@ -11,25 +11,25 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// entry is a record that tells of a transaction. It does not change.
+// entry is a decoded log record of a transaction. It is immutable.
 type entry struct {
 	at     Partition
 	offset int64
 	time   time.Time
-	// One of them.
+	// Exactly one of visit and response is set.
 	visit    *rkcyv1.Visit
 	response *rkcyv1.Response
 }
 
-// Field numbers on the way to a transaction's id in a record of a process topic.
+// Field numbers on the path to the transaction ID in a process-topic record.
 const (
-	fieldVisit = 1 // of ProcessRecord
-	fieldTxn   = 1 // of Visit
-	fieldID    = 1 // of Transaction
+	fieldVisit = 1 // ProcessRecord.visit
+	fieldTxn   = 1 // Visit.txn
+	fieldID    = 1 // Transaction.id
 )
 
-// visitID returns the transaction that a record of a process topic is a visit of,
-// without decoding it. Most records are of transactions that nobody watches.
+// visitID extracts the transaction ID from a process-topic record that holds a visit. It avoids a
+// full decode because most transactions are not being watched.
 func visitID(value []byte) (id txn.ID, ok bool) {
 	for _, want := range []protowire.Number{fieldVisit, fieldTxn, fieldID} {
 		num, typ, n := protowire.ConsumeTag(value)
@@ -48,7 +48,8 @@ func visitID(value []byte) (id txn.ID, ok bool) {
 	return txn.ID(value), true
 }
 
-// decode returns nil for what cannot be read, which is the processors' to report.
+// decode decodes a response or a visit. It returns nil for other records and for malformed ones,
+// which the processors report.
 func decode(r Record, response bool) *entry {
 	e := &entry{at: r.Partition, offset: r.Offset, time: r.Time}
 	if response {
@@ -69,15 +70,15 @@ func decode(r Record, response bool) *entry {
 	return e
 }
 
-// first says whether it is the record that put the transaction into the log: its
-// first visit, or the claim of its idempotency key, which comes before.
+// first reports whether e is the transaction's first record: its first visit, or the idempotency
+// key check that precedes it.
 func (e *entry) first() bool {
 	v := e.visit
 	return v != nil && v.GetAttempt() == 1 && v.GetVisit() == 0 && v.GetUndo() == nil &&
 		(v.GetClaim() || v.GetTxn().GetIdempotency().GetHome() == nil)
 }
 
-// last says whether the transaction has ended with it.
+// last reports whether e is the transaction's final response.
 func (e *entry) last() bool { return e.response != nil && !stuck(e.response) }
 
 func stuck(r *rkcyv1.Response) bool {

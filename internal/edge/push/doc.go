@@ -1,5 +1,5 @@
-// Package push tells clients what becomes of transactions and instances, while it
-// happens. It is the implementation of rkcy.edge.v1.PushService:
+// Package push streams transaction progress and instance changes to clients. It implements
+// rkcy.edge.v1.PushService:
 //
 //	service := push.New(push.Config{...})
 //	server, err := edge.New(cfg, service.Service(), ...)
@@ -7,13 +7,13 @@
 //	service.Start(log)  // once the log can be read
 //	defer service.Close()
 //
-// Everything comes from the log, so that another edge tells the same:
+// All events are derived from the log, so every edge reports the same events:
 //
 //	process topics, responses ─► transactions ─► track ─► watcher
 //	storage topics ───────────► instances ────► topic ──► subscriber
 //
-// A topic is read once for all clients of an edge, and only while there are some.
-// What many clients get is encoded once.
+// Each edge reads a topic once for all its clients, and only while it has clients. An event sent to
+// many clients is encoded once.
 //
-// The package imports edge and txn. It must not know where the log is.
+// The package imports edge and txn. It must access the log only through the Log interface.
 package push

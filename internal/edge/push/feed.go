@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// pause is between two attempts to read the log.
+// pause is the delay before retrying a failed read of the log.
 const pause = time.Second
 
-// feed follows partitions, as long as there are some to follow. Its owner's state
-// is guarded by its mutex, too.
+// feed tails a set of partitions on a goroutine that runs while the set is not empty. Its mutex
+// also guards the state of the type that embeds it.
 type feed struct {
 	log    Log
 	logger *slog.Logger
-	// take is told of a record, and moved that partitions may be others now, which is
-	// also said where they are not. mu is held.
-	take  func(Record)
+	// take is called for each record, with mu held.
+	take func(Record)
+	// moved is called, with mu held, whenever the partition layout may have changed.
 	moved func()
 
-	ctx  context.Context //nolint:containedctx // of the goroutine
+	ctx  context.Context //nolint:containedctx // the goroutine's lifetime
 	stop context.CancelFunc
 	runs sync.WaitGroup
 
 	mu      sync.Mutex
 	next    map[Partition]int64
-	again   context.CancelFunc // makes the goroutine look at next; nil: there is none
-	changed bool               // next, since it looked
+	again   context.CancelFunc // makes the goroutine reread next; nil if no goroutine is running
+	changed bool               // next has changed since the goroutine read it
 }
 
 func newFeed(log Log, logger *slog.Logger) *feed {
@@ -37,13 +37,13 @@ func newFeed(log Log, logger *slog.Logger) *feed {
 	return f
 }
 
-// close ends the goroutine.
+// close stops the goroutine and waits for it.
 func (f *feed) close() {
 	f.stop()
 	f.runs.Wait()
 }
 
-// kick makes the goroutine go by next. mu is held.
+// kick starts or interrupts the goroutine so that it picks up changes to next. mu must be held.
 func (f *feed) kick() {
 	switch {
 	case f.again != nil:
@@ -63,8 +63,8 @@ func (f *feed) run() {
 			f.mu.Unlock()
 			return
 		}
-		// In this order: what moves after layout is read ends Follow, and all that moved
-		// before, moved sees.
+		// Read the layout first: a later change makes Follow return, and moved sees every earlier
+		// change.
 		layout := f.log.Layout()
 		f.moved()
 		from := maps.Clone(f.next)
@@ -78,7 +78,7 @@ func (f *feed) run() {
 		interrupted := f.changed
 		f.mu.Unlock()
 		if err != nil && !interrupted && f.ctx.Err() == nil {
-			f.logger.Warn("the log of pushed events is away; trying again", "error", err)
+			f.logger.Warn("cannot read the log for push events; retrying", "error", err)
 			select {
 			case <-f.ctx.Done():
 			case <-time.After(pause):
@@ -99,46 +99,46 @@ func (f *feed) records(batch []Record) error {
 	return nil
 }
 
-// Partition is one of the log.
+// Partition identifies a partition of the log.
 type Partition struct {
 	Topic string
 	Index int32
 }
 
-// Record is a committed record of the log. Nobody changes it.
+// Record is a committed log record. It must not be modified.
 type Record struct {
 	Partition
 	Offset int64
-	// Next is the offset to go on from, which is Offset if others follow that share it.
+	// Next is the offset at which to resume reading. It equals Offset if more records with the same
+	// offset follow.
 	Next int64
-	// Number is that of a change: of one instance the highest is the newest, and a
-	// record may come again, or late. 0 where changes are not numbered.
+	// Number is the sequence number of a change, or 0 if changes are not numbered. Records may be
+	// duplicated or arrive late; an instance's newest change has the highest number.
 	Number uint64
 	Time   time.Time
 	Key    []byte
 	Value  []byte
 }
 
-// Log is where everything comes from. Its methods are safe for concurrent use.
+// Log is the source of all events. Its methods must be safe for concurrent use.
 type Log interface {
-	// Transactions returns the partitions that tell of transactions: those of
-	// process topics, and those of the response topic.
+	// Transactions returns the partitions of the process topics and of the response topic.
 	Transactions() (process, responses []Partition)
-	// Changes returns the partition that has the changes of an instance. An unknown
-	// Concern is a txn.Error.
+	// Changes returns the partition that holds an instance's changes. It returns a txn.Error for an
+	// unknown Concern.
 	Changes(concern, key string) (Partition, error)
-	// Since returns where the records begin that are not older than at.
+	// Since returns, for each partition, the offset of the first record written at or after at.
 	Since(ctx context.Context, list []Partition, at time.Time) (map[Partition]int64, error)
-	// Bounds returns the first offset that each partition has, and where it ends.
+	// Bounds returns the first available offset and the end offset of each partition.
 	Bounds(ctx context.Context, list []Partition) (first, end map[Partition]int64, err error)
-	// Read gives fn the records from one offset of each partition to another, in
-	// order within a partition.
+	// Read calls fn with the records of each partition between the offsets from and until, in order
+	// within each partition.
 	Read(ctx context.Context, from, until map[Partition]int64, fn func([]Record) error) error
-	// Layout returns something that can be compared. It is another thing once
-	// Transactions or Changes have another answer.
+	// Layout returns a comparable token that changes whenever the results of Transactions or
+	// Changes do.
 	Layout() any
-	// Follow gives fn the records from the offsets on, as they come, until ctx ends
-	// or fn fails. It returns early, without an error, when Layout is not the given one
-	// any more, or was not when it began.
+	// Follow calls fn with records as they arrive, starting at the given offsets, until ctx is done
+	// or fn fails. It returns nil as soon as the current Layout differs from layout, which may be
+	// immediately.
 	Follow(ctx context.Context, layout any, from map[Partition]int64, fn func([]Record) error) error
 }

@@ -22,64 +22,68 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ReasonPositionExpired: what came after the position cannot be told any more.
+// ReasonPositionExpired means that the events after the requested position are no longer available.
 const ReasonPositionExpired = "POSITION_EXPIRED"
 
-// longestLinger is how late a change may be told for the sake of many subscribers.
+// longestLinger is the longest that a change is delayed to limit the message rate of an instance
+// with many subscribers.
 const longestLinger = time.Second
 
-// instances tells subscribers of the changes of their instances. Only partitions
-// that somebody has subscribed to are read.
+// instances delivers instance changes to subscribers. It reads only the partitions that hold a
+// subscribed instance.
 type instances struct {
 	*feed
 	cfg Config
-	// What follows is guarded by the feed's mutex.
+	// The feed's mutex guards topics and used.
 	topics map[address]*topic
-	used   map[Partition]int // topics
-	// catchUps are places for subscriptions that read the log for themselves.
+	used   map[Partition]int // number of topics per partition
+	// catchUps is a semaphore that limits concurrent catch-up reads of the log.
 	catchUps chan struct{}
 }
 
-// address is where changes of an instance are.
+// address locates an instance's changes in the log.
 type address struct {
 	Partition
 	key string
 }
 
-// topic is what the subscribers of one instance share.
+// topic is the state shared by all subscribers of one instance. It is not a Kafka topic.
 type topic struct {
 	at      address
 	concern string
 	subs    map[*subscriber]bool
-	// number is that of the newest change that was read.
+	// number is the sequence number of the newest change read.
 	number uint64
-	// latest is the last change, while it waits to be told; missed counts those
-	// before it that are not.
+	// latest is the newest change not yet published, or nil.
 	latest *change
+	// missed counts the unpublished changes that latest has superseded.
 	missed uint64
-	told   time.Time
-	timer  *time.Timer // nil: nothing waits
+	// told is the time of the last publication.
+	told  time.Time
+	timer *time.Timer // publishes latest; nil if no publication is scheduled
 }
 
-// change is what all subscribers of an instance get.
+// change is an instance change, shared by all subscribers of the instance.
 type change struct {
 	offset   int64
 	version  uint64
 	position string
 	missed   uint64
-	// deleted: the instance, by this change or one that was left out for it. So its
-	// versions have begun again.
+	// deleted is set if this change, or a change it superseded, deleted the instance. Versions
+	// restart after a deletion.
 	deleted bool
-	// With the instance, and without it.
-	full, brief *edge.Prepared
+	// full is the event including the instance's value.
+	full *edge.Prepared
+	// brief is the event without the value.
+	brief *edge.Prepared
 }
 
-// subscriber is what waits for one client to take it. The feed's mutex guards it.
+// subscriber holds the undelivered change for one client. The feed's mutex guards it.
 type subscriber struct {
 	wake    chan struct{}
 	pending *change
 	missed  uint64
-	deleted bool // see change
+	deleted bool // see change.deleted
 	moved   bool
 }
 
@@ -89,7 +93,7 @@ func newInstances(log Log, cfg Config, logger *slog.Logger) *instances {
 	return h
 }
 
-// end stops everything.
+// end stops all timers and the feed.
 func (h *instances) end() {
 	h.mu.Lock()
 	for _, t := range h.topics {
@@ -101,23 +105,26 @@ func (h *instances) end() {
 	h.close()
 }
 
-// position says where to go on: behind an offset of a partition, whose topic another
-// generation of the Concern does not have.
+// position returns the token with which a client resumes after offset. It includes a checksum of
+// the topic and partition, so it becomes invalid when the instance moves to another generation of
+// the Concern's topics.
 func position(p Partition, offset int64) string {
 	return fmt.Sprintf("%08x-%d", crc32.ChecksumIEEE([]byte(fmt.Sprint(p.Topic, "/", p.Index))), offset)
 }
 
-// parsePosition returns the offset; ok is false for another partition's.
+// parsePosition returns the offset in a position. ok is false if the position belongs to another
+// partition.
 func parsePosition(p Partition, text string) (offset int64, ok bool, err error) {
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
-		return 0, false, txn.Errorf(errcode.InvalidArgument, "after: %q is not a position", text)
+		return 0, false, txn.Errorf(errcode.InvalidArgument, "after: %q is not a valid position", text)
 	}
 	return offset, text == position(p, offset), nil
 }
 
-// record takes note of a change. mu is held.
+// record handles a storage-topic record: it publishes the change or schedules its publication. mu
+// must be held.
 func (h *instances) record(r Record) {
 	t := h.topics[address{r.Partition, string(r.Key)}]
 	if t == nil || r.Number != 0 && r.Number <= t.number {
@@ -148,12 +155,12 @@ func (h *instances) record(r Record) {
 	h.tell(t)
 }
 
-// linger is the time between two messages to each subscriber.
+// linger returns the minimum interval between two publications of t.
 func (h *instances) linger(t *topic) time.Duration {
 	return min(time.Duration(len(t.subs))*time.Second/time.Duration(h.cfg.MessagesPerSecond), longestLinger)
 }
 
-// tell gives the latest change to all subscribers. It never waits. mu is held.
+// tell publishes the latest change to all subscribers of t without blocking. mu must be held.
 func (h *instances) tell(t *topic) {
 	c := t.latest
 	if c == nil {
@@ -168,7 +175,7 @@ func (h *instances) tell(t *topic) {
 }
 
 func (s *subscriber) put(c *change) {
-	if s.pending != nil { // it is not as fast as the others
+	if s.pending != nil { // the client has not received the previous change yet
 		s.missed += s.pending.missed + 1
 	}
 	s.pending, s.deleted = c, s.deleted || c.deleted
@@ -182,8 +189,8 @@ func (s *subscriber) look() {
 	}
 }
 
-// change decodes a record; nil if it cannot be, which is the storage workers' to
-// report.
+// change decodes a storage-topic record. It returns nil for a malformed record, which the storage
+// workers report.
 func (h *instances) change(concern string, r Record) *change {
 	m := &rkcyv1.Change{}
 	if proto.Unmarshal(r.Value, m) != nil {
@@ -206,7 +213,8 @@ func (h *instances) change(concern string, r Record) *change {
 	return c
 }
 
-// prepare puts what is left out into the messages, which nobody has seen yet.
+// prepare stores the number of missed changes in the events. It must be called before they are
+// shared with subscribers.
 func (c *change) prepare() {
 	for _, p := range []*edge.Prepared{c.full, c.brief} {
 		if e, ok := p.Message().(*edgev1.InstanceEvent); ok {
@@ -215,7 +223,8 @@ func (c *change) prepare() {
 	}
 }
 
-// refresh ends the subscriptions whose instances are elsewhere now. mu is held.
+// refresh ends the subscriptions to instances that have moved to another partition. mu must be
+// held.
 func (h *instances) refresh() {
 	for at, t := range h.topics {
 		if p, err := h.log.Changes(t.concern, at.key); err == nil && p == at.Partition {
@@ -229,11 +238,11 @@ func (h *instances) refresh() {
 }
 
 func movedAway() error {
-	return refusal(codes.Unavailable, errreason.Reconnect, "the instance has moved to other partitions; subscribe again")
+	return refusal(codes.Unavailable, errreason.Reconnect, "the instance has moved to another partition; subscribe again")
 }
 
-// join makes a subscriber of an instance. What is written from the offset on, which
-// it returns, will be told.
+// join adds a subscriber to an instance. It returns the offset from which the subscriber will
+// receive changes.
 func (h *instances) join(ctx context.Context, concern string, at address) (*topic, *subscriber, int64, error) {
 	end := int64(-1)
 	h.mu.Lock()
@@ -249,7 +258,8 @@ func (h *instances) join(ctx context.Context, concern string, at address) (*topi
 		h.mu.Lock()
 	}
 	defer h.mu.Unlock()
-	// It may have moved since the caller asked where it is, and refresh has been.
+	// The instance may have moved, and refresh may have run, since the caller looked up its
+	// partition.
 	if p, err := h.log.Changes(concern, at.key); err != nil || p != at.Partition {
 		return nil, nil, 0, movedAway()
 	}
@@ -260,9 +270,9 @@ func (h *instances) join(ctx context.Context, concern string, at address) (*topi
 		h.used[at.Partition]++
 	}
 	if _, reading := h.next[at.Partition]; !reading {
-		if end < 0 { // it was read a moment ago
+		if end < 0 { // the feed dropped the partition after the check above
 			h.drop(t)
-			return nil, nil, 0, txn.Errorf(errcode.Unavailable, "the log was just let go of; try again")
+			return nil, nil, 0, txn.Errorf(errcode.Unavailable, "the log reader for this partition has just stopped; try again")
 		}
 		h.next[at.Partition] = end
 		h.kick()
@@ -280,7 +290,8 @@ func (h *instances) leave(t *topic, s *subscriber) {
 	}
 }
 
-// drop lets go of a topic. mu is held.
+// drop removes a topic, and stops reading its partition if no other topic needs it. mu must be
+// held.
 func (h *instances) drop(t *topic) {
 	if t.timer != nil {
 		t.timer.Stop()
@@ -294,8 +305,8 @@ func (h *instances) drop(t *topic) {
 	}
 }
 
-// wait returns what there is to tell to a client that has the versions up to one; 0: it has
-// none.
+// wait blocks until s has a change that its client has not seen, and returns it with the number of
+// changes skipped. has is the version that the client already has, or 0 for none.
 func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *change, missed uint64, err error) {
 	for {
 		h.mu.Lock()
@@ -320,8 +331,9 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *cha
 	}
 }
 
-// since returns the last change of an instance from an offset on, up to another. With
-// too much between them the position counts as expired.
+// since returns the last change of an instance in the offset range [from, until), and the number of
+// its changes in that range. If the range takes longer than catchUpTimeout to read, the position is
+// reported as expired.
 func (h *instances) since(ctx context.Context, concern string, at address, from, until int64) (last *change, n uint64, err error) {
 	look, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
@@ -367,5 +379,5 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 }
 
 func positionExpired() error {
-	return refusal(codes.OutOfRange, ReasonPositionExpired, "what came after the position cannot be told any more; subscribe without one, which begins with what the instance is now")
+	return refusal(codes.OutOfRange, ReasonPositionExpired, "the position has expired; subscribe without a position to start from the instance's current state")
 }

@@ -4,22 +4,22 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// How much of the end of the log is remembered.
+// Limits on the recent records kept in memory.
 const (
 	memoryRecords = 20_000
 	memoryBytes   = 16 << 20
 )
 
-// remembered is a record of the log that tells of a transaction.
+// remembered is an undecoded log record together with its transaction ID.
 type remembered struct {
 	Record
 	id       txn.ID
 	response bool
 }
 
-// memory is the end of the log, by transaction.
+// memory holds the most recent log records, indexed by transaction ID.
 type memory struct {
-	ring  []*remembered // the oldest first
+	ring  []*remembered // oldest first
 	bytes int
 	byID  map[txn.ID][]*remembered
 }
@@ -35,13 +35,13 @@ func (m *memory) add(r *remembered) {
 	}
 }
 
-// drop forgets the oldest record.
+// drop evicts the oldest record.
 func (m *memory) drop() {
 	r := m.ring[0]
 	m.ring[0] = nil
 	m.ring = m.ring[1:]
 	m.bytes -= len(r.Value)
-	// It is the oldest of its transaction, too.
+	// r is also the oldest record of its transaction.
 	if rest := m.byID[r.id][1:]; len(rest) > 0 {
 		m.byID[r.id] = rest
 	} else {

@@ -18,18 +18,17 @@ import (
 
 // Config configures a Service.
 type Config struct {
-	// ResultType names the message that a command returns, "" where it is not known.
+	// ResultType returns the name of a command's result message, or "" if it is unknown.
 	ResultType func(concern, command string) protoreflect.FullName
-	// InstanceType names the message of a Concern, "" where there is no such Concern.
+	// InstanceType returns the name of a Concern's message, or "" if the Concern does not exist.
 	InstanceType func(concern string) protoreflect.FullName
-	// Current reads an instance: whatever was committed before is seen. Version 0: it
-	// does not exist.
+	// Current reads an instance. The result must reflect every transaction committed before the
+	// call. Version 0 means that the instance does not exist.
 	Current func(ctx context.Context, concern, key string) (version uint64, value []byte, err error)
-	// Kept is how long the log has outcomes. Default 1 h.
+	// Kept is the retention time of responses in the log. Default 1 h.
 	Kept time.Duration
-	// MessagesPerSecond is how many messages the subscribers of one instance get
-	// together; with more of them, each gets fewer, and is told how many changes were
-	// left out. Default 2000.
+	// MessagesPerSecond limits the total message rate across all subscribers of one instance. Above
+	// the limit, changes are coalesced and each event reports how many were skipped. Default 2000.
 	MessagesPerSecond int
 	Logger            *slog.Logger
 }
@@ -47,7 +46,7 @@ type hubs struct {
 	instances    *instances
 }
 
-// New returns a service that refuses, until it is started.
+// New returns a service that rejects calls until Start is called.
 func New(cfg Config) *Service {
 	if cfg.Kept == 0 {
 		cfg.Kept = time.Hour
@@ -61,7 +60,7 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg}
 }
 
-// Start makes it read a log, when somebody wants to know. It is called once.
+// Start connects the service to the log, which is read only on demand. It must be called once.
 func (s *Service) Start(log Log) {
 	s.hubs.Store(&hubs{
 		transactions: newTransactions(log, s.cfg.Kept, s.cfg.Logger),
@@ -69,7 +68,7 @@ func (s *Service) Start(log Log) {
 	})
 }
 
-// Close ends the reading. Streams end by themselves, before.
+// Close stops reading the log. It does not end streams, which should have ended already.
 func (s *Service) Close() {
 	if h := s.hubs.Load(); h != nil {
 		h.transactions.end()
@@ -84,7 +83,7 @@ func (s *Service) started() (*hubs, error) {
 	return nil, txn.Errorf(errcode.Unavailable, "the edge is starting; try again")
 }
 
-// Service returns what an edge serves.
+// Service returns the description with which an edge registers s.
 func (s *Service) Service() edge.Service {
 	return edge.Service{
 		Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterPushServiceServer(r, s) },
@@ -92,7 +91,7 @@ func (s *Service) Service() edge.Service {
 	}
 }
 
-// message makes an Any of a serialized message.
+// message wraps a serialized message in an Any.
 func message(name protoreflect.FullName, value []byte) *anypb.Any {
 	return &anypb.Any{TypeUrl: "type.googleapis.com/" + string(name), Value: value}
 }

@@ -19,7 +19,7 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return err
 	}
 	if edgev1.SubscribeRequest_Content_name[int32(in.GetContent())] == "" {
-		return txn.Errorf(errcode.InvalidArgument, "content %d is not known", in.GetContent())
+		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d", in.GetContent())
 	}
 	at := address{key: in.GetKey()}
 	if at.Partition, err = s.partition(h, in); err != nil {
@@ -38,7 +38,7 @@ func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (Partition, er
 	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
 }
 
-// subscribe tells of an instance until its client has enough.
+// subscribe streams an instance's changes until ctx is done or an error occurs.
 func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, at address, send func(any) error) error {
 	of := in.GetConcern()
 	var after int64
@@ -71,7 +71,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 		}
 		return send(c.full)
 	}
-	seen := uint64(0) // changes up to this version are in what was told
+	seen := uint64(0) // the version sent in the CURRENT event, if any
 	if in.GetAfter() == "" {
 		if seen, err = h.current(ctx, in, position(at.Partition, from-1), send); err != nil {
 			return err
@@ -87,8 +87,8 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			}
 		}
 	}
-	// A change from before it joined, which waits to be told to the others, is in what
-	// it was told.
+	// A change from before the subscriber joined may still be waiting for publication. The events
+	// sent above already cover it.
 	after = max(after, from)
 	for {
 		c, missed, err := h.wait(ctx, s, seen)
@@ -96,7 +96,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			return err
 		}
 		if c.offset < after {
-			continue // the client has it
+			continue // the client already has this change
 		}
 		seen = 0
 		if err := tell(c, missed); err != nil {
@@ -105,7 +105,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 	}
 }
 
-// current tells what an instance is now, and returns its version.
+// current sends the instance's current state and returns its version.
 func (h *instances) current(ctx context.Context, in *edgev1.SubscribeRequest, position string, send func(any) error) (uint64, error) {
 	look, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()

@@ -13,28 +13,29 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// track makes events of the records of one transaction, in whatever order it gets
-// them: partitions are not read in step. A visit carries the results of all visits
-// before it, so what is read late has been told already.
+// track converts the records of one transaction into events. Records may arrive in any order,
+// because partitions are read independently. Each visit carries the results of all earlier visits,
+// so a late record adds nothing new.
 type track struct {
 	id      txn.ID
-	results bool // are wanted
-	// resultType names the message that a command returns; "" if it is not known.
+	results bool // include step results in events
+	// resultType returns the name of a command's result message, or "" if it is unknown.
 	resultType func(concern, command string) protoreflect.FullName
 
-	steps   []*rkcyv1.Step // without payloads; nil: its first record was not read
-	shown   int            // of them: those that were submitted
+	steps   []*rkcyv1.Step // without payloads; nil until the first record is read
+	shown   int            // number of leading steps that the client submitted
 	visits  []*rkcyv1.VisitPlan
-	early   []*entry // read before the first record
+	early   []*entry // records read before the first record
 	attempt uint32
-	told    int // visits that have run, in this attempt
-	undone  int // the compensations of visits from here on have run; -1: it is not undone
+	told    int // number of visits reported as done in this attempt
+	undone  int // visits from this index on are reported as undone; -1 if not compensating
 	count   uint64
 	ended   bool
-	unheard bool // nobody is told of its end
+	unheard bool // the transaction has no reply address, so no response is written
 }
 
-// Positions. Those of an attempt follow each other; the end is behind them all.
+// An event's position has the attempt in its high bits and a counter in its low attemptBits bits.
+// The final event uses the counter positionEnd, so it sorts after all others.
 const (
 	attemptBits = 16
 	positionEnd = 1<<attemptBits - 1
@@ -46,7 +47,7 @@ func (t *track) take(e *entry) (out []*edgev1.TransactionEvent) {
 	}
 	if e.first() {
 		if t.steps != nil {
-			return nil // it is read again
+			return nil // duplicate
 		}
 		t.learn(e.visit)
 		t.attempt, t.undone = 1, -1
@@ -71,7 +72,7 @@ func (t *track) take(e *entry) (out []*edgev1.TransactionEvent) {
 	return t.answered(e)
 }
 
-// outcome tells how a transaction ended whose first record cannot be had.
+// outcome returns the final event of a transaction whose first record is unavailable.
 func (t *track) outcome(e *entry) []*edgev1.TransactionEvent { return t.answered(e) }
 
 func (t *track) learn(v *rkcyv1.Visit) {
@@ -83,7 +84,7 @@ func (t *track) learn(v *rkcyv1.Visit) {
 	t.unheard = v.GetTxn().GetReplyTo() == nil
 }
 
-// visited tells of the steps that had run when the transaction moved on.
+// visited returns events for the steps that ran, or were undone, before the visit e was written.
 func (t *track) visited(e *entry) (out []*edgev1.TransactionEvent) {
 	v := e.visit
 	if v.GetClaim() || v.GetAttempt() < t.attempt {
@@ -92,7 +93,7 @@ func (t *track) visited(e *entry) (out []*edgev1.TransactionEvent) {
 	if v.GetAttempt() > t.attempt {
 		t.attempt, t.told, t.count, t.undone = v.GetAttempt(), 0, 0, -1
 	}
-	if len(v.GetTxn().GetSteps()) > len(t.steps) { // with what keeps values unique
+	if len(v.GetTxn().GetSteps()) > len(t.steps) { // steps were added to enforce unique values
 		t.learn(v)
 	}
 	if !protocol.Undoing(v) {
@@ -129,7 +130,7 @@ func (t *track) done(e *entry, visit int, results []*rkcyv1.StepResult) (out []*
 	return out
 }
 
-// undo tells of the compensations of the visits down to one.
+// undo returns events for the compensations of the visits from t.undone-1 down to the index down.
 func (t *track) undo(e *entry, down int) (out []*edgev1.TransactionEvent) {
 	for ; t.undone > down; t.undone-- {
 		for _, i := range t.visits[t.undone-1].GetSteps() {
@@ -153,8 +154,8 @@ func (t *track) step(i int, r *rkcyv1.StepResult) *edgev1.EventStep {
 	return out
 }
 
-// answered tells of the response. Steps that ran where the transaction was have no
-// record of their own, so that they are told of now.
+// answered returns the events for a response. These include the steps not reported yet, since
+// visits that run on the same worker leave no record in a process topic.
 func (t *track) answered(e *entry) (out []*edgev1.TransactionEvent) {
 	r := e.response
 	repeat := len(r.GetOriginalTxnId()) > 0

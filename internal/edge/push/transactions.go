@@ -15,36 +15,35 @@ import (
 )
 
 const (
-	// startBack is how far behind now the log is read when somebody comes, so that
-	// what was submitted just before is remembered.
+	// startBack is how far in the past the feed starts reading, so that it sees transactions
+	// submitted just before the first watch.
 	startBack = 10 * time.Second
-	// linger is how long it is read on when nobody is there any more.
+	// linger is the time for which the feed keeps reading after the last watch has ended.
 	linger = 30 * time.Second
-	// skew is how far the clocks of edges and processors may be apart.
+	// skew is the maximum tolerated clock skew between edges and processors.
 	skew = time.Minute
-	// lookTimeout bounds a question to the brokers.
+	// lookTimeout bounds an offset lookup or a read of an instance.
 	lookTimeout = 15 * time.Second
-	// recalls is how many watches may read the log for themselves at once, and how many
-	// subscriptions.
+	// recalls limits concurrent scans of the log, separately for watches and subscriptions.
 	recalls = 4
-	// recallTimeout is how long one watch may do so.
+	// recallTimeout bounds a watch's scan of the log.
 	recallTimeout = 30 * time.Second
-	// catchUpTimeout is how long one subscription may, and wait for its turn: it is told
-	// what is now without the log.
+	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a slot. It can
+	// be short because the client can resubscribe from the current state.
 	catchUpTimeout = 10 * time.Second
-	// watcherRecords is how many records may wait for a watch.
+	// watcherRecords is the maximum number of records queued for a watch.
 	watcherRecords = 10_000
 )
 
-// transactions tells watchers of the records of their transactions.
+// transactions delivers the log records of transactions to their watchers.
 type transactions struct {
 	*feed
-	kept    time.Duration // outcomes are
+	kept    time.Duration // retention time of responses
 	recalls chan struct{}
-	// starting is held by whoever makes that the log is read.
+	// starting is held while the log reader starts.
 	starting sync.Mutex
 
-	// What follows is guarded by the feed's mutex.
+	// The feed's mutex guards the remaining fields.
 	responses map[Partition]bool
 	memory    memory
 	watchers  map[txn.ID]map[*watcher]bool
@@ -52,7 +51,7 @@ type transactions struct {
 	idle      *time.Timer
 }
 
-// watcher is what waits for one watch to take it.
+// watcher queues the undelivered records of one watch.
 type watcher struct {
 	queue    []*remembered
 	overflow bool
@@ -68,7 +67,8 @@ func newTransactions(log Log, kept time.Duration, logger *slog.Logger) *transact
 	return h
 }
 
-// start makes sure that the log is read. The caller is a user until done.
+// start registers a user and starts the feed if necessary. If it succeeds, the caller must call
+// done.
 func (h *transactions) start(ctx context.Context) error {
 	h.starting.Lock()
 	defer h.starting.Unlock()
@@ -105,7 +105,7 @@ func (h *transactions) known(responses []Partition) {
 	}
 }
 
-// done ends a use. The log is read on for a while.
+// done unregisters a user. The feed stops once it has had no users for linger.
 func (h *transactions) done() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -125,7 +125,7 @@ func (h *transactions) done() {
 	})
 }
 
-// end stops everything.
+// end stops the idle timer and the feed.
 func (h *transactions) end() {
 	h.mu.Lock()
 	if h.idle != nil {
@@ -135,18 +135,18 @@ func (h *transactions) end() {
 	h.close()
 }
 
-// refresh follows the partitions that there are now. mu is held.
+// refresh updates the feed to the current set of partitions. mu must be held.
 func (h *transactions) refresh() {
 	process, responses := h.log.Transactions()
 	next := map[Partition]int64{}
 	for _, p := range append(append([]Partition(nil), process...), responses...) {
-		next[p] = h.next[p] // of a new one, from its beginning
+		next[p] = h.next[p] // a new partition starts at offset 0
 	}
 	h.next = next
 	h.known(responses)
 }
 
-// record takes note of a record. mu is held.
+// record caches r and queues it for the watchers of its transaction. mu must be held.
 func (h *transactions) record(r Record) {
 	e := &remembered{Record: r, response: h.responses[r.Partition]}
 	if e.response {
@@ -168,7 +168,7 @@ func (h *transactions) record(r Record) {
 	}
 }
 
-// put never waits. The feed's mutex is held.
+// put queues r without blocking, or marks the watcher as overflowed. The feed's mutex must be held.
 func (w *watcher) put(r *remembered) {
 	if w.overflow = w.overflow || len(w.queue) >= watcherRecords; w.overflow {
 		w.queue = nil
@@ -181,7 +181,7 @@ func (w *watcher) put(r *remembered) {
 	}
 }
 
-// join makes a watcher, and returns what is remembered of the transaction.
+// join registers a watcher and returns the transaction's cached records.
 func (h *transactions) join(id txn.ID) (*watcher, []*remembered) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -201,7 +201,7 @@ func (h *transactions) leave(id txn.ID, w *watcher) {
 	}
 }
 
-// wait returns what has come, at least one record.
+// wait blocks until w has at least one record, and returns all queued records.
 func (h *transactions) wait(ctx context.Context, w *watcher) ([]*remembered, error) {
 	for {
 		h.mu.Lock()
@@ -222,11 +222,11 @@ func (h *transactions) wait(ctx context.Context, w *watcher) ([]*remembered, err
 	}
 }
 
-// errEnough ends a read that has found what it looked for.
+// errEnough stops a scan that has found its record.
 var errEnough = errors.New("enough")
 
-// recall reads what the log has of a transaction. Of one that has ended it is the
-// first record and the last.
+// recall scans the log for a transaction's records. For a finished transaction it returns only the
+// first record and the responses.
 func (h *transactions) recall(ctx context.Context, id txn.ID) (out []*entry, err error) {
 	select {
 	case h.recalls <- struct{}{}:
@@ -235,7 +235,7 @@ func (h *transactions) recall(ctx context.Context, id txn.ID) (out []*entry, err
 		return nil, context.Cause(ctx)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, recallTimeout, refusal(codes.OutOfRange, ReasonPositionExpired,
-		"the log has more since the transaction than is read for one watch; the status of the transaction tells how it ended"))
+		"timed out searching the log for the transaction; request its status to get the outcome"))
 	defer cancel()
 	process, responses := h.log.Transactions()
 	at := id.Time().Add(-skew)
@@ -271,7 +271,7 @@ func (h *transactions) recall(ctx context.Context, id txn.ID) (out []*entry, err
 	return append(out, answers...), err
 }
 
-// from gives fn what was written from a time on, up to now.
+// from calls fn for each record written between at and the current end of the partitions.
 func (h *transactions) from(ctx context.Context, list []Partition, at time.Time, fn func(Record) error) error {
 	look, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
@@ -305,8 +305,8 @@ func (h *transactions) from(ctx context.Context, list []Partition, at time.Time,
 	return nil
 }
 
-func away(err error) error { return txn.Errorf(errcode.Unavailable, "the log cannot be read: %w", err) }
+func away(err error) error { return txn.Errorf(errcode.Unavailable, "cannot read the log: %w", err) }
 
 func tooSlow() error {
-	return refusal(codes.ResourceExhausted, "SLOW_READER", "the client takes less than there is to tell; go on from the position of the last event")
+	return refusal(codes.ResourceExhausted, "SLOW_READER", "the client is reading events too slowly; resume from the position of the last event")
 }

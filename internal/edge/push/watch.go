@@ -16,17 +16,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Reasons in the google.rpc.ErrorInfo of refusals.
+// Values of google.rpc.ErrorInfo.reason in the errors that Watch returns.
 const (
-	// ReasonUnknown: the log has no transaction of that id.
+	// ReasonUnknown means that the log has no transaction with the given ID.
 	ReasonUnknown = "TXN_UNKNOWN"
-	// ReasonExpired: it was so long ago that its outcome is not kept.
+	// ReasonExpired means that the transaction is older than the retention time of responses.
 	ReasonExpired = "TXN_EXPIRED"
-	// ReasonNoOutcome: nobody is told of its end.
+	// ReasonNoOutcome means that the transaction has no reply address, so its outcome is not
+	// recorded.
 	ReasonNoOutcome = "NO_OUTCOME"
 )
 
-// refusal is an error with a reason of its own.
+// refusal returns a gRPC status error with reason in its ErrorInfo.
 func refusal(code codes.Code, reason, message string) error {
 	st, err := status.New(code, message).WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: errreason.Domain})
 	if err != nil {
@@ -35,7 +36,8 @@ func refusal(code codes.Code, reason, message string) error {
 	return st.Err()
 }
 
-// parseID refuses what no transaction has as its id.
+// parseID parses a transaction ID. It rejects IDs that are not UUIDv7 or whose timestamp is in the
+// future.
 func parseID(text string) (txn.ID, error) {
 	id, err := txn.ParseID(text)
 	if err != nil {
@@ -43,7 +45,7 @@ func parseID(text string) (txn.ID, error) {
 	}
 	const version = 7
 	if id[6]>>4 != version || time.Until(id.Time()) > skew {
-		return id, txn.Errorf(errcode.InvalidArgument, "%s is not the id of a transaction", id)
+		return id, txn.Errorf(errcode.InvalidArgument, "%s is not a valid transaction ID", id)
 	}
 	return id, nil
 }
@@ -67,8 +69,8 @@ func (s *Service) Watch(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[
 	})
 }
 
-// Steps returns what the steps of a transaction that has committed were and returned.
-// There are none of one that has not, or that the log does not have any more.
+// Steps returns the steps of a committed transaction, with their results. It returns nil if the
+// transaction has not committed or is no longer in the log.
 func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, error) {
 	h, err := s.started()
 	if err != nil {
@@ -91,15 +93,17 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 	return nil, nil
 }
 
-// lateRecords is how long the log may lack a request or a response that went directly between edge and processor.
+// lateRecords is the time allowed for a request or response that was sent directly between edge and
+// processor to appear in the log.
 const lateRecords = time.Second
 
 func hasFirst(known []*entry) bool { return slices.ContainsFunc(known, (*entry).first) }
 
-// recallUntil is recall, repeated until it finds enough or nothing that was sent at a time can be missing any more.
+// recallUntil repeats recall until enough returns true, or until records sent at the time sent must
+// have reached the log.
 func (h *transactions) recallUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*entry) bool) ([]*entry, error) {
 	for pause := lateRecords / 16; ; pause *= 2 {
-		last := time.Since(sent) > lateRecords || pause >= lateRecords // the time may be of another clock
+		last := time.Since(sent) > lateRecords || pause >= lateRecords // sent may come from another node's clock
 		known, err := h.recall(ctx, id)
 		if err != nil || last || enough(known) {
 			return known, err
@@ -112,7 +116,7 @@ func (h *transactions) recallUntil(ctx context.Context, id txn.ID, sent time.Tim
 	}
 }
 
-// watch tells of a transaction until it has ended.
+// watch streams a transaction's events until it ends.
 func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.TransactionEvent) error) error {
 	if err := h.start(ctx); err != nil {
 		return err
@@ -125,7 +129,7 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 		Partition
 		offset int64
 	}
-	seen := map[place]bool{} // of what is recalled, some comes again
+	seen := map[place]bool{} // the feed may deliver records that recall already returned
 	tell := func(entries []*entry) error {
 		for _, e := range entries {
 			at := place{e.at, e.offset}
@@ -140,7 +144,7 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 			}
 			if t.unheard {
 				return refusal(codes.FailedPrecondition, ReasonNoOutcome,
-					"the transaction was submitted by nobody who waits for it, so that its outcome is not recorded; subscribe to its instances")
+					"the transaction was submitted without a waiting caller, so its outcome is not recorded; subscribe to its instances instead")
 			}
 		}
 		return nil
@@ -179,7 +183,8 @@ func entries(list []*remembered) (out []*entry) {
 	return out
 }
 
-// withoutBeginning is for a transaction of whose beginning the log has nothing.
+// withoutBeginning handles a transaction whose first record is not in the log. It sends the outcome
+// if there is one, and otherwise returns an error.
 func (h *transactions) withoutBeginning(t *track, known []*entry, send func(*edgev1.TransactionEvent) error) error {
 	for _, e := range known {
 		if e.last() {
@@ -189,21 +194,21 @@ func (h *transactions) withoutBeginning(t *track, known []*entry, send func(*edg
 	if time.Since(t.id.Time()) > h.kept {
 		return errExpired()
 	}
-	return refusal(codes.NotFound, ReasonUnknown, "no transaction has the id "+t.id.String())
+	return refusal(codes.NotFound, ReasonUnknown, "transaction "+t.id.String()+" not found")
 }
 
 func errExpired() error {
 	return refusal(codes.NotFound, ReasonExpired,
-		"the transaction is older than what is kept of outcomes; whether it waits still, the status of the transaction tells")
+		"the transaction is older than the retention time of outcomes; request its status to see whether it is still pending")
 }
 
-// expired refuses a transaction that may have ended before what is kept: nothing
-// would ever be told of it.
+// expired returns an error if the transaction's response may have been deleted by retention, in
+// which case the watch would wait forever.
 func (h *transactions) expired(known []*entry) error {
 	if slices.ContainsFunc(known, func(e *entry) bool { return e.response != nil }) {
 		return nil
 	}
-	var deadline int64 // that of a delayed transaction moves
+	var deadline int64 // a delayed transaction's deadline changes between records
 	for _, e := range known {
 		deadline = max(deadline, e.visit.GetTxn().GetDeadlineMs())
 	}

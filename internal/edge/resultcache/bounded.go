@@ -1,6 +1,6 @@
 package resultcache
 
-// bounded is a map that forgets its oldest entries.
+// bounded is a map of limited size that evicts entries in insertion order.
 type bounded[K comparable, V any] struct {
 	most  int
 	m     map[K]V
@@ -30,7 +30,7 @@ func (b *bounded[K, V]) put(k K, v V) {
 	b.m[k] = v
 }
 
-// remove takes an entry out. Its place in the order stays until it is the oldest.
+// remove deletes an entry. Its slot in the ring is reused only when it becomes the oldest.
 func (b *bounded[K, V]) remove(k K) (V, bool) {
 	v, ok := b.m[k]
 	delete(b.m, k)

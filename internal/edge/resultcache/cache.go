@@ -1,5 +1,5 @@
-// Package resultcache keeps the responses of an edge in memory and on disk, by transaction id.
-// Losing them never changes a result: the log has them, too.
+// Package resultcache caches an edge's responses by transaction ID, in memory and on disk. Losing
+// the cache never changes a result, because the responses are also in the log.
 package resultcache
 
 import (
@@ -19,28 +19,27 @@ import (
 )
 
 const (
-	// resultAge bounds how long results are in memory, as long as the log has them.
+	// resultAge is the maximum age of a response in memory. It matches the log's retention.
 	resultAge = time.Hour
-	// resultOverhead is what one takes besides its record: its places in the map and
-	// in the queue.
+	// resultOverhead approximates the bytes used by a response's map and queue entries.
 	resultOverhead = 192
-	// resultsRunning is how many transactions are remembered that have not ended.
+	// resultsRunning is the maximum number of unfinished transactions tracked.
 	resultsRunning = 65_536
 )
 
-// Cache has how transactions ended that this node's edge has submitted, and
-// which of them go on. It is a shortcut: what it does not have is in the log. Its
-// methods are safe for concurrent use.
+// Cache holds the responses of the transactions that this node's edge submitted, and tracks which
+// are still running. On a miss, callers fall back to the log. Its methods are safe for concurrent
+// use.
 type Cache struct {
 	now   func() time.Time
-	most  int64                       // bytes in memory
-	store atomic.Pointer[store.Store] // nil: in memory only
+	most  int64                       // memory limit in bytes
+	store atomic.Pointer[store.Store] // nil without a disk store
 
 	mu sync.Mutex
-	// ended has them as they are on the wire: hardly one is ever asked for, and as
-	// messages they take four times as much.
+	// ended holds serialized responses. Few are ever read, and decoded messages take four times as
+	// much memory.
 	ended   map[txn.ID][]byte
-	queue   []endedAt // the oldest first
+	queue   []endedAt // oldest first
 	bytes   int64
 	running bounded[txn.ID, struct{}]
 	waiters map[txn.ID][]chan *rkcyv1.Response
@@ -59,23 +58,23 @@ func New(now func() time.Time, most int64) *Cache {
 	}
 }
 
-// Submitted notes a transaction that begins.
+// Submitted records that a transaction is running.
 func (r *Cache) Submitted(id txn.ID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.running.put(id, struct{}{})
 }
 
-// final reports whether nothing comes after a response. A saga that is stuck may
-// be tried again.
+// final reports whether response is the transaction's last. A stuck saga may be retried, which
+// produces another response.
 func final(response *rkcyv1.Response) bool {
 	return response.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck
 }
 
-// Answered notes a response.
+// Answered caches a final response and delivers it to any waiters.
 func (r *Cache) Answered(response *rkcyv1.Response) {
 	id, err := protocol.IDFromBytes(response.GetTxnId())
-	if err != nil || !final(response) || r.has(id) { // most come twice: directly, and through the log
+	if err != nil || !final(response) || r.has(id) { // most responses arrive twice: directly and through the log
 		return
 	}
 	raw, err := proto.Marshal(response)
@@ -86,7 +85,7 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 	defer r.mu.Unlock()
 	r.running.remove(id)
 	for _, w := range r.waiters[id] {
-		w <- response // has room for it
+		w <- response // buffered, so this never blocks
 	}
 	delete(r.waiters, id)
 	if _, twice := r.ended[id]; twice || err != nil {
@@ -109,7 +108,7 @@ func (r *Cache) has(id txn.ID) bool {
 	return r.ended[id] != nil
 }
 
-// Find returns how a transaction ended, nil if it is not known here.
+// Find returns a transaction's final response, or nil if it is not cached.
 func (r *Cache) Find(id txn.ID) *rkcyv1.Response {
 	r.mu.Lock()
 	raw, ok := r.ended[id]
@@ -120,7 +119,7 @@ func (r *Cache) Find(id txn.ID) *rkcyv1.Response {
 	return responseOf(raw, id)
 }
 
-// responseOf decodes a response; nil, if it is not the end of the transaction.
+// responseOf decodes raw. It returns nil unless raw is the final response of transaction id.
 func responseOf(raw []byte, id txn.ID) *rkcyv1.Response {
 	response := &rkcyv1.Response{}
 	if err := proto.Unmarshal(raw, response); err != nil || !AnswersFor(response, id) {
@@ -129,7 +128,7 @@ func responseOf(raw []byte, id txn.ID) *rkcyv1.Response {
 	return response
 }
 
-// Result implements what tunnel.Handler asks for.
+// Result implements the Result method of tunnel.Handler.
 func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
 	if found := r.Find(id); found != nil {
 		return found, nil
@@ -137,7 +136,7 @@ func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() e
 	answer, stop := r.await(id)
 	defer stop()
 	if answer == nil {
-		return r.Find(id), nil // it may have ended since
+		return r.Find(id), nil // it may have finished since the first lookup
 	}
 	if err := known(); err != nil || !wait {
 		return nil, err
@@ -150,8 +149,8 @@ func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() e
 	}
 }
 
-// await returns a channel that gets the response of a transaction that goes on,
-// nil if none of that id does.
+// await returns a channel that receives the response of a running transaction, or nil if the
+// transaction is not known to be running. The caller must call stop.
 func (r *Cache) await(id txn.ID) (answer <-chan *rkcyv1.Response, stop func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -176,8 +175,7 @@ func (r *Cache) await(id txn.ID) (answer <-chan *rkcyv1.Response, stop func()) {
 	}
 }
 
-// AnswersFor reports whether a response that another node gave out ends a
-// transaction.
+// AnswersFor reports whether r is the final response of transaction id.
 func AnswersFor(r *rkcyv1.Response, id txn.ID) bool {
 	return r != nil && slices.Equal(r.GetTxnId(), id[:]) && final(r)
 }

@@ -10,12 +10,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// StoreConfig says how many results an edge keeps, and where across restarts, see
-// store.Config.
+// StoreConfig sets the size of the cache and the location of its disk store. See store.Config for
+// MaxBytes and MaxAge.
 type StoreConfig struct {
-	// MemoryBytes bounds those that are in memory. Default 16 MiB.
+	// MemoryBytes limits the responses kept in memory. Default 16 MiB.
 	MemoryBytes int64
-	// Dir is empty for an edge that keeps them in memory only.
+	// Dir is the directory of the disk store. If it is empty, responses are kept only in memory.
 	Dir      string
 	MaxBytes int64
 	MaxAge   time.Duration
@@ -25,10 +25,10 @@ func (c StoreConfig) store() store.Config {
 	return store.Config{Dir: c.Dir, MaxBytes: c.MaxBytes, MaxAge: c.MaxAge}
 }
 
-// Check reports the faults of the configuration.
+// Check validates the configuration.
 func (c StoreConfig) Check() error {
 	if c.MemoryBytes < 0 {
-		return fmt.Errorf("store: %d bytes in memory", c.MemoryBytes)
+		return fmt.Errorf("store: memory limit of %d bytes must not be negative", c.MemoryBytes)
 	}
 	if c.Dir == "" {
 		return nil
@@ -36,7 +36,7 @@ func (c StoreConfig) Check() error {
 	return c.store().WithDefaults().Validate()
 }
 
-// OpenStore opens the store of an edge.
+// OpenStore opens the disk store, if c configures one.
 func (r *Cache) OpenStore(c StoreConfig, logger *slog.Logger) error {
 	if c.Dir == "" {
 		return nil
@@ -51,23 +51,23 @@ func (r *Cache) OpenStore(c StoreConfig, logger *slog.Logger) error {
 	return nil
 }
 
-// CloseStore closes it, when nothing is answered any more.
+// CloseStore closes the disk store. Call it after the last call to Answered.
 func (r *Cache) CloseStore(logger *slog.Logger) {
 	if s := r.store.Swap(nil); s != nil {
 		if err := s.Close(); err != nil {
-			logger.Warn("the store of the edge was not closed in order", "error", err)
+			logger.Warn("cannot close the edge store cleanly", "error", err)
 		}
 	}
 }
 
-// keep puts a response into the store.
+// keep writes a serialized response to the disk store, if there is one.
 func (r *Cache) keep(id txn.ID, raw []byte) {
 	if s := r.store.Load(); s != nil {
 		s.Put(id[:], raw)
 	}
 }
 
-// kept returns a response that the store has.
+// kept returns a response from the disk store, or nil.
 func (r *Cache) kept(id txn.ID) *rkcyv1.Response {
 	s := r.store.Load()
 	if s == nil {
@@ -80,7 +80,7 @@ func (r *Cache) kept(id txn.ID) *rkcyv1.Response {
 	return responseOf(raw, id)
 }
 
-// Stats returns the figures of the store on disk, zero without one.
+// Stats returns the statistics of the disk store, or zero values if there is none.
 func (r *Cache) Stats() store.Stats {
 	if s := r.store.Load(); s != nil {
 		return s.Stats()

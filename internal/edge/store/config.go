@@ -12,26 +12,25 @@ import (
 
 // Config configures a Store.
 type Config struct {
-	// Dir is the folder of the store. One process uses it at a time.
+	// Dir is the store's directory. Only one process can use it at a time.
 	Dir string
-	// MaxBytes bounds what is kept: when there is more, the oldest goes, an eighth of
-	// it at once. On disk it may be about twice as much for a while, and 64 MiB.
-	// Default 64 MiB.
+	// MaxBytes limits the size of the stored data. Above the limit, the oldest eighth is evicted.
+	// Disk usage may temporarily reach about twice the limit plus 64 MiB. Default 64 MiB.
 	MaxBytes int64
-	// MaxAge is how long something is kept. Default 1 h, as the log does.
+	// MaxAge is the retention time of a value. The default, 1 h, matches the log's.
 	MaxAge time.Duration
 	Logger *slog.Logger
 
 	now func() time.Time
 }
 
-// Bounds of a Config.
+// Minimum values of Config.MaxBytes and Config.MaxAge.
 const (
 	MinBytes = 1 << 20
 	MinAge   = time.Second
 )
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	if c.MaxBytes == 0 {
 		c.MaxBytes = 64 << 20
@@ -48,17 +47,17 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	if c.Dir == "" {
-		faults = append(faults, errors.New("a folder is needed"))
+		faults = append(faults, errors.New("a directory is required"))
 	}
 	if c.MaxBytes < MinBytes {
-		faults = append(faults, fmt.Errorf("%d bytes; at least %d are needed", c.MaxBytes, MinBytes))
+		faults = append(faults, fmt.Errorf("size limit of %d bytes is below the minimum of %d", c.MaxBytes, MinBytes))
 	}
 	if c.MaxAge < MinAge {
-		faults = append(faults, fmt.Errorf("an age of %v; at least %v is needed", c.MaxAge, MinAge))
+		faults = append(faults, fmt.Errorf("maximum age of %v is below the minimum of %v", c.MaxAge, MinAge))
 	}
 	if err := errors.Join(faults...); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "store: %w", err)

@@ -1,12 +1,12 @@
-// Package store keeps what an edge would otherwise have to ask the log for, on
-// disk, across restarts: how transactions ended that it has submitted.
+// Package store is an on-disk key-value cache. An edge uses it to keep the outcomes of its
+// transactions across restarts, which saves reading them from the log.
 //
 //	s, err := store.Open(store.Config{Dir: "/var/lib/rpg/edge"})
 //	defer s.Close()
 //	s.Put(id[:], response)
 //	value, ok := s.Get(id[:])
 //
-// It is a cache. It is bounded by bytes and by age, it may lose anything at any
-// time, and what is damaged is put aside and begun anew; the log is the truth. It
-// knows nothing of transactions, gossip or gRPC. Who uses it must do without.
+// The store is bounded by size and age and may lose any value at any time, so callers must handle
+// misses. A corrupt database is moved aside and replaced by an empty one. The package knows nothing
+// about transactions, gossip or gRPC.
 package store

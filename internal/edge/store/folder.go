@@ -18,17 +18,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// folder is where a store is: lock is held by the process that uses it, data-1 has
-// the database, and suspect, where it is there, says why that must not be opened.
+// folder is a store's directory. It contains "lock", which the owning process locks; "data-1", the
+// database; and possibly "suspect", which holds the reason why the database must not be opened.
 type folder struct {
 	path string
 	lock *os.File
 }
 
-// memtableBytes is how much of the database is in memory before it is sorted.
+// memtableBytes is the size of a Badger memtable.
 const memtableBytes = 8 << 20
 
-// options are those of a small database that may lose its end.
+// options configures Badger for a small database that may lose its most recent writes.
 func options(dir string, logger *slog.Logger) badger.Options {
 	return badger.DefaultOptions(dir).
 		WithMemTableSize(memtableBytes).WithNumMemtables(2).WithNumLevelZeroTables(2).WithNumLevelZeroTablesStall(6).
@@ -40,7 +40,7 @@ func options(dir string, logger *slog.Logger) badger.Options {
 		WithLogger(badgerLogger{logger})
 }
 
-// lockFolder makes a folder if it is not there, and takes it.
+// lockFolder creates the directory if necessary and locks it.
 func lockFolder(path string) (*folder, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
@@ -51,7 +51,7 @@ func lockFolder(path string) (*folder, error) {
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil { //nolint:gosec // a file descriptor
 		_ = lock.Close()
-		return nil, txn.Errorf(errcode.FailedPrecondition, "store: the folder %s is in use by another process; stop it, or name another folder", path)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "store: directory %s is in use by another process; stop that process or choose another directory", path)
 	}
 	return &folder{path: path, lock: lock}, nil
 }
@@ -62,22 +62,22 @@ func (f *folder) data() string { return filepath.Join(f.path, "data-1") }
 
 func (f *folder) suspect() string { return filepath.Join(f.path, "suspect") }
 
-// mark says why the database must not be opened again.
+// mark flags the database as suspect, so that the next Open discards it.
 func (f *folder) mark(reason string) error { return os.WriteFile(f.suspect(), []byte(reason), 0o600) }
 
 func (f *folder) unmark() error { return os.Remove(f.suspect()) }
 
-// suspicion returns what mark has said, nil if nothing.
+// suspicion returns the reason passed to mark, or nil if the database is not flagged.
 func (f *folder) suspicion() error {
 	reason, err := os.ReadFile(f.suspect())
 	if err != nil {
-		return nil //nolint:nilerr // not there
+		return nil //nolint:nilerr // no flag file
 	}
 	return errors.New(string(reason))
 }
 
-// putAside makes room for a new database. Of those put aside, the newest is kept,
-// for somebody to look at.
+// putAside renames the database to make room for a new one, and returns the new path. Only the most
+// recent damaged database is kept for inspection.
 func (f *folder) putAside(now time.Time) (string, error) {
 	old, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
 	if err != nil {
@@ -98,12 +98,12 @@ func (f *folder) putAside(now time.Time) (string, error) {
 	return aside, nil
 }
 
-// full reports whether the disk has too little room for what the database may
-// begin at any time.
+// full reports whether the disk has too little free space for the files that Badger may create at
+// any time.
 func (f *folder) full() bool {
 	var disk syscall.Statfs_t
 	if err := syscall.Statfs(f.path, &disk); err != nil {
-		return false // it is the database's to say what is wrong
+		return false // let Badger report the underlying problem
 	}
 	return uint64(disk.Bavail)*uint64(disk.Bsize) < 6*memtableBytes //nolint:gosec,unconvert // their types differ by system
 }
@@ -112,15 +112,14 @@ func outOfSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// badgerLogger passes what the database has to say to our log, where little of it
-// is of interest.
+// badgerLogger forwards Badger's log messages at debug level, since few of them matter.
 type badgerLogger struct{ logger *slog.Logger }
 
 func (l badgerLogger) say(format string, args ...any) {
 	l.logger.Debug("store", "text", strings.TrimSpace(fmt.Sprintf(format, args...)))
 }
 
-// Errorf implements badger.Logger. Errors come back from the calls, too.
+// Errorf implements badger.Logger. Badger also returns these errors from its calls.
 func (l badgerLogger) Errorf(format string, args ...any) { l.say(format, args...) }
 
 // Warningf implements badger.Logger.
@@ -132,8 +131,8 @@ func (l badgerLogger) Infof(format string, args ...any) { l.say(format, args...)
 // Debugf implements badger.Logger.
 func (l badgerLogger) Debugf(format string, args ...any) { l.say(format, args...) }
 
-// verify reads every table of a database that is not open. The database would do
-// so in a goroutine of its own, and end the process where one is damaged.
+// verify checks every table of a closed database. Badger reads tables on background goroutines,
+// where a corrupt table would crash the process.
 func verify(data string) error {
 	tables, err := filepath.Glob(filepath.Join(data, "*.sst"))
 	if err != nil {
@@ -154,7 +153,7 @@ func verifyTable(file string) (err error) {
 	}
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("it cannot be read: %.200v", p)
+			err = fmt.Errorf("unreadable table: %.200v", p)
 		}
 	}()
 	t, err := table.OpenInMemoryTable(raw, 1, &table.Options{ReadOnly: true, ChkMode: badgeroptions.OnTableAndBlockRead, Compression: badgeroptions.None})

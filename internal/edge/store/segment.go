@@ -8,24 +8,24 @@ import (
 	"github.com/dgraph-io/badger/v4"
 )
 
-// segment is a part of the store that goes as a whole: when the store is full, and
-// when its newest value is too old. Its number is the beginning of all its keys.
+// segment is the unit of eviction. The oldest segment is dropped when the store is full or when the
+// segment's newest value has expired. All keys of a segment are prefixed with its number.
 type segment struct {
 	number uint64
 	bytes  int64
 	newest time.Time
 }
 
-// segmentsKept is how many segments a full store has.
+// segmentsKept is the number of segments in a full store.
 const segmentsKept = 8
 
-// entryOverhead is about what an entry takes besides key and value.
+// entryOverhead approximates the bytes that an entry uses in addition to its key and value.
 const entryOverhead = 32
 
-// batchBytes bounds what is written at once.
+// batchBytes is the target size of a write batch.
 const batchBytes = 512 << 10
 
-// segmentTag begins every key.
+// segmentTag is the first byte of every key.
 const segmentTag = 's'
 
 func prefixOf(number uint64) []byte {
@@ -49,8 +49,8 @@ func parseKey(raw []byte) (number uint64, key []byte, ok bool) {
 	return binary.BigEndian.Uint64(raw[1:9]), raw[9+used:], true
 }
 
-// readSegments finds the segments of a database that was opened. There is always
-// a new one to write to.
+// readSegments rebuilds the segment list from the database, and appends an empty segment for new
+// writes.
 func (s *Store) readSegments() ([]segment, error) {
 	var out []segment
 	err := s.db.View(func(t *badger.Txn) error {
@@ -62,7 +62,7 @@ func (s *Store) readSegments() ([]segment, error) {
 			item := it.Item()
 			number, _, ok := parseKey(item.Key())
 			if !ok {
-				return errors.New("a key is not of this store")
+				return errors.New("the database contains a key in an unknown format")
 			}
 			if len(out) == 0 || out[len(out)-1].number != number {
 				out = append(out, segment{number: number})
@@ -82,7 +82,8 @@ func (s *Store) readSegments() ([]segment, error) {
 	return append(out, segment{number: next}), err
 }
 
-// write is the only goroutine that changes the database, until puts is closed.
+// write writes queued values and evicts segments until puts is closed. It runs on the only
+// goroutine that modifies the database.
 func (s *Store) write() {
 	defer close(s.done)
 	tick := time.NewTicker(min(time.Minute, s.cfg.MaxAge/4))
@@ -109,7 +110,7 @@ func (s *Store) write() {
 }
 
 func (s *Store) writeBatch(batch []put) {
-	if s.dir.full() { // the database would write into a file that has no blocks
+	if s.dir.full() { // Badger would write to a sparse file whose blocks cannot be allocated
 		s.dropped.Add(uint64(len(batch)))
 		s.fault("write", errors.New("the disk is almost full"))
 		return
@@ -145,7 +146,7 @@ func (s *Store) writeBatch(batch []put) {
 	}
 }
 
-// evict drops segments that are too much, or too old.
+// evict drops the oldest segments while the store is over its size limit or they have expired.
 func (s *Store) evict() {
 	for {
 		s.mu.Lock()
@@ -162,7 +163,7 @@ func (s *Store) evict() {
 		s.segments = append([]segment(nil), s.segments[1:]...)
 		s.mu.Unlock()
 		if err := s.db.DropPrefix(prefixOf(oldest.number)); err != nil {
-			s.fault("write", err) // what has expired goes in time
+			s.fault("write", err) // the entries still expire through their TTL
 		}
 		s.evicted.Add(uint64(oldest.bytes)) //nolint:gosec // not negative
 	}

@@ -15,17 +15,24 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// MaxValueBytes is the longest value that is kept, with its key.
+// MaxValueBytes is the maximum combined size of a key and its value.
 const MaxValueBytes = 1 << 20
 
-// Stats are what a store did since it was opened.
+// Stats holds a store's size and its counters since it was opened.
 type Stats struct {
-	// Bytes that are kept, about.
+	// Bytes is the approximate size of the stored data.
 	Bytes int64
-	// Hits and Misses of Get; Written values, and those Dropped because the writer
-	// could not follow or the disk is full; Evicted bytes.
-	Hits, Misses, Written, Dropped, Evicted uint64
-	// Faults are reads and writes that failed.
+	// Hits counts the calls to Get that found a value.
+	Hits uint64
+	// Misses counts the calls to Get that found no value.
+	Misses uint64
+	// Written counts the values written.
+	Written uint64
+	// Dropped counts the values discarded, for example because the queue or the disk was full.
+	Dropped uint64
+	// Evicted counts the bytes evicted.
+	Evicted uint64
+	// Faults counts failed reads and writes.
 	Faults uint64
 }
 
@@ -39,24 +46,23 @@ type Store struct {
 
 	mu       sync.RWMutex
 	closed   bool
-	segments []segment // the oldest first; the last one is written to
+	segments []segment // oldest first; writes go to the last one
 
 	hits, misses, written, dropped, evicted, faults atomic.Uint64
-	told                                            atomic.Int64 // when a fault was logged last
+	told                                            atomic.Int64 // time of the last logged error, in Unix ms
 }
 
 type put struct {
 	key, value []byte
 }
 
-// queued is how many values may wait to be written. With more, they are dropped:
-// nobody waits for a cache.
+// queued is the capacity of the write queue. When the queue is full, Put drops values instead of
+// blocking.
 const queued = 4096
 
-// Open opens the store of a folder, which is made if it is not there. What
-// another process uses is refused with errcode.FailedPrecondition, and so is a folder
-// that cannot be used. A store that is damaged is put aside, and an empty one
-// opened.
+// Open opens the store in cfg.Dir, creating the directory if necessary. It fails with
+// errcode.FailedPrecondition if the directory is unusable or locked by another process. A corrupt
+// database is moved aside and replaced by an empty one.
 func Open(cfg Config) (*Store, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -74,7 +80,7 @@ func Open(cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// open opens the database, an empty one if that which is there cannot be used.
+// open opens the existing database, or an empty one if the existing one is corrupt.
 func (s *Store) open() error {
 	reason := s.dir.suspicion()
 	if reason == nil {
@@ -87,22 +93,22 @@ func (s *Store) open() error {
 	}
 	aside, err := s.dir.putAside(s.cfg.now())
 	if err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "store: %s is damaged (%w) and cannot be put aside: %w", s.cfg.Dir, reason, err)
+		return txn.Errorf(errcode.FailedPrecondition, "store: %s is damaged (%w) and cannot be moved aside: %w", s.cfg.Dir, reason, err)
 	}
-	s.cfg.Logger.Warn("the store of the edge was damaged and begins anew; nothing is lost that the log does not have", "reason", reason, "aside", aside)
+	s.cfg.Logger.Warn("the edge store was damaged and has been reset; results are still available from the log", "reason", reason, "aside", aside)
 	if err := s.tryOpen(); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, err)
 	}
 	return nil
 }
 
-// tryOpen opens the database and reads which segments it has. While it does, a
-// mark stands in the folder: a database that ends the process is not tried twice.
+// tryOpen opens the database and reads its segments. The database is flagged as suspect meanwhile,
+// so that a database that crashes the process is not opened again.
 func (s *Store) tryOpen() (err error) {
 	if s.dir.full() {
 		return fmt.Errorf("the disk is almost full: %w", syscall.ENOSPC)
 	}
-	if err := s.dir.mark("it ended a process that opened it"); err != nil {
+	if err := s.dir.mark("a process crashed while opening the database"); err != nil {
 		return err
 	}
 	defer func() {
@@ -118,7 +124,7 @@ func (s *Store) tryOpen() (err error) {
 		return err
 	}
 	db, err := badger.Open(options(s.dir.data(), s.cfg.Logger))
-	if err != nil { // and what it returns beside cannot be closed
+	if err != nil { // after an error, db is not safe to close
 		return err
 	}
 	s.db = db
@@ -128,7 +134,7 @@ func (s *Store) tryOpen() (err error) {
 	return s.dir.unmark()
 }
 
-// Close writes what waits, and closes the store.
+// Close writes the queued values and closes the store.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	if s.closed {
@@ -145,7 +151,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Put keeps a value, some time soon and if there is room. It never waits.
+// Put queues a value for writing. It never blocks; the value is dropped if it is too large or the
+// queue is full.
 func (s *Store) Put(key, value []byte) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -160,7 +167,7 @@ func (s *Store) Put(key, value []byte) {
 	}
 }
 
-// Get returns a value, the newest of its key.
+// Get returns the most recent value for key.
 func (s *Store) Get(key []byte) (value []byte, ok bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -168,7 +175,7 @@ func (s *Store) Get(key []byte) (value []byte, ok bool) {
 		return nil, false
 	}
 	defer func() {
-		if p := recover(); p != nil { // of a damaged table
+		if p := recover(); p != nil { // Badger panics on a corrupt table
 			s.fault("read", fmt.Errorf("panic: %v", p))
 			value, ok = nil, false
 		}
@@ -200,13 +207,12 @@ func (s *Store) Get(key []byte) (value []byte, ok bool) {
 	return value, ok
 }
 
-// Each calls f for each value, until it returns false. f must not
-// call the store.
+// Each calls f for each value until f returns false. f must not call methods of the store.
 func (s *Store) Each(f func(key, value []byte) bool) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.closed {
-		return txn.Errorf(errcode.Unavailable, "store: it is closed")
+		return txn.Errorf(errcode.Unavailable, "store: already closed")
 	}
 	return s.db.View(func(t *badger.Txn) error {
 		it := t.NewIterator(badger.DefaultIteratorOptions)
@@ -228,7 +234,7 @@ func (s *Store) Each(f func(key, value []byte) bool) error {
 	})
 }
 
-// Stats returns what the store did.
+// Stats returns the store's statistics.
 func (s *Store) Stats() Stats {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -242,19 +248,20 @@ func (s *Store) Stats() Stats {
 	return out
 }
 
-// fault notes that something failed. What is damaged is put aside when the store
-// is opened next.
+// fault counts a failed operation and logs at most one failure per minute. A failed read also flags
+// the database, so that the next Open replaces it.
 func (s *Store) fault(what string, err error) {
 	s.faults.Add(1)
 	if what == "read" {
-		_ = s.dir.mark("it could not be read: " + err.Error())
+		_ = s.dir.mark("a read failed: " + err.Error())
 	}
 	if last, now := s.told.Load(), time.Now().UnixMilli(); now-last > 60_000 && s.told.CompareAndSwap(last, now) {
-		s.cfg.Logger.Warn("the store of the edge fails; the log is asked instead", "what", what, "error", err)
+		s.cfg.Logger.Warn("edge store operation failed; falling back to the log", "what", what, "error", err)
 	}
 }
 
-// unusable reports whether an error is of the folder, not of what is in it.
+// unusable reports whether err comes from the directory (permissions or free space) and not from
+// corrupt data.
 func unusable(err error) bool {
 	return errors.Is(err, os.ErrPermission) || outOfSpace(err)
 }

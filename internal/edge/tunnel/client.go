@@ -26,8 +26,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Client calls other nodes. A connection to a node is made when it is called
-// first, and again, later each time, when it was lost. Safe for concurrent use.
+// Client calls other nodes. It connects to a node on first use and reconnects with exponential
+// backoff. It is safe for concurrent use.
 type Client struct {
 	cfg   Config
 	creds grpccredentials.TransportCredentials
@@ -39,27 +39,27 @@ type Client struct {
 	closed bool
 }
 
-// peer is a node that was called.
+// peer is the connection to one node.
 type peer struct {
 	conn *grpc.ClientConn
-	// A node that does not answer is left alone until then, longer each time.
+	// until is the end of the backoff after a timeout. Calls fail immediately before then.
 	until time.Time
+	// pause is the current backoff. It doubles with each consecutive timeout.
 	pause time.Duration
 }
 
 const (
-	// keepaliveTime is how often it is tried whether a node that is silent is
-	// there. The library takes no less.
+	// keepaliveTime is the ping interval on a silent connection. It is the minimum that gRPC
+	// allows.
 	keepaliveTime = 10 * time.Second
-	// shortestPause and longestPause bound how long a node that did not answer is
-	// left alone.
+	// shortestPause and longestPause bound the backoff after a call times out.
 	shortestPause, longestPause = 250 * time.Millisecond, 8 * time.Second
-	// maxMessageBytes is above what one message of an answer can have: an instance
-	// that is as large as may be, and what fits before it.
+	// maxMessageBytes exceeds the largest possible response message: a nearly full chunk plus an
+	// instance of the maximum size.
 	maxMessageBytes = 16 << 20
 )
 
-// NewClient returns a client; find tells where a node's tunnel is now.
+// NewClient returns a client. find returns the current tunnel address of a node.
 func NewClient(cfg Config, find func(id string) (addr string, ok bool)) (*Client, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -80,7 +80,7 @@ func newTLS(id *identity) grpccredentials.TransportCredentials {
 	return grpccredentials.NewTLS(id.client())
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,7 +91,7 @@ func (c *Client) Close() {
 	}
 }
 
-// Forget ends the connection to a node that has gone.
+// Forget closes the connection to a node that has left the cluster.
 func (c *Client) Forget(id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,9 +101,9 @@ func (c *Client) Forget(id string) {
 	}
 }
 
-// errAway says that a node cannot be asked now; whoever asks goes to the log.
+// errAway returns the error for an unavailable node. Callers fall back to the log.
 func errAway(id string, why any) *txn.Error {
-	return txn.Errorf(errcode.Unavailable, "node %s cannot be asked: %v", id, why)
+	return txn.Errorf(errcode.Unavailable, "node %s is unavailable: %v", id, why)
 }
 
 // peer returns the connection to a node.
@@ -111,18 +111,18 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, errAway(id, "this node stops")
+		return nil, errAway(id, "this node is shutting down")
 	}
 	if p := c.peers[id]; p != nil {
 		if time.Now().Before(p.until) {
-			return nil, errAway(id, "it did not answer a moment ago")
+			return nil, errAway(id, "backing off after a timeout")
 		}
 		return edgev1.NewTunnelServiceClient(p.conn), nil
 	}
 	addr, ok := c.find(id)
 	switch {
 	case !ok:
-		return nil, errAway(id, "it is not there any more")
+		return nil, errAway(id, "it has left the cluster")
 	case !c.tls && !onLoopback(addr):
 		return nil, errAway(id, "it is on another machine, and this node has no certificate")
 	}
@@ -143,8 +143,7 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 	return edgev1.NewTunnelServiceClient(conn), nil
 }
 
-// outcome notes whether a node has answered, and returns the error that the
-// caller gets.
+// outcome updates a node's backoff from the result of a call, and converts err to a txn.Error.
 func (c *Client) outcome(id string, err error) error {
 	code := status.Code(err)
 	silent := code == codes.DeadlineExceeded
@@ -165,9 +164,9 @@ func (c *Client) outcome(id string, err error) error {
 	return txn.Errorf(edge.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
 }
 
-// Read reads instances from the caches of a node. The error says that the node as
-// a whole did not answer; that of a key is in its answer. With ctx's end the node
-// counts as silent, and is left alone for a while.
+// Read reads instances from a node's caches. It returns an error if the call as a whole failed;
+// errors for individual keys are in Answer.Err. If ctx's deadline expires, the client backs off
+// from the node.
 func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) {
 	node, err := c.peer(id)
 	if err != nil {
@@ -178,7 +177,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		in.After = append(in.After, t[:])
 	}
 	call, cancel := context.WithCancel(ctx)
-	defer cancel() // of the stream, where it is not read to its end
+	defer cancel() // releases the stream on an early return
 	stream, err := node.Read(call, in)
 	if err != nil {
 		return nil, c.outcome(id, err)
@@ -195,12 +194,12 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 			return nil, c.outcome(id, err)
 		}
 		if size += proto.Size(out); size > c.cfg.MaxAnswerBytes {
-			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances have more than %d bytes together; read fewer at once", c.cfg.MaxAnswerBytes)
+			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once", c.cfg.MaxAnswerBytes)
 		}
 		for _, a := range out.GetAnswers() {
 			i := int(a.GetIndex())
 			if i >= len(answers) || given[i] || a.GetInstance() == nil && a.GetError() == nil {
-				return nil, txn.Errorf(errcode.Internal, "node %s answers what was not asked", id)
+				return nil, txn.Errorf(errcode.Internal, "node %s returned an unexpected or empty result", id)
 			}
 			given[i] = true
 			missing--
@@ -212,14 +211,14 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		}
 	}
 	if missing != 0 {
-		return nil, txn.Errorf(errcode.Internal, "node %s left %d of %d keys out", id, missing, len(r.Keys))
+		return nil, txn.Errorf(errcode.Internal, "node %s returned no result for %d of %d keys", id, missing, len(r.Keys))
 	}
 	return answers, c.outcome(id, nil)
 }
 
-// Result asks an edge how a transaction ended. It returns nil if the edge does not
-// know it, or it has not ended and wait is not set. known is called as soon as
-// the edge says that it knows it.
+// Result asks an edge for a transaction's final response. It returns nil if the edge does not know
+// the transaction, or if the transaction is still running and wait is false. It calls known as soon
+// as the edge reports that the transaction is running.
 func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, known func()) (*rkcyv1.Response, error) {
 	node, err := c.peer(id)
 	if err != nil {
@@ -236,7 +235,7 @@ func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, kno
 		switch {
 		case errors.Is(err, io.EOF):
 			return nil, c.outcome(id, nil)
-		case err != nil && ctx.Err() != nil: // its end is not known; it may be there all the same
+		case err != nil && ctx.Err() != nil: // a slow transaction does not mean a slow node, so do not back off
 			return nil, errAway(id, ctx.Err())
 		case err != nil:
 			return nil, c.outcome(id, err)
@@ -247,10 +246,10 @@ func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, kno
 	}
 }
 
-// scheme is that of targets that are nodes, by id.
+// scheme is the gRPC target scheme for addressing a node by ID.
 const scheme = "rkcy-node"
 
-// nodes resolves the ids of nodes by what the user of the client knows now.
+// nodes resolves node IDs to addresses with the find function passed to NewClient.
 type nodes struct {
 	find func(id string) (addr string, ok bool)
 }
@@ -271,15 +270,14 @@ type nodeResolver struct {
 	conn resolver.ClientConn
 }
 
-// ResolveNow implements resolver.Resolver. It is asked again when a connection
-// has failed.
+// ResolveNow implements resolver.Resolver. gRPC calls it again after a connection fails.
 func (r nodeResolver) ResolveNow(resolver.ResolveNowOptions) {
 	addr, ok := r.find(r.id)
 	if !ok {
-		r.conn.ReportError(errors.New("the node is not there any more"))
+		r.conn.ReportError(errors.New("the node has left the cluster"))
 		return
 	}
-	// What it says of an error shows in the state of the connection.
+	// Any error is also reflected in the connection's state.
 	_ = r.conn.UpdateState(resolver.State{Addresses: []resolver.Address{{Addr: addr}}})
 }
 

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// codec is gRPC's protobuf codec with more sizes of buffers. gRPC's own clears 1 MiB for each message above 32 KiB,
-// and a hundred requests are that large.
+// codec is gRPC's protobuf codec with more buffer size classes. The default pool zeroes 1 MiB for
+// every message above 32 KiB, a size that a batch of a hundred requests reaches.
 type codec struct{ pool mem.BufferPool }
 
 func newCodec() codec {
@@ -22,7 +22,7 @@ func (codec) Name() string { return "proto" }
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(proto.Message)
 	if !ok {
-		return nil, fmt.Errorf("tunnel: %T is no protobuf message", v)
+		return nil, fmt.Errorf("tunnel: %T is not a protobuf message", v)
 	}
 	size, sized := proto.Size(m), proto.MarshalOptions{UseCachedSize: true}
 	if mem.IsBelowBufferPoolingThreshold(size) {
@@ -38,7 +38,7 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(proto.Message)
 	if !ok {
-		return fmt.Errorf("tunnel: %T is no protobuf message", v)
+		return fmt.Errorf("tunnel: %T is not a protobuf message", v)
 	}
 	raw := data.MaterializeToBuffer(c.pool)
 	defer raw.Free()

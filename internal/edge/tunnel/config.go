@@ -13,29 +13,26 @@ import (
 
 // Config configures both ends of a tunnel.
 type Config struct {
-	// Listen is where other nodes call, as IP:port; port 0 picks a free one.
-	// Default 127.0.0.1:0.
+	// Listen is the server's address, as IP:port. Port 0 picks a free port. Default 127.0.0.1:0.
 	Listen string
-	// Name is that of the platform and its environment, as in rpg.dev. With TLS the
-	// certificates of all nodes have it as a DNS name, which is what a node is
-	// known by: those of another platform are refused.
+	// Name identifies the platform and environment, as in rpg.dev. With TLS, every node's
+	// certificate must include it as a DNS name, which keeps out nodes of other platforms.
 	Name string
-	// CertFile, KeyFile and CAFile, all or none of them, are the node's own
-	// certificate and the authorities that sign those of all nodes, as PEM. They
-	// are read again when they change. Without, Listen must be a loopback address,
-	// and only nodes on loopback are called.
+	// CertFile, KeyFile and CAFile are PEM files with the node's certificate, its private key, and
+	// the CAs that sign all node certificates. Set all three or none. They are reloaded when they
+	// change. Without them, Listen must be a loopback address and the client calls only loopback
+	// addresses.
 	CertFile, KeyFile, CAFile string
-	// MaxInFlight is how many calls are answered at once. Default 1024.
+	// MaxInFlight limits the calls served concurrently. Default 1024.
 	MaxInFlight int
-	// MaxAnswerBytes bounds the instances that one Read of the client takes in.
-	// Default 64 MiB.
+	// MaxAnswerBytes limits the total size of the response to one Client.Read. Default 64 MiB.
 	MaxAnswerBytes int
-	// Drain is how long a server that ends waits for its calls. Default 2 s.
+	// Drain is the time that a stopping server waits for calls in flight. Default 2 s.
 	Drain  time.Duration
 	Logger *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	if c.Listen == "" {
 		c.Listen = "127.0.0.1:0"
@@ -55,10 +52,10 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// secured reports whether there is TLS.
+// secured reports whether TLS is configured.
 func (c Config) secured() bool { return c.CertFile != "" }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	files := 0
@@ -68,22 +65,22 @@ func (c Config) Validate() error {
 		}
 	}
 	if files != 0 && files != 3 {
-		faults = append(faults, errors.New("certificate, key and authorities belong together, and one is missing"))
+		faults = append(faults, errors.New("the certificate, key and CA files must be set together"))
 	}
 	if c.Name == "" {
-		faults = append(faults, errors.New("a name is needed"))
+		faults = append(faults, errors.New("a name is required"))
 	}
 	if c.MaxInFlight < 0 || c.MaxAnswerBytes < 0 || c.Drain < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		faults = append(faults, errors.New("MaxInFlight, MaxAnswerBytes and Drain must not be negative"))
 	}
 	host, _, err := net.SplitHostPort(c.Listen)
 	switch ip := net.ParseIP(host); {
 	case err != nil || ip == nil:
 		faults = append(faults, fmt.Errorf("listen: %q is not IP:port", c.Listen))
 	case ip.IsUnspecified():
-		faults = append(faults, fmt.Errorf("listen: %s is no address that others could be told; name that by which they reach this machine", host))
+		faults = append(faults, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case files == 0 && !ip.IsLoopback():
-		faults = append(faults, fmt.Errorf("listen: %s is reached from other machines, which needs a certificate, its key, and the authorities of the others'", host))
+		faults = append(faults, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
 	}
 	if err := errors.Join(faults...); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "tunnel: %w", err)
@@ -91,7 +88,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// onLoopback reports whether an address is on this machine.
+// onLoopback reports whether addr is a loopback IP address with a port.
 func onLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)

@@ -1,13 +1,12 @@
-// Package tunnel is how the nodes of a platform call each other: direct reads go
-// to the processor that owns the instance, and the result of a transaction comes
-// from the edge that has submitted it.
+// Package tunnel implements calls between the nodes of a platform. Direct reads and first visits go
+// to the processor that owns the instance, and requests for a transaction's result go to the edge
+// that submitted it.
 //
 //	server, err := tunnel.Listen(tunnel.Config{Name: "rpg.dev"}, handler)
 //	go server.Run(ctx)
 //	client := tunnel.NewClient(tunnel.Config{Name: "rpg.dev"}, find)
 //	answers, err := client.Read(ctx, nodeID, tunnel.Read{Concern: "character", Keys: keys})
 //
-// Nothing depends on it but time: whoever gets no answer goes to the log. It
-// knows neither gossip nor Kafka; where a node is, its user tells, and what it
-// answers, too.
+// The tunnel only reduces latency: a caller that gets no response falls back to the log. The
+// package depends on neither gossip nor Kafka. Its user supplies node addresses and a Handler.
 package tunnel

@@ -27,13 +27,15 @@ import (
 )
 
 const (
-	// windowBytes is fixed: to adapt it, gRPC would send a ping with nearly every call.
+	// windowBytes is the fixed flow-control window. To size it dynamically, gRPC would send a ping
+	// with nearly every call.
 	windowBytes = 1 << 20
-	// streamWorkers goroutines are reused for calls, so their stacks need not grow each time.
+	// streamWorkers is the number of goroutines reused for calls, which avoids growing a new stack
+	// each time.
 	streamWorkers = 64
 )
 
-// Read asks for committed instances. Its fields are those of processor.Read.
+// Read is a request for committed instances. See processor.Read for the fields.
 type Read struct {
 	Concern string
 	Keys    []string
@@ -41,28 +43,27 @@ type Read struct {
 	After   []txn.ID
 }
 
-// Answer is that for one key: an instance, of version 0 if there is none, or an
-// error.
+// Answer is the result for one key: either an instance or an error. The instance has version 0 if
+// it does not exist.
 type Answer struct {
 	Instance *rkcyv1.Instance
 	Err      error
 }
 
-// Handler answers what other nodes ask. Its methods are called concurrently.
+// Handler serves requests from other nodes. Its methods are called concurrently.
 type Handler interface {
-	// Read returns one answer for each key, in their order, and asks no other
-	// node.
+	// Read returns one Answer per key, in order. It must not forward the request to another node.
 	Read(ctx context.Context, r Read) ([]Answer, error)
-	// Result returns how a transaction ended, nil if that is not known here. If
-	// it was submitted here and goes on, known is called, and its end waited for
-	// where that is wanted.
+	// Result returns a transaction's final response, or nil if this node does not have it. If the
+	// transaction was submitted here and is still running, Result calls known and then, if wait is
+	// true, waits for the response.
 	Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
-	// Submit takes first visits, and returns what there is to tell the edge once they are
-	// committed. Refused says for each record that it was not taken, and will not be.
+	// Submit processes first visits. Once they are committed, it returns the serialized responses
+	// for the edge. refused[i] is true if record i was not accepted and never will be.
 	Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answers [][]byte, refused []bool, err error)
 }
 
-// Server answers other nodes.
+// Server serves calls from other nodes.
 type Server struct {
 	edgev1.UnimplementedTunnelServiceServer
 	cfg      Config
@@ -72,14 +73,13 @@ type Server struct {
 	inFlight atomic.Int64
 }
 
-// chunkBytes is about how much of an answer goes into one message.
+// chunkBytes is the target size of one message. Larger responses and batches are split.
 const chunkBytes = 512 << 10
 
-// maxRequestBytes bounds a request: 1,000 keys of 512 bytes, and what is around
-// them.
+// maxRequestBytes limits the size of a request. It fits 1,000 keys of 512 bytes plus overhead.
 const maxRequestBytes = 1 << 20
 
-// Listen returns a server that listens. It serves while Run does.
+// Listen opens the listener and returns a server. Call Run to start serving.
 func Listen(cfg Config, h Handler) (*Server, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -93,9 +93,9 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 	if id != nil {
 		creds = grpccredentials.NewTLS(id.server())
 	}
-	l, err := net.Listen("tcp", cfg.Listen) //nolint:noctx // at once
+	l, err := net.Listen("tcp", cfg.Listen) //nolint:noctx // does not block
 	if err != nil {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen at %s: %w", cfg.Listen, err)
+		return nil, txn.Errorf(errcode.FailedPrecondition, "tunnel: cannot listen on %s: %w", cfg.Listen, err)
 	}
 	s := &Server{cfg: cfg, handler: h, listener: l}
 	s.grpc = grpc.NewServer(grpc.Creds(creds), grpc.ForceServerCodecV2(newCodec()),
@@ -110,10 +110,11 @@ func Listen(cfg Config, h Handler) (*Server, error) {
 	return s, nil
 }
 
-// Addr is where it listens.
+// Addr returns the listener's address.
 func (s *Server) Addr() string { return s.listener.Addr().String() }
 
-// Run serves until ctx ends, and then ends its calls. It is called once.
+// Run serves until ctx is done, and then waits up to Config.Drain for calls in flight. It must be
+// called only once.
 func (s *Server) Run(ctx context.Context) error {
 	ended := make(chan struct{})
 	stopped := make(chan struct{})
@@ -136,14 +137,14 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// Close ends a server that does not run.
+// Close releases a server on which Run was not called.
 func (s *Server) Close() { s.grpc.Stop(); _ = s.listener.Close() }
 
-// intercept bounds the calls, and keeps a panic from ending the process.
+// intercept enforces MaxInFlight, recovers from panics, and converts errors to gRPC statuses.
 func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 	if n := s.inFlight.Add(1); n > int64(s.cfg.MaxInFlight) {
 		s.inFlight.Add(-1)
-		return status.Errorf(codes.ResourceExhausted, "%d calls are in flight at this node, its limit", s.cfg.MaxInFlight)
+		return status.Errorf(codes.ResourceExhausted, "this node has reached its limit of %d calls in flight", s.cfg.MaxInFlight)
 	}
 	defer s.inFlight.Add(-1)
 	defer func() {
@@ -153,7 +154,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 		}
 	}()
 	if err := next(srv, stream); err != nil {
-		if _, ok := errors.AsType[*txn.Error](err); ok { // another edge tells it to its client
+		if _, ok := errors.AsType[*txn.Error](err); ok { // the calling edge passes the error on to its client
 			told, id := txn.Withhold(err)
 			if id != "" {
 				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, errdetail.ErrorID, id, "error", err)
@@ -175,7 +176,8 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 		}
 		r.After = append(r.After, id)
 	}
-	// A wait that ends is answered before the caller takes the node for a silent one.
+	// Time out slightly before the caller does, so that it gets a response and does not back off
+	// from this node.
 	ctx := stream.Context()
 	if at, ok := ctx.Deadline(); ok {
 		early, cancel := context.WithDeadline(ctx, at.Add(-min(time.Until(at)/10, 50*time.Millisecond)))
@@ -187,7 +189,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 		return err
 	}
 	if len(answers) != len(r.Keys) {
-		return txn.Errorf(errcode.Internal, "there are %d answers for %d keys", len(answers), len(r.Keys))
+		return txn.Errorf(errcode.Internal, "the handler returned %d results for %d keys", len(answers), len(r.Keys))
 	}
 	out, size := &edgev1.TunnelReadResponse{}, 0
 	for i, a := range answers {
@@ -195,7 +197,8 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 		if a.Err != nil {
 			t.Error = txn.AsError(a.Err).ToProto()
 		} else {
-			// Not the instance itself: others read it, and it has more.
+			// Copy only the value and version. The instance is shared with other readers and has
+			// further fields.
 			t.Instance = &rkcyv1.Instance{Value: a.Instance.GetValue(), Version: a.Instance.GetVersion()}
 			size += len(a.Instance.GetValue())
 		}

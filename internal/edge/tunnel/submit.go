@@ -14,22 +14,23 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// submitCalls is how many calls to one node may be under way. A worker commits one batch and builds
-// the next, so more calls would only wait there.
+// submitCalls limits the concurrent Submit calls to one node. A worker commits one batch while it
+// builds the next, so additional calls would only queue there.
 const submitCalls = 3
 
-// Submitter gives the first visits of one edge to other nodes. Records for the same node share a call, so that the
-// cost does not grow with the number of partitions. Safe for concurrent use.
+// Submitter sends an edge's first visits directly to other nodes. It batches records for the same
+// node into one call, so the cost does not grow with the number of partitions. It is safe for
+// concurrent use.
 type Submitter struct {
 	Client *Client
 	Edge   uint64
-	// Wait bounds a call.
+	// Wait is the timeout of a call.
 	Wait time.Duration
-	// Deliver gets the serialized responses that come with the calls.
+	// Deliver is called with each serialized response that a call returns.
 	Deliver func(answer []byte)
 
 	mu    sync.Mutex
-	nodes map[string]*submitQueue // those with a call under way
+	nodes map[string]*submitQueue // nodes with a call in flight
 }
 
 type submitQueue struct {
@@ -41,12 +42,12 @@ type submitCall struct {
 	records []*edgev1.TunnelRecord
 	bytes   int
 	done    chan struct{}
-	refused []bool // nil: the node was not asked, or err is set
+	refused []bool // nil if the call was not made or failed
 	err     error
 }
 
-// Submit returns once a node has committed a record. Refused says that it has not taken it, and will not; after an
-// error it may have.
+// Submit sends r to node id and waits until the node has committed it. If refused is true, the node
+// has not accepted the record and never will. After an error, the outcome is unknown.
 func (s *Submitter) Submit(id string, r *edgev1.TunnelRecord) (refused bool, err error) {
 	size := proto.Size(r)
 	s.mu.Lock()
@@ -72,7 +73,7 @@ func (s *Submitter) Submit(id string, r *edgev1.TunnelRecord) (refused bool, err
 	return c.err == nil && (c.refused == nil || c.refused[i]), c.err
 }
 
-// drain makes calls until none is waiting.
+// drain sends queued calls until the queue is empty.
 func (s *Submitter) drain(id string, q *submitQueue) {
 	for {
 		s.mu.Lock()
@@ -109,7 +110,7 @@ func (s *Submitter) call(id string, node edgev1.TunnelServiceClient, records []*
 	case !errors.Is(err, io.EOF):
 		return nil, s.Client.outcome(id, err)
 	case len(refused) != len(records):
-		return nil, txn.Errorf(errcode.Internal, "node %s answers for %d of %d records", id, len(refused), len(records))
+		return nil, txn.Errorf(errcode.Internal, "node %s returned results for %d of %d records", id, len(refused), len(records))
 	}
 	return refused, s.Client.outcome(id, nil)
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// identity is the node's certificate, and whom it trusts; nil without TLS.
+// identity is the node's certificate and trusted CAs. It is nil without TLS.
 type identity struct {
 	name  string
 	files *reload.Files[*credentials]
@@ -32,11 +32,11 @@ func (c Config) identity() (*identity, error) {
 			return nil, err
 		}
 		if own.Leaf == nil || own.Leaf.VerifyHostname(c.Name) != nil {
-			return nil, fmt.Errorf("the certificate is not one of a node of %[1]s: it needs the DNS name %[1]s", c.Name)
+			return nil, fmt.Errorf("the certificate is not valid for platform %[1]s: it needs the DNS name %[1]s", c.Name)
 		}
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("the file of authorities has no certificate")
+			return nil, errors.New("the CA file contains no certificate")
 		}
 		return &credentials{own: own, pool: pool}, nil
 	})
@@ -46,8 +46,8 @@ func (c Config) identity() (*identity, error) {
 	return &identity{name: c.Name, files: files}, nil
 }
 
-// server returns the settings of the listener: who calls shows a certificate of a
-// node of the same platform.
+// server returns the listener's TLS configuration, which requires a client certificate from a node
+// of the same platform.
 func (i *identity) server() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
@@ -61,9 +61,9 @@ func (i *identity) server() *tls.Config {
 	}
 }
 
-// client returns the settings of a call. What it trusts is read when the
-// connection is made, so the library's own check, which would not, is replaced by
-// the same one.
+// client returns the TLS configuration for outgoing connections. The built-in verification uses a
+// fixed CA pool, so it is replaced by an equivalent check that picks up reloaded CAs on each
+// handshake.
 func (i *identity) client() *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, ServerName: i.name,
@@ -74,7 +74,7 @@ func (i *identity) client() *tls.Config {
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection verifies
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) == 0 {
-				return errors.New("the node shows no certificate")
+				return errors.New("the node presented no certificate")
 			}
 			between := x509.NewCertPool()
 			for _, c := range s.PeerCertificates[1:] {
@@ -89,10 +89,11 @@ func (i *identity) client() *tls.Config {
 	}
 }
 
-// check refuses certificates of another platform. Their chain has been verified.
+// check rejects certificates issued for another platform. crypto/tls has already verified the
+// chain.
 func (i *identity) check(s tls.ConnectionState) error {
 	if len(s.PeerCertificates) == 0 {
-		return errors.New("the caller shows no certificate")
+		return errors.New("the caller presented no certificate")
 	}
 	return s.PeerCertificates[0].VerifyHostname(i.name)
 }
