@@ -342,7 +342,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("exit %d %s\n%q is not in\n%s", o.code, o.err, want, o.out)
 		}
 	}
-	if o := command(t.Context(), rpg(), nil, "edge"); o.code != 0 || !strings.Contains(o.out, "Exit codes: 0 done, 2 wrong usage, 3 refused by the server, 4 unavailable, 1 anything else.") {
+	if o := command(t.Context(), rpg(), nil, "edge"); o.code != 0 || !strings.Contains(o.out, "Exit codes: 0 success, 2 usage error, 3 rejected by the server, 4 unavailable, 1 other errors.") {
 		t.Errorf("exit %d %s", o.code, o.out)
 	}
 	// A stream is not offered.

@@ -28,14 +28,14 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A file of requests is sent in batches of at most so many items and, about,
-// bytes: what edges take unless they are told otherwise.
+// Limits on the number of items and the approximate size of one batch. They stay within an edge's
+// default limits.
 const (
 	batchItems = 500
 	batchBytes = 512 << 10
 )
 
-// longestLine is how long a request in a file may be.
+// longestLine is the maximum length of a line in a request file, in bytes.
 const longestLine = 16 << 20
 
 func newBatch(cfg Config, opts *options) *cobra.Command {
@@ -44,22 +44,22 @@ func newBatch(cfg Config, opts *options) *cobra.Command {
 	var parallel uint32
 	cmd := &cobra.Command{
 		Use:   "batch -f FILE --mode ordered|parallel|stop",
-		Short: "Send the requests of a file",
-		Long: fmt.Sprintf(`Send the requests of a file, one in JSON on each line:
+		Short: "Send requests from a file",
+		Long: fmt.Sprintf(`Send requests from a file that has one JSON request per line:
 
   {"method": "CreatePlayer", "body": {"player": {"username": "brock01"}}, "request_id": "1", "idempotency_key": "k1"}
 
-The method is one of %s, the body its request. Whatever else is given is
-optional. One line of JSON comes back for each, in the order of the file: with a
-body, or an error.
+"method" is a method of %s and "body" is its request. The other
+fields are optional. For each request, one line of JSON with a body or an error
+is printed, in input order.
 
-With --output the results go to a file; a run that was cut short goes on with
---resume, and nothing takes effect twice: --key-prefix gives each request an
-idempotency key.
+Use --output to write the results to a file, and --resume to continue an
+interrupted run. Resuming needs idempotency keys so that no request takes effect
+twice; --key-prefix generates them.
 
-A batch is not a transaction: each request has an effect, or none, by itself.
+A batch is not a transaction: each request succeeds or fails independently.
 
-The exit code is that of the first request that failed.`, cfg.Service.FullName()),
+The first failed request determines the exit code.`, cfg.Service.FullName()),
 		Example: fmt.Sprintf("  %s %s batch -f requests.jsonl --mode ordered", cfg.App, cfg.Use),
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -78,13 +78,13 @@ The exit code is that of the first request that failed.`, cfg.Service.FullName()
 			case len(args) > 0:
 				return usagef("%s takes no argument, but got %q", cmd.CommandPath(), args[0])
 			case file == "":
-				return usagef("-f is missing: which file has the requests? - is the standard input")
+				return usagef("-f is required: give a file of requests, or - for standard input")
 			case parallel > 1 && b.mode != edgev1.BatchRequest_PARALLEL:
-				return usagef("--max-parallel is for --mode parallel")
+				return usagef("--max-parallel requires --mode parallel")
 			case cmd.Flags().Changed("idempotency-key"):
-				return usagef("--idempotency-key: each request of a batch has its own, as idempotency_key in the file")
+				return usagef("--idempotency-key: not allowed for a batch; set idempotency_key on each line, or use --key-prefix")
 			case opts.timeout <= 0:
-				return usagef("--timeout: %v is not allowed; it is more than 0", opts.timeout)
+				return usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
 			}
 			if err := b.read(file, cmd.InOrStdin()); err != nil {
 				return &ExitError{Code: ExitUsage, Err: err}
@@ -108,16 +108,16 @@ The exit code is that of the first request that failed.`, cfg.Service.FullName()
 			return err
 		},
 	}
-	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one request on each line; - is the standard input")
-	cmd.Flags().StringVarP(&output, "output", "o", "", "file for the results; what failed is told on the standard error")
-	cmd.Flags().BoolVar(&resume, "resume", false, "go on where the results in --output end; requests that were not answered need an idempotency key")
-	cmd.Flags().StringVar(&prefix, "key-prefix", "", "give each request without idempotency_key one: this and the number of its line")
-	cmd.Flags().StringVar(&mode, "mode", "ordered", "ordered: one after the other; parallel; stop: ordered, until one fails")
-	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "how many run at once, with --mode parallel (default: what the edge is set to)")
+	cmd.Flags().StringVarP(&file, "file", "f", "", "file with one request per line, or - for standard input")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "write results to this file and report failures on standard error")
+	cmd.Flags().BoolVar(&resume, "resume", false, "skip requests that already have a result in --output; the others need an idempotency key")
+	cmd.Flags().StringVar(&prefix, "key-prefix", "", "generate missing idempotency keys from this prefix and the line number")
+	cmd.Flags().StringVar(&mode, "mode", "ordered", "ordered (one at a time), parallel, or stop (ordered, stopping at the first failure)")
+	cmd.Flags().Uint32Var(&parallel, "max-parallel", 0, "maximum number of concurrent requests with --mode parallel (default: the edge's setting)")
 	return cmd
 }
 
-// batch is a file of requests on its way.
+// batch is the state of one run of the batch command.
 type batch struct {
 	cfg      Config
 	opts     *options
@@ -125,17 +125,17 @@ type batch struct {
 	parallel uint32
 	out      io.Writer
 	errs     io.Writer
-	results  *os.File // where out goes to a file
+	results  *os.File // the --output file; nil if results go to standard output
 
 	items   []*edgev1.Envelope
-	methods []protoreflect.MethodDescriptor // of the items
-	lines   []int                           // of the items, in the file
-	done    int                             // items whose results are there already
+	methods []protoreflect.MethodDescriptor // method of each item
+	lines   []int                           // line number of each item
+	done    int                             // number of items that an earlier run completed
 	failed  int
-	first   *status.Status // that failed
+	first   *status.Status // status of the first failed request
 }
 
-// read reads the whole file before anything is sent. The error has every fault.
+// read parses the whole file before anything is sent. The error lists every invalid line.
 func (b *batch) read(file string, stdin io.Reader) error {
 	in := stdin
 	if file != "-" {
@@ -171,7 +171,8 @@ func (b *batch) read(file string, stdin io.Reader) error {
 	return errors.Join(faults...)
 }
 
-// add makes an item of a line: its body in protobuf, the method by full name.
+// add parses a line and appends it as an item, with a protobuf body and a fully qualified method
+// name.
 func (b *batch) add(line []byte) error {
 	e, err := frame.JSON.Envelope(line)
 	if err != nil {
@@ -192,7 +193,7 @@ func (b *batch) add(line []byte) error {
 	request := dynamicpb.NewMessage(m.Input())
 	if len(e.GetBody()) > 0 {
 		if err := protojson.Unmarshal(e.GetBody(), request); err != nil {
-			// protobuf puts in a space that is not one, at random.
+			// protojson randomly uses non-breaking spaces in its errors.
 			return fmt.Errorf("body: %s", strings.TrimPrefix(strings.ReplaceAll(err.Error(), "\u00a0", " "), "proto: "))
 		}
 		if err := jsonfield.CheckNumbers(e.GetBody(), m.Input()); err != nil {
@@ -208,7 +209,7 @@ func (b *batch) add(line []byte) error {
 	return nil
 }
 
-// run sends the items, a batch at a time, and shows each result.
+// run sends the items one batch at a time and prints each result.
 func (b *batch) run(ctx context.Context) error {
 	addr, err := address(b.cfg, b.opts)
 	if err != nil {
@@ -237,7 +238,7 @@ func (b *batch) run(ctx context.Context) error {
 			return callError(err, addr, b.opts, b.cfg)
 		}
 		if n := len(out.GetResults()); n != to-from {
-			return &ExitError{Code: ExitOther, Err: fmt.Errorf("%d requests were sent, and %d results came", to-from, n)}
+			return &ExitError{Code: ExitOther, Err: fmt.Errorf("sent %d requests but received %d results", to-from, n)}
 		}
 		for i, a := range out.GetResults() {
 			if err := b.show(from+i, a); err != nil {
@@ -253,7 +254,7 @@ func (b *batch) run(ctx context.Context) error {
 	return nil
 }
 
-// until returns where the batch ends that begins with an item.
+// until returns the end index of the batch that starts at item from.
 func (b *batch) until(from int) int {
 	to, size := from, 0
 	for to < len(b.items) && to-from < batchItems {
@@ -266,9 +267,9 @@ func (b *batch) until(from int) int {
 	return to
 }
 
-// skip shows what becomes of the items that are not sent.
+// skip prints a "not sent" error for each item starting at from.
 func (b *batch) skip(from int) error {
-	st, err := status.New(codes.Aborted, "not sent, since a request before it failed; nothing was done").
+	st, err := status.New(codes.Aborted, "not sent because an earlier request failed; nothing was done").
 		WithDetails(&errdetails.ErrorInfo{Reason: errreason.NotRun, Domain: errreason.Domain})
 	if err != nil {
 		return err

@@ -18,28 +18,27 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// mostTold is how many failures are told of besides their lines.
+// mostTold limits the number of failures listed on standard error.
 const mostTold = 20
 
-// into makes a file take the results. With resume it may have those of the first
-// requests, from a run that was cut short: these are not sent again. close is
-// called at the end.
+// into directs the results to file. With resume, the file may hold the results of an interrupted
+// run, whose requests are not sent again. The caller must call closing when it is done.
 func (b *batch) into(file string, resume bool) (closing func() error, err error) {
 	nothing := func() error { return nil }
 	switch {
 	case file == "" && resume:
-		return nothing, usagef("--resume goes on where the results in --output end, and there is no --output")
+		return nothing, usagef("--resume requires --output")
 	case file == "":
 		return nothing, nil
 	}
-	f, err := os.OpenFile(file, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // results, as on the standard output
-	// A run that was cut short has made the file before it sent anything.
+	f, err := os.OpenFile(file, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // the results are not secret
+	// An interrupted run has always created the file before sending anything.
 	before := errors.Is(err, os.ErrExist)
 	if before && !resume {
-		return nothing, usagef("--output: %s exists; with --resume it is gone on with", file)
+		return nothing, usagef("--output: %s exists; use --resume to continue that run, or choose another file", file)
 	}
 	if before {
-		f, err = os.OpenFile(file, os.O_RDWR, 0) //nolint:gosec // the same
+		f, err = os.OpenFile(file, os.O_RDWR, 0) //nolint:gosec // the user chose the file
 	}
 	if err != nil {
 		return nothing, &ExitError{Code: ExitUsage, Err: err}
@@ -53,8 +52,8 @@ func (b *batch) into(file string, resume bool) (closing func() error, err error)
 	return f.Close, nil
 }
 
-// goOn takes the results that are there, and leaves the file where the next
-// belongs. Half a line, of a run that was killed, is cut off.
+// goOn reads the results of an earlier run and positions f after them. It truncates a partial last
+// line, which a killed run may leave.
 func (b *batch) goOn(f *os.File) error {
 	in := bufio.NewReader(f)
 	whole := int64(0)
@@ -75,12 +74,12 @@ func (b *batch) goOn(f *os.File) error {
 		}
 		switch {
 		case b.done >= len(b.items):
-			return usagef("--output: there are more results than requests; are they of another file?")
+			return usagef("--output: there are more results than requests; is the output from a different request file?")
 		case json.Unmarshal(bytes.TrimSpace(text), &one) != nil || one.RequestID != b.items[b.done].GetRequestId():
-			return usagef("--output: line %d is not the result of the request in line %d; are they of another file?", b.done+1, b.lines[b.done])
+			return usagef("--output: line %d is not the result of the request on line %d; is the output from a different request file?", b.done+1, b.lines[b.done])
 		}
-		if one.Error != nil && b.first == nil && b.mode == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR { // nothing runs behind it
-			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // as it was written
+		if one.Error != nil && b.first == nil && b.mode == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR { // the remaining requests must not run
+			b.first = status.New(codes.Code(uint32(one.Error.Code)), one.Error.Message) //nolint:gosec // written by an earlier run
 		}
 		whole += int64(len(text))
 		b.done++
@@ -91,11 +90,12 @@ func (b *batch) goOn(f *os.File) error {
 	if _, err := f.Seek(whole, io.SeekStart); err != nil {
 		return err
 	}
-	// What was sent and not answered may have had its effect, also where no result came.
+	// A request without a result may still have taken effect, so resending it needs an idempotency
+	// key.
 	var faults []error
 	for i := b.done; i < len(b.items); i++ {
 		if b.items[i].GetIdempotencyKey() == "" {
-			faults = append(faults, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; give --key-prefix, in the first run too", b.lines[i]))
+			faults = append(faults, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; use the same --key-prefix for the first run and for --resume", b.lines[i]))
 			if len(faults) == mostTold {
 				break
 			}
@@ -107,7 +107,8 @@ func (b *batch) goOn(f *os.File) error {
 	return nil
 }
 
-// key gives every request that has none an idempotency key of its line.
+// key gives each request without an idempotency key the key prefix-N, where N is its line number.
+// It does nothing if prefix is empty.
 func (b *batch) key(prefix string) {
 	if prefix == "" {
 		return
@@ -119,20 +120,20 @@ func (b *batch) key(prefix string) {
 	}
 }
 
-// tellFailure says on the standard error which request failed, where the results
-// go to a file.
+// tellFailure reports a failed request on standard error if the results go to a file.
 func (b *batch) tellFailure(i int, st *status.Status) {
 	if b.results == nil || b.failed > mostTold {
 		return
 	}
 	if b.failed == mostTold {
-		_, _ = terminal.Fprintf(b.errs, "others are in the output only\n")
+		_, _ = terminal.Fprintf(b.errs, "further failures are listed only in the output file\n")
 		return
 	}
 	_, _ = terminal.Fprintf(b.errs, "line %d: %s: %s\n", b.lines[i], codeName(st.Code()), strings.TrimSpace(st.Message()))
 }
 
-// progress shows how far it has come, on a terminal that shows nothing else.
+// progress returns functions that advance and finish a progress indicator. It is shown only if the
+// results go to a file and standard error is a terminal.
 func (b *batch) progress() (tell func(n int), end func()) {
 	f, is := b.errs.(*os.File)
 	if b.results == nil || !is || !term.IsTerminal(int(f.Fd())) {

@@ -93,7 +93,7 @@ func TestBatchResume(t *testing.T) {
 		t.Errorf("exit %d %s", o.code, o.err)
 	}
 	for _, other := range []string{fileOf(t, lines[1:]...), fileOf(t, lines[:10]...)} {
-		if o := s.run(t, rpg(), "batch", "-f", other, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "of another file") {
+		if o := s.run(t, rpg(), "batch", "-f", other, "-o", results, "--resume"); o.code != 2 || !strings.Contains(o.err, "from a different request file") {
 			t.Errorf("exit %d %s", o.code, o.err)
 		}
 	}

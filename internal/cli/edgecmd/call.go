@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
-// address says where the edge is: flag, variable, one nearby, default. There may be
-// several, with commas between.
+// address returns the edge's address, which may be a comma-separated list. In order of precedence
+// it comes from --edge, the environment, Config.Nearby or Config.DefaultAddr.
 func address(cfg Config, opts *options) (string, error) {
 	from, addr := "--edge", opts.addr
 	if addr == "" {
@@ -50,8 +50,7 @@ func notInHost(r rune) bool {
 	return strings.ContainsRune("/?#@,\"'\\", r) || unicode.IsSpace(r) || !unicode.IsPrint(r)
 }
 
-// call sends the request and waits for the answer. Outgoing metadata in ctx
-// goes along.
+// call sends the request, with any outgoing metadata in ctx, and waits for the response.
 func call(ctx context.Context, addr string, m protoreflect.MethodDescriptor, request proto.Message, opts *options, cfg Config, more ...grpc.CallOption) (proto.Message, error) {
 	if opts.timeout <= 0 {
 		return nil, usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
@@ -77,24 +76,23 @@ func call(ctx context.Context, addr string, m protoreflect.MethodDescriptor, req
 func callError(err error, addr string, opts *options, cfg Config) error {
 	st := status.Convert(err)
 	e := &statusError{status: st, asJSON: opts.json}
-	switch own := len(st.Details()) == 0; { // what an edge says has details
+	switch own := len(st.Details()) == 0; { // errors from an edge have details; local gRPC errors do not
 	case own && st.Code() == codes.Unavailable:
 		e.hint = fmt.Sprintf("Is the edge running at %s? Set another address with --edge or %s.", addr, cfg.env())
 	case st.Code() == codes.Unauthenticated:
 		e.hint = "Add credentials with --token-file or --api-key-file."
 	case own && st.Code() == codes.DeadlineExceeded:
-		e.hint = fmt.Sprintf("%s did not answer within %v. The request may have taken effect.", addr, opts.timeout)
+		e.hint = fmt.Sprintf("%s did not respond within %v. The request may have taken effect.", addr, opts.timeout)
 	}
 	return &ExitError{Code: exitCode(st), Err: e}
 }
 
-// AddFlags adds the flags that Ask reads to a command, for those below it.
+// AddFlags adds the flags that Ask reads to cmd as persistent flags.
 func AddFlags(cmd *cobra.Command, cfg Config) { (&options{}).add(cmd, cfg.withDefaults()) }
 
-// Ask calls f with a connection to the edge that the flags of New or AddFlags name,
-// for a command below it, and whether the answer is wanted as JSON. What f
-// returns of an edge becomes an error with the exit code that it has to have. The
-// context has no end of its own: each call has to take timeout.
+// Ask connects to the edge selected by the flags of New or AddFlags, and calls f with the
+// connection. cmd is a subcommand of the command that has the flags. The context passed to f has no
+// deadline: f should bound each call with Asked.Within and convert its error with Asked.Error.
 func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.ClientConnInterface, asked Asked) error) error {
 	cfg = cfg.withDefaults()
 	opts := &options{}
@@ -107,7 +105,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 		return err
 	}
 	if flags.Lookup("timeout") == nil {
-		opts.timeout = protocol.DefaultTimeout // of a stream, which has no end
+		opts.timeout = protocol.DefaultTimeout // streaming commands have no --timeout flag
 	} else if opts.timeout, err = flags.GetDuration("timeout"); err != nil {
 		return err
 	}
@@ -131,7 +129,7 @@ func Ask(cmd *cobra.Command, cfg Config, f func(ctx context.Context, conn grpc.C
 	return f(ctx, conn, Asked{JSON: opts.json, opts: opts, addr: addr, cfg: cfg})
 }
 
-// Asked is what the flags of such a command say.
+// Asked holds the flag values of a command that uses Ask.
 type Asked struct {
 	JSON bool
 	opts *options
@@ -139,10 +137,11 @@ type Asked struct {
 	cfg  Config
 }
 
-// Within bounds one call.
+// Within returns a context that applies --timeout to one call.
 func (a Asked) Within(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, a.opts.timeout)
 }
 
-// Error says of a failed call what the user has to know.
+// Error converts the error of a gRPC call to an *ExitError, with a hint for the user where one
+// applies.
 func (a Asked) Error(err error) error { return callError(err, a.addr, a.opts, a.cfg) }

@@ -22,40 +22,41 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
 
-// DefaultAddr is where a local edge serves gRPC.
+// DefaultAddr is the default gRPC address of a local edge.
 const DefaultAddr = defaults.GRPCAddr
 
 // Config configures the commands.
 type Config struct {
-	// App is the name of the program. The variable APP_EDGE gives the address
-	// of the edge.
+	// App is the name of the program. In upper case it prefixes the environment variables, as in
+	// RPG_EDGE.
 	App string
 	// Service is the service to call.
 	Service protoreflect.ServiceDescriptor
-	// DefaultAddr is the address without flag and variable. Default
+	// DefaultAddr is used if no other source gives an address. It defaults to the constant
 	// DefaultAddr.
 	DefaultAddr string
-	// Nearby returns the address of an edge that counts before DefaultAddr, "" if
-	// there is none. May be nil.
+	// Nearby returns the address of a locally running edge, or "" if there is none. It takes
+	// precedence over DefaultAddr. May be nil.
 	Nearby func() (string, error)
 	// OpenAPI is the service's OpenAPI document; its summaries become help
 	// texts. May be nil.
 	OpenAPI []byte
-	// Examples has arguments for the help text of an rpc, by its name, e.g.
-	// {"CreatePlayer": "username=brock01"}. May be nil.
+	// Examples maps RPC names to example arguments for the help text, e.g. {"CreatePlayer":
+	// "username=brock01"}. May be nil.
 	Examples map[string]string
 	// Getenv reads the environment. Default os.Getenv.
 	Getenv func(string) string
-	// Use and Short name and describe the command. Default: "edge".
-	Use, Short string
-	// Explain makes the commands show how a request would run, instead of sending
-	// it.
+	// Use is the name of the command. Default "edge".
+	Use string
+	// Short is the one-line description of the command. It is ignored if Use is empty.
+	Short string
+	// Explain makes the commands print a request's execution plan instead of running it.
 	Explain bool
 
-	// batch: there is a command for many requests at once, unless the service
-	// has one of that name.
+	// batch is set for the application's own service. It adds the list and batch commands (unless
+	// the service has its own batch command) and the flags for reads and preconditions.
 	batch bool
-	// secure has what flags say of the connection; nil: the environment alone.
+	// secure holds the TLS and credential flags. If it is nil, only the environment is used.
 	secure *secure
 }
 
@@ -72,17 +73,17 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// env is the variable that gives the address.
+// env returns the name of the environment variable that holds the edge's address.
 func (c Config) env() string {
 	return strings.ToUpper(strings.ReplaceAll(c.App, "-", "_")) + "_EDGE"
 }
 
-// nearby is what help says of Nearby.
+// nearby returns the part of the --edge help that describes Config.Nearby.
 func (c Config) nearby() string {
 	if c.Nearby == nil {
 		return ""
 	}
-	return "that of an embedded run in this folder, "
+	return "an embedded run in this directory, else "
 }
 
 // options are the flags that all commands share.
@@ -93,19 +94,17 @@ type options struct {
 	idempotencyKey string
 }
 
-// add adds the flags that say where the edge is and how it is asked, for a command and those
-// below it.
+// add adds the connection and output flags to cmd as persistent flags.
 func (o *options) add(cmd *cobra.Command, cfg Config) *secure {
 	flags, s := cmd.PersistentFlags(), &secure{}
 	flags.StringVar(&o.addr, "edge", "", fmt.Sprintf("address of the edge, host:port; separate several with commas (default: %s, else %s%s)", cfg.env(), cfg.nearby(), cfg.DefaultAddr))
-	flags.BoolVar(&o.json, "json", false, "print the answer or the error as JSON")
-	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the answer")
+	flags.BoolVar(&o.json, "json", false, "print the response or error as JSON")
+	flags.DurationVar(&o.timeout, "timeout", protocol.DefaultTimeout, "how long to wait for the response")
 	s.add(cmd, cfg)
 	return s
 }
 
-// New returns the command Config.Use with a command for every rpc of the
-// service. Streaming rpcs are left out.
+// New returns the command Config.Use, with a subcommand for each unary RPC of the service.
 func New(cfg Config) *cobra.Command {
 	cfg = cfg.withDefaults()
 	opts := &options{}
@@ -116,20 +115,20 @@ func New(cfg Config) *cobra.Command {
 
 Write the fields of a request as field=value:
 
-  username=brock01       a field, also inside the request's only message
-  currency.gold=5        a field of a message
-  lhs=ID                 the id of a message
+  username=brock01       a field of the request or of a nested message
+  currency.gold=5        a nested field, by path
+  lhs=ID                 the ID field of a message
   tags=a tags=b          a list
   items='{"id":"i1"}'    a message in a list, as JSON
 
-Exit codes: 0 done, %d wrong usage, %d refused by the server, %d unavailable, %d anything else.`,
+Exit codes: 0 success, %d usage error, %d rejected by the server, %d unavailable, %d other errors.`,
 			ExitUsage, ExitRefused, ExitUnavailable, ExitOther),
 		Args: cobra.ArbitraryArgs,
 		RunE: Group,
 	}
 	cfg.secure = opts.add(root, cfg)
 	root.PersistentFlags().StringVar(&opts.idempotencyKey, "idempotency-key", "",
-		"repeats with the same key have no further effect and get the same answer")
+		"make retries safe: requests with the same key take effect once and get the same response")
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return usagef("%s; see %s --help", terminal.Escape(err.Error()), cmd.CommandPath())
 	})
@@ -150,8 +149,8 @@ Exit codes: 0 done, %d wrong usage, %d refused by the server, %d unavailable, %d
 	return root
 }
 
-// Group is the RunE of a command that needs another word: it shows the help, or
-// says which words there are. The Args of the command must be ArbitraryArgs.
+// Group is the RunE of a command that requires a subcommand. It shows the help or returns a usage
+// error that lists the subcommands. The command's Args must be cobra.ArbitraryArgs.
 func Group(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 && (!cmd.HasParent() || !cmd.Parent().HasParent()) {
 		return cmd.Help()
@@ -163,20 +162,20 @@ func Group(cmd *cobra.Command, args []string) error {
 		}
 	}
 	if len(args) == 0 {
-		return usagef("%s needs another word: %s", cmd.CommandPath(), strings.Join(names, ", "))
+		return usagef("%s needs a subcommand: %s", cmd.CommandPath(), strings.Join(names, ", "))
 	}
 	return usagef("unknown command %q for %q%s; available: %s",
 		args[0], cmd.CommandPath(), suggest.Hint(args[0], names), strings.Join(names, ", "))
 }
 
-// words splits the name of an rpc: CreatePlayer is create player.
+// words splits an RPC name into a verb and an object: CreatePlayer becomes "create", "player".
 func words(name string) (verb, object string) {
 	var parts []string
 	runes := []rune(name)
 	start := 0
 	for i := 1; i < len(runes); i++ {
-		// A new word begins at a capital that follows, or is followed by, a small
-		// letter: GetHTTPStatus is get http-status.
+		// A word starts at a capital letter that follows or precedes a lowercase letter:
+		// GetHTTPStatus becomes "get", "http-status".
 		if unicode.IsUpper(runes[i]) && (!unicode.IsUpper(runes[i-1]) || i+1 < len(runes) && unicode.IsLower(runes[i+1])) {
 			parts = append(parts, strings.ToLower(string(runes[start:i])))
 			start = i
@@ -222,7 +221,7 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		reading.add(cmd)
 	}
 	wanted := &requestOptions{}
-	if cfg.batch { // a service of the application
+	if cfg.batch { // only the application's service supports these options
 		wanted.add(cmd)
 	}
 	cmd.Args = cobra.ArbitraryArgs
@@ -280,7 +279,7 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 	}
 }
 
-// show writes an answer.
+// show writes a response as text or, with --json, as JSON.
 func show(out io.Writer, answer proto.Message, opts *options) error {
 	write := WriteText
 	if opts.json {
@@ -301,13 +300,13 @@ func child(parent *cobra.Command, name string) *cobra.Command {
 	return nil
 }
 
-// brief is the first sentence, in one line, as lists of commands have it.
+// brief returns the first sentence of summary on one line, for use in command lists.
 func brief(summary string) string {
 	first, _, _ := strings.Cut(strings.Join(strings.Fields(summary), " "), ". ")
 	return strings.TrimSuffix(first, ".")
 }
 
-// help lists the fields of a request.
+// help returns summary followed by a list of the request's fields.
 func help(summary string, m protoreflect.MethodDescriptor) string {
 	fields := listFields(m.Input())
 	if len(fields) == 0 {
@@ -325,8 +324,7 @@ func help(summary string, m protoreflect.MethodDescriptor) string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// complete suggests fields that are not given yet, and values where they can
-// be listed.
+// complete suggests fields that are not set yet, and the values of bool and enum fields.
 func complete(md protoreflect.MessageDescriptor, args []string, word string) ([]string, cobra.ShellCompDirective) {
 	none := cobra.ShellCompDirectiveNoFileComp
 	given := map[string]bool{}
@@ -370,8 +368,8 @@ func complete(md protoreflect.MessageDescriptor, args []string, word string) ([]
 	return out, none | cobra.ShellCompDirectiveNoSpace | cobra.ShellCompDirectiveKeepOrder
 }
 
-// CodeOf returns the exit code for an error: that of an ExitError in its chain,
-// ExitOther for any other, 0 for nil.
+// CodeOf returns the exit code for err: 0 for nil, the code of an ExitError in its chain, or else
+// ExitOther.
 func CodeOf(err error) int {
 	if err == nil {
 		return 0

@@ -17,19 +17,18 @@ import (
 
 // Exit codes of a program that runs these commands.
 const (
-	// ExitOther is for failures that are nobody's refusal, e.g. an internal
-	// error of the server.
+	// ExitOther is for all other failures, such as an internal server error.
 	ExitOther = 1
-	// ExitUsage: the command line is wrong; nothing was sent.
+	// ExitUsage means that the command line is invalid. Nothing was sent.
 	ExitUsage = 2
-	// ExitRefused: the server said no.
+	// ExitRefused means that the server rejected the request.
 	ExitRefused = 3
-	// ExitUnavailable: the server cannot be reached, is overloaded or did not
-	// answer in time. Trying again may help.
+	// ExitUnavailable means that the server is unreachable, overloaded or did not respond in time.
+	// A retry may succeed.
 	ExitUnavailable = 4
 )
 
-// ExitError is an error that knows the exit code of the program.
+// ExitError is an error with an exit code for the program.
 type ExitError struct {
 	Code int
 	Err  error
@@ -45,7 +44,7 @@ func usagef(format string, args ...any) error {
 	return &ExitError{Code: ExitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// exitCode maps what a server answered.
+// exitCode maps a gRPC status to an exit code.
 func exitCode(s *status.Status) int {
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded:
@@ -65,14 +64,14 @@ func exitCode(s *status.Status) int {
 	}
 }
 
-// statusError is a refusal as the user sees it.
+// statusError formats a gRPC status for the user.
 type statusError struct {
 	status *status.Status
 	asJSON bool
 	hint   string
 }
 
-// GRPCStatus lets status.FromError see what the server said.
+// GRPCStatus returns the server's status, for status.FromError.
 func (e *statusError) GRPCStatus() *status.Status { return e.status }
 
 func (e *statusError) Error() string {
@@ -102,7 +101,8 @@ func (e *statusError) Error() string {
 	return b.String()
 }
 
-// planOf returns the plan that an edge was asked for, which comes as an error.
+// planOf extracts the execution plan from the response to an explain request, which the edge
+// returns as an error.
 func planOf(err error) (string, bool) {
 	e, ok := errors.AsType[*statusError](err)
 	if !ok {
@@ -116,7 +116,7 @@ func planOf(err error) (string, bool) {
 	return "", false
 }
 
-// codeName returns a code in the form of documents and of errors in JSON, e.g.
+// codeName returns the name of a code as it appears in the documentation and in JSON errors, e.g.
 // NOT_FOUND.
 func codeName(c codes.Code) string {
 	if c == codes.Canceled {

@@ -14,21 +14,22 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 )
 
-// Fields are the fields of a request as arguments and flags of a command. A flag has the
-// name of its field, without what says its unit: older_than_ms is --older-than 10m,
-// since_ms is --since 10m or a time, states is --state, which may be repeated.
+// Fields exposes the fields of a request as a command's arguments and flags. A flag is named after
+// its field, without a unit or plural suffix: older_than_ms becomes --older-than 10m, since_ms
+// becomes --since with an age or a time, and states becomes the repeatable --state.
 type Fields struct {
 	cmd   *cobra.Command
 	input protoreflect.MessageDescriptor
-	// args are the fields that are given by position, of which least have to be there.
-	args  []*fieldValue
+	// args are the positional fields.
+	args []*fieldValue
+	// least is the number of required positional arguments.
 	least int
 	flags []*fieldValue
 }
 
-// NewFields adds the fields of a method's request to a command. The words of its Use in
-// capital letters are arguments: CONCERN [OFFSET...]. Fields that without names are
-// neither.
+// NewFields adds the fields of m's request to cmd. Fields named in cmd.Use, as in "show CONCERN
+// [OFFSET...]", become positional arguments. The other fields become flags, unless they are listed
+// in without.
 func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, without ...string) *Fields {
 	f := &Fields{cmd: cmd, input: m.Input()}
 	all := listFields(m.Input())
@@ -57,7 +58,7 @@ func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, 
 		}
 		help := usage(c.Field(m, x.full))
 		if moment(x.field) {
-			help += " (an age like 10m, or a time, RFC 3339)"
+			help += " (an age like 10m, or an RFC 3339 time)"
 		}
 		flag := cmd.Flags().VarPF(v, name, short, help)
 		if v.Type() == "bool" {
@@ -67,7 +68,7 @@ func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, 
 	return f
 }
 
-// flagName is what a field is called on a command line.
+// flagName returns a field's name on the command line.
 func flagName(fd protoreflect.FieldDescriptor) string {
 	name := strings.TrimSuffix(strings.TrimSuffix(string(fd.Name()), "_ms"), "_id")
 	if name == "page_size" {
@@ -79,7 +80,7 @@ func flagName(fd protoreflect.FieldDescriptor) string {
 	return strings.ReplaceAll(name, "_", "-")
 }
 
-// usage makes the comment of a field the help of a flag.
+// usage converts a field's comment to a flag's help text.
 func usage(comment string) string {
 	text := strings.Join(strings.Fields(comment), " ")
 	text = strings.ReplaceAll(strings.TrimSuffix(text, "."), ", ms", "")
@@ -89,7 +90,7 @@ func usage(comment string) string {
 	return strings.ToLower(text[:1]) + text[1:]
 }
 
-// Request builds the request. The error has every fault, by flag.
+// Request builds the request from args and the flags. An error names the invalid argument or flag.
 func (f *Fields) Request(args []string) (proto.Message, error) {
 	most := len(f.args)
 	if most > 0 && f.args[most-1].field.field.IsList() {
@@ -120,7 +121,8 @@ func (f *Fields) Request(args []string) (proto.Message, error) {
 	return request, nil
 }
 
-// NewMessage returns an empty message, of the generated type where the program has it.
+// NewMessage returns an empty message. It uses the generated type if that is linked in, and a
+// dynamic message otherwise.
 func NewMessage(md protoreflect.MessageDescriptor) proto.Message {
 	if t, err := protoregistry.GlobalTypes.FindMessageByName(md.FullName()); err == nil {
 		return t.New().Interface()
@@ -128,7 +130,8 @@ func NewMessage(md protoreflect.MessageDescriptor) proto.Message {
 	return dynamicpb.NewMessage(md)
 }
 
-// Fault makes an error that begins with the name of a field one about a flag.
+// Fault converts a validation error to a usage error. If the text contains "field: ", the error is
+// rewritten to name the corresponding flag or argument.
 func (f *Fields) Fault(err error) error {
 	text := err.Error()
 	for _, v := range slices.Concat(f.args, f.flags) {
@@ -144,7 +147,8 @@ func (f *Fields) Fault(err error) error {
 	return &ExitError{Code: ExitUsage, Err: err}
 }
 
-// Complete suggests the values of a flag or an argument.
+// Complete sets up shell completion for flags and arguments. values returns the candidates for a
+// field.
 func (f *Fields) Complete(values func(field string) []string) {
 	for _, v := range f.flags {
 		if list := values(string(v.field.field.Name())); len(list) > 0 {
@@ -159,7 +163,7 @@ func (f *Fields) Complete(values func(field string) []string) {
 	}
 }
 
-// fieldValue is a field as a pflag.Value.
+// fieldValue adapts a request field to pflag.Value.
 type fieldValue struct {
 	field field
 	input protoreflect.MessageDescriptor
@@ -204,7 +208,7 @@ func (v *fieldValue) Set(text string) error {
 	return nil
 }
 
-// into sets the field of a request.
+// into parses text and sets the field in s's request.
 func (v *fieldValue) into(s *setter, text string) error {
 	value, fd := text, v.field.field
 	switch d, err := time.ParseDuration(text); {
@@ -218,7 +222,7 @@ func (v *fieldValue) into(s *setter, text string) error {
 		}
 		value = fmt.Sprint(t.UnixMilli())
 	case err != nil:
-		return fmt.Errorf("%q is not a length of time like 10m", text)
+		return fmt.Errorf("%q is not a duration like 10m", text)
 	case d < 0:
 		return fmt.Errorf("%q is negative", text)
 	default:
@@ -231,16 +235,16 @@ func (v *fieldValue) into(s *setter, text string) error {
 	return s.set(path, value)
 }
 
-// moment tells points in time from lengths of time.
+// moment reports whether a millisecond field is a point in time, as opposed to a duration.
 func moment(fd protoreflect.FieldDescriptor) bool {
 	return fd.Name() == "since_ms" || fd.Name() == "until_ms"
 }
 
-// Comments are what the .proto files of services say, by the OpenAPI documents that are
-// made of them.
+// Comments holds the .proto comments of methods and fields, as found in the generated OpenAPI
+// documents.
 type Comments map[string]string
 
-// Method returns the first paragraph of a method's comment, and the others.
+// Method returns the first paragraph of a method's comment and the remaining paragraphs.
 func (c Comments) Method(m protoreflect.MethodDescriptor) (summary, more string) {
 	id := operation(m)
 	return c[id], c[id+"+"]
@@ -251,15 +255,15 @@ func (c Comments) Field(m protoreflect.MethodDescriptor, path string) string {
 	return c[operation(m)+"."+anyCase(path)]
 }
 
-// anyCase is the same for older_than_ms, as properties are called, and olderThanMs, as
-// parameters are.
+// anyCase normalizes a field path, since OpenAPI spells properties as older_than_ms and parameters
+// as olderThanMs.
 func anyCase(path string) string { return strings.ToLower(strings.ReplaceAll(path, "_", "")) }
 
 func operation(m protoreflect.MethodDescriptor) string {
 	return string(m.Parent().Name()) + "_" + string(m.Name())
 }
 
-// schema is one of an OpenAPI document.
+// schema is an OpenAPI schema object.
 type schema struct {
 	Description string
 	Ref         string `json:"$ref"`
@@ -267,8 +271,8 @@ type schema struct {
 	Properties  map[string]schema
 }
 
-// ReadComments takes the comments out of OpenAPI documents. What cannot be read makes help
-// a little shorter.
+// ReadComments extracts the comments from OpenAPI documents. It skips anything it cannot parse,
+// since that only shortens the help.
 func ReadComments(documents ...[]byte) Comments {
 	c := Comments{}
 	for _, document := range documents {
@@ -281,7 +285,7 @@ func ReadComments(documents ...[]byte) Comments {
 		}
 		var add func(id string, s schema)
 		add = func(id string, s schema) {
-			if strings.Count(id, ".") > 3 { // messages may have themselves in them
+			if strings.Count(id, ".") > 3 { // messages may be recursive
 				return
 			}
 			for _, of := range append(s.AllOf, s) {

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
 
-// writeJSON writes an answer for programs.
+// writeJSON writes a response as indented JSON.
 func writeJSON(w io.Writer, m proto.Message) error {
 	text, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
@@ -31,8 +31,8 @@ func writeJSON(w io.Writer, m proto.Message) error {
 	return err
 }
 
-// WriteText writes an answer for people: one field per line, in the order of
-// the .proto file, values aligned.
+// WriteText writes a response in human-readable form: one field per line, in declaration order,
+// with aligned values.
 func WriteText(w io.Writer, m proto.Message) error {
 	var b strings.Builder
 	textMessage(&b, m.ProtoReflect(), "")
@@ -90,7 +90,8 @@ func textMessage(b *strings.Builder, m protoreflect.Message, indent string) {
 	}
 }
 
-// shown leaves out fields of a oneof that were not chosen.
+// shown reports whether to print a field. Unset oneof members and unset well-known messages are
+// omitted.
 func shown(m protoreflect.Message, fd protoreflect.FieldDescriptor) bool {
 	return m.Has(fd) || fd.ContainingOneof() == nil && (!wellKnownMessage(fd))
 }
@@ -99,7 +100,7 @@ func wellKnownMessage(fd protoreflect.FieldDescriptor) bool {
 	return fd.Message() != nil && !fd.IsMap() && !fd.IsList() && wellKnown(fd.Message())
 }
 
-// textItem writes an element of a list; the first line gets the dash.
+// textItem writes a list element, with a dash on its first line.
 func textItem(b *strings.Builder, fd protoreflect.FieldDescriptor, v protoreflect.Value, indent string) {
 	if fd.Message() == nil || wellKnown(fd.Message()) {
 		_, _ = terminal.Fprintf(b, "%s- %s\n", indent, textScalar(fd, v))
@@ -153,8 +154,8 @@ func textScalar(fd protoreflect.FieldDescriptor, v protoreflect.Value) string {
 	}
 }
 
-// printable returns text as it is where that is safe on a terminal and reads
-// back as the same, else in quotes.
+// printable returns s unchanged if it is unambiguous and safe to print on a terminal. Otherwise it
+// quotes s.
 func printable(s string) string {
 	if s == "" || s != strings.TrimSpace(s) || s[0] == '"' || s != terminal.Escape(s) {
 		return strconv.Quote(s)
@@ -162,8 +163,8 @@ func printable(s string) string {
 	return s
 }
 
-// compact takes out the white space that protojson puts in at random, and
-// makes the document safe to show.
+// compact removes protojson's random whitespace and escapes characters that are unsafe on a
+// terminal.
 func compact(document []byte) []byte {
 	var b bytes.Buffer
 	if err := json.Compact(&b, document); err != nil {

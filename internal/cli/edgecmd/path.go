@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 )
 
-// fieldPath leads from the request to a field. After a map field mapKey is the
-// entry that is meant.
+// fieldPath is the path from the request to a field. If the field is a map, mapKey selects the
+// entry.
 type fieldPath struct {
 	fields []protoreflect.FieldDescriptor
 	mapKey string
@@ -19,7 +19,7 @@ type fieldPath struct {
 
 func (p fieldPath) last() protoreflect.FieldDescriptor { return p.fields[len(p.fields)-1] }
 
-// String returns the full path, with the names of the .proto file.
+// String returns the full path, using the field names from the .proto file.
 func (p fieldPath) String() string {
 	names := make([]string, len(p.fields))
 	for i, fd := range p.fields {
@@ -31,8 +31,8 @@ func (p fieldPath) String() string {
 	return strings.Join(names, ".")
 }
 
-// resolve finds the field that a dotted name means. A name that a message does
-// not have is looked for in the messages inside it, nearest first.
+// resolve finds the field for a dotted name. If a message has no field with the given name, its
+// nested messages are searched breadth-first.
 func resolve(md protoreflect.MessageDescriptor, name string) (fieldPath, error) {
 	var path fieldPath
 	at, rest, done := md, name, ""
@@ -60,18 +60,18 @@ func resolve(md protoreflect.MessageDescriptor, name string) (fieldPath, error) 
 			path.mapKey = more
 			return path, nil
 		case !inside(fd):
-			return path, fmt.Errorf("field %q: %s is %s, so nothing can follow it", name, path, describe(fd))
+			return path, fmt.Errorf("field %q: %s is %s, so it has no subfields", name, path, describe(fd))
 		}
 		at, rest = fd.Message(), more
 	}
 }
 
-// inside tells whether names can lead into a field.
+// inside reports whether a path can descend into fd.
 func inside(fd protoreflect.FieldDescriptor) bool {
 	return fd.Message() != nil && !fd.IsList() && !fd.IsMap() && !wellKnown(fd.Message())
 }
 
-// wellKnown messages have a text form of their own.
+// wellKnown reports whether md is a google.protobuf type. These have their own text formats.
 func wellKnown(md protoreflect.MessageDescriptor) bool {
 	return md.FullName().Parent() == "google.protobuf"
 }
@@ -83,7 +83,7 @@ func byName(md protoreflect.MessageDescriptor, name string) protoreflect.FieldDe
 	return md.Fields().ByJSONName(name)
 }
 
-// search returns the ways to a field of that name that are shortest.
+// search returns all shortest paths to a field with the given name.
 func search(md protoreflect.MessageDescriptor, name string) [][]protoreflect.FieldDescriptor {
 	type place struct {
 		md  protoreflect.MessageDescriptor
@@ -137,18 +137,20 @@ func unknownField(md protoreflect.MessageDescriptor, name, part, done string) er
 	if len(allowed) == 0 {
 		return fmt.Errorf("unknown field %q; the command takes no fields", name)
 	}
-	return fmt.Errorf("unknown field %q%s; allowed are %s", name, hint, strings.Join(allowed, ", "))
+	return fmt.Errorf("unknown field %q%s; valid fields are %s", name, hint, strings.Join(allowed, ", "))
 }
 
 // field is a field that an argument may set.
 type field struct {
-	// name is what to write, full the path from the request.
-	name, full string
-	field      protoreflect.FieldDescriptor
+	// name is the name that the user types.
+	name string
+	// full is the complete path from the request.
+	full  string
+	field protoreflect.FieldDescriptor
 }
 
-// listFields lists what may be set, in order of the .proto file. The name of a
-// message that wraps the rest of the request is left out where it may be.
+// listFields returns the settable fields in declaration order. A field's name omits the outermost
+// message if it is unambiguous without it.
 func listFields(md protoreflect.MessageDescriptor) []field {
 	var out []field
 	var walk func(md protoreflect.MessageDescriptor, prefix string, above []protoreflect.FullName)
@@ -183,8 +185,8 @@ func listFields(md protoreflect.MessageDescriptor) []field {
 	return out
 }
 
-// resolve1 resolves a name whose parts must each be unique at the first level
-// that has them, without building an error.
+// resolve1 is a simpler resolve that searches nested messages only for the first part of name. It
+// omits the suggestions of resolve's errors, which depend on listFields.
 func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error) {
 	var path fieldPath
 	first, rest, _ := strings.Cut(name, ".")
@@ -197,7 +199,7 @@ func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error)
 		var part string
 		part, rest, _ = strings.Cut(rest, ".")
 		if !inside(path.last()) {
-			return path, fmt.Errorf("%s is no message", path)
+			return path, fmt.Errorf("%s is not a message", path)
 		}
 		fd := byName(path.last().Message(), part)
 		if fd == nil {
@@ -208,7 +210,7 @@ func resolve1(md protoreflect.MessageDescriptor, name string) (fieldPath, error)
 	return path, nil
 }
 
-// idField returns the only field of a message that is an id by its name.
+// idField returns the string field named id or *_id, or nil unless the message has exactly one.
 func idField(md protoreflect.MessageDescriptor) protoreflect.FieldDescriptor {
 	var id protoreflect.FieldDescriptor
 	for i := range md.Fields().Len() {

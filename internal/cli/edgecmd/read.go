@@ -16,8 +16,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// readFlags are those of "read CONCERN", with which the instance may be read
-// without the service's own rpc, and without a step through the log.
+// readFlags are the consistency flags of "read CONCERN" and "list". With them, a read uses the
+// edge's ReadService instead of the application's RPC, and can bypass the log.
 type readFlags struct {
 	consistency string
 	after       []string
@@ -31,30 +31,30 @@ var consistencies = map[string]edgev1.Consistency{
 
 func (f *readFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.consistency, "consistency", "",
-		"read the instance itself: linearizable, through the log; session, with what --after names; eventual, as of a moment ago")
-	cmd.Flags().StringSliceVar(&f.after, "after", nil, "with --consistency session: id of a transaction that must be seen; may be repeated")
+		"read the instance directly: linearizable (through the log), session (sees the transactions in --after) or eventual (may be slightly stale)")
+	cmd.Flags().StringSliceVar(&f.after, "after", nil, "ID of a transaction that the read must see, with --consistency session; may be repeated")
 	_ = cmd.RegisterFlagCompletionFunc("consistency",
 		cobra.FixedCompletions([]string{"linearizable", "session", "eventual"}, cobra.ShellCompDirectiveNoFileComp))
 }
 
-// wanted reports whether the flags ask for such a read.
+// wanted validates the flags and reports whether --consistency was given.
 func (f *readFlags) wanted() (bool, error) {
 	_, known := consistencies[f.consistency]
 	switch {
 	case f.consistency == "" && len(f.after) > 0:
-		return false, usagef("--after is for --consistency session")
+		return false, usagef("--after requires --consistency session")
 	case f.consistency == "":
 		return false, nil
 	case !known:
 		names := []string{"linearizable", "session", "eventual"}
 		return false, usagef("--consistency: %q is not one of %s%s", f.consistency, strings.Join(names, ", "), suggest.Hint(f.consistency, names))
 	case len(f.after) > 0 && f.consistency != "session":
-		return false, usagef("--after is for --consistency session")
+		return false, usagef("--after requires --consistency session")
 	}
 	return true, nil
 }
 
-// read reads the instance that a request of the rpc Read<Concern> names.
+// read uses ReadService to read the instance that a Read<Concern> request identifies.
 func (f *readFlags) read(ctx context.Context, addr, object string, request proto.Message, opts *options, cfg Config) (proto.Message, error) {
 	key := ""
 	request.ProtoReflect().Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
@@ -64,7 +64,7 @@ func (f *readFlags) read(ctx context.Context, addr, object string, request proto
 		return key == ""
 	})
 	if opts.timeout <= 0 {
-		return nil, usagef("--timeout: %v is not allowed; it is more than 0", opts.timeout)
+		return nil, usagef("--timeout: %v is not allowed; it must be more than 0", opts.timeout)
 	}
 	conn, err := dial(addr, cfg)
 	if err != nil {
@@ -97,11 +97,11 @@ func (f *readFlags) read(ctx context.Context, addr, object string, request proto
 	return instance, nil
 }
 
-func errAnswers(n int) error { return fmt.Errorf("one instance was asked for, and %d answers came", n) }
+func errAnswers(n int) error { return fmt.Errorf("requested one instance but received %d results", n) }
 
 func errMissing(concern, key string) error { return fmt.Errorf("%s %q does not exist", concern, key) }
 
-// addList adds "list CONCERN", beside the rpcs of the service that begin with List.
+// addList adds "list CONCERN", sharing the command with any List RPCs of the service.
 func addList(root *cobra.Command, cfg Config, opts *options) {
 	cmd := child(root, "list")
 	if cmd == nil {
@@ -109,21 +109,21 @@ func addList(root *cobra.Command, cfg Config, opts *options) {
 		root.AddCommand(cmd)
 	}
 	cmd.Use, cmd.Short = "list CONCERN", "List the instances of a Concern"
-	cmd.Long = `List the instances of a Concern, as the database has them.
+	cmd.Long = `List the instances of a Concern from the database.
 
   --filter 'player_id = "p1" AND currency.gold >= 100'
   --order-by 'currency.gold desc, fullname'
 
-A filter has = != < <= > >=, : for an element of a list, "abc*" for a beginning, AND, OR, NOT and
-parentheses. OR binds stronger than AND.`
+Filters support = != < <= > >=, : for list membership, "abc*" for a prefix, AND, OR, NOT and
+parentheses. OR has higher precedence than AND.`
 	in, reading := &edgev1.ListRequest{}, &readFlags{}
 	flags := cmd.Flags()
-	flags.StringVar(&in.Filter, "filter", "", "which instances (default: all)")
-	flags.StringVar(&in.OrderBy, "order-by", "", "fields, each with desc behind it or not (default: the key)")
-	flags.Int32Var(&in.PageSize, "page-size", 0, "how many, 1000 at most (default 50)")
-	flags.StringVar(&in.PageToken, "page-token", "", "go on behind a page, with what that has said")
+	flags.StringVar(&in.Filter, "filter", "", "list only instances that match this expression")
+	flags.StringVar(&in.OrderBy, "order-by", "", "comma-separated sort fields, each optionally followed by desc (default: the key)")
+	flags.Int32Var(&in.PageSize, "page-size", 0, "number of instances per page, at most 1000 (default 50)")
+	flags.StringVar(&in.PageToken, "page-token", "", "token from the previous page")
 	reading.add(cmd)
-	flags.Lookup("consistency").Usage = "wait until the database has what was answered: linearizable, to anybody; session, what --after names; eventual, do not wait (default)"
+	flags.Lookup("consistency").Usage = "wait for the database to apply: linearizable (all acknowledged transactions), session (the transactions in --after) or eventual (do not wait; default)"
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 {
 			return usagef("%s needs the name of one Concern", cmd.CommandPath())
@@ -152,7 +152,7 @@ func list(ctx context.Context, addr string, in *edgev1.ListRequest, opts *option
 	}
 	out, ok := answer.(*edgev1.ListResponse)
 	if !ok {
-		return nil, &ExitError{Code: ExitOther, Err: fmt.Errorf("a %T is no list", answer)}
+		return nil, &ExitError{Code: ExitOther, Err: fmt.Errorf("unexpected response type %T", answer)}
 	}
 	return out, nil
 }

@@ -21,8 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// requestOptions are the flags that say under which conditions a request counts, and how
-// long its end is waited for.
+// requestOptions are the flags for a request's preconditions and for asynchronous execution.
 type requestOptions struct {
 	match, none string
 	async       bool
@@ -32,14 +31,14 @@ type requestOptions struct {
 
 func (w *requestOptions) add(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&w.match, "if-match", "", "only if the instance has this version, such as 3, or this tag of --show-etag; *: only if it exists")
-	f.StringVar(&w.none, "if-none-match", "", "only if the instance has another version than this one; *: only if it does not exist")
+	f.StringVar(&w.match, "if-match", "", "run only if the instance has this version (such as 3) or tag (from --show-etag); * requires that it exists")
+	f.StringVar(&w.none, "if-none-match", "", "run only if the instance does not have this version; * requires that it does not exist")
 	f.BoolVar(&w.async, "async", false, "do not wait for the result; print the transaction id")
 	f.DurationVar(&w.wait, "wait", 0, "with --async: wait this long for the result first, in whole seconds")
 	f.BoolVar(&w.showTag, "show-etag", false, "also print the version of the instance, to standard error")
 }
 
-// into puts what was asked for into the metadata of a request.
+// into validates the flags and adds them to the outgoing metadata of ctx.
 func (w *requestOptions) into(ctx context.Context) (context.Context, error) {
 	for _, tag := range []struct{ key, value string }{{edge.IfMatchKey, w.match}, {edge.IfNoneMatchKey, w.none}} {
 		value := tag.value
@@ -67,8 +66,8 @@ func (w *requestOptions) into(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// tell shows what came beside the answer. It reports whether that is all there
-// is, since the end of the transaction was not waited for.
+// tell prints information from the response header. It reports whether the transaction is still
+// pending, in which case there is no response body to print.
 func (w *requestOptions) tell(out, errs io.Writer, header metadata.MD, opts *options, app string) (pending bool, err error) {
 	if tag := header.Get(edge.ETagKey); w.showTag && len(tag) == 1 {
 		if _, err := terminal.Fprintf(errs, "etag: %s\n", tag[0]); err != nil {
@@ -79,7 +78,7 @@ func (w *requestOptions) tell(out, errs io.Writer, header metadata.MD, opts *opt
 	if len(id) == 0 || len(at) != 1 {
 		return false, nil
 	}
-	id = id[len(id)-1:] // those before it have ended
+	id = id[len(id)-1:] // only the last transaction can be pending
 	if opts.json {
 		_, err = terminal.Fprintf(out, "{\"txn_id\":%q,\"location\":%q}\n", id[0], at[0])
 	} else {
@@ -88,8 +87,8 @@ func (w *requestOptions) tell(out, errs io.Writer, header metadata.MD, opts *opt
 	return true, err
 }
 
-// newRequest builds the request of a method from field=value arguments. The
-// error has every fault.
+// newRequest builds a method's request from field=value arguments. The error lists every invalid
+// argument.
 func newRequest(method protoreflect.MethodDescriptor, args []string) (proto.Message, error) {
 	request := dynamicpb.NewMessage(method.Input())
 	s := newSetter(request)
@@ -106,9 +105,8 @@ func newRequest(method protoreflect.MethodDescriptor, args []string) (proto.Mess
 	return request, nil
 }
 
-// fillMask names the fields that were given in the request's update mask,
-// unless the mask was given, too. What identifies the instance is not part of
-// what is updated.
+// fillMask sets the request's update mask to the resource fields that were given, unless the mask
+// was set explicitly. Fields outside the resource, such as its key, are not included.
 func fillMask(method protoreflect.MethodDescriptor, s *setter) {
 	mask := httprule.MaskOf(method)
 	if mask == nil || s.request.Has(mask.Field) {

@@ -18,12 +18,11 @@ import (
 	"google.golang.org/grpc/resolver/manual"
 )
 
-// systemAuthorities is a value of --tls-ca.
+// systemAuthorities is the value of --tls-ca that selects the system's root CAs.
 const systemAuthorities = "system"
 
-// secure says how a connection to an edge is encrypted, and what is shown there.
-// Secrets are in files or in the environment, never in flags: others can read
-// those.
+// secure holds the TLS and credential flags. Secrets come from files or the environment and never
+// from flag values, which other users can see in the process list.
 type secure struct {
 	ca, cert, key, serverName string
 	tokenFile, keyFile        string
@@ -31,15 +30,15 @@ type secure struct {
 
 func (s *secure) add(cmd *cobra.Command, cfg Config) {
 	flags := cmd.PersistentFlags()
-	flags.StringVar(&s.ca, "tls-ca", "", "encrypt the connection; file with the authorities of the edge's certificate, or "+systemAuthorities+" (default: "+cfg.variable("TLS_CA")+")")
-	flags.StringVar(&s.cert, "tls-cert", "", "file with the certificate to show (default: "+cfg.variable("TLS_CERT")+")")
-	flags.StringVar(&s.key, "tls-key", "", "file with its private key (default: "+cfg.variable("TLS_KEY")+")")
-	flags.StringVar(&s.serverName, "tls-server-name", "", "name that is expected in the edge's certificate (default: the host of its address)")
-	flags.StringVar(&s.tokenFile, "token-file", "", "file with a token to show (default: "+cfg.variable("TOKEN_FILE")+", or the token itself in "+cfg.variable("TOKEN")+")")
-	flags.StringVar(&s.keyFile, "api-key-file", "", "file with an API key to show (default: "+cfg.variable("API_KEY_FILE")+", or the key itself in "+cfg.variable("API_KEY")+")")
+	flags.StringVar(&s.ca, "tls-ca", "", "use TLS and verify the edge with the CA certificates in this file, or \""+systemAuthorities+"\" for the system's (default: "+cfg.variable("TLS_CA")+")")
+	flags.StringVar(&s.cert, "tls-cert", "", "client certificate file (default: "+cfg.variable("TLS_CERT")+")")
+	flags.StringVar(&s.key, "tls-key", "", "private key file for --tls-cert (default: "+cfg.variable("TLS_KEY")+")")
+	flags.StringVar(&s.serverName, "tls-server-name", "", "name to verify in the edge's certificate (default: the host in --edge)")
+	flags.StringVar(&s.tokenFile, "token-file", "", "file containing a bearer token (default: "+cfg.variable("TOKEN_FILE")+", or the token itself in "+cfg.variable("TOKEN")+")")
+	flags.StringVar(&s.keyFile, "api-key-file", "", "file containing an API key (default: "+cfg.variable("API_KEY_FILE")+", or the key itself in "+cfg.variable("API_KEY")+")")
 }
 
-// secureFrom takes the values of the flags that add has added.
+// secureFrom reads the flags that secure.add defined.
 func secureFrom(cmd *cobra.Command) *secure {
 	get := func(name string) string {
 		if f := cmd.Flags().Lookup(name); f != nil {
@@ -53,14 +52,14 @@ func secureFrom(cmd *cobra.Command) *secure {
 	}
 }
 
-// variable is the name of an environment variable of the program.
+// variable returns the name of an environment variable with the program's prefix.
 func (c Config) variable(name string) string {
 	return strings.TrimSuffix(c.env(), "EDGE") + name
 }
 
-// Dial opens a connection to an edge, with what the environment says of
-// encryption and credentials. addr may name several, with commas between: the first
-// that can be reached is used, and the next when it is lost.
+// Dial opens a connection to an edge, taking TLS settings and credentials from the environment.
+// addr may be a comma-separated list: the connection uses the first reachable address and fails
+// over to the others.
 func Dial(cfg Config, addr string) (*grpc.ClientConn, error) { return dial(addr, cfg.withDefaults()) }
 
 func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
@@ -95,12 +94,12 @@ func dial(addr string, cfg Config) (*grpc.ClientConn, error) {
 	if shown != nil {
 		for one := range strings.SplitSeq(addr, ",") {
 			if !s.encrypts() && !onLoopback(one) {
-				return nil, usagef("the credentials would go to %s in the clear; say with --tls-ca how to encrypt", one)
+				return nil, usagef("credentials would be sent to %s in the clear; enable TLS with --tls-ca", one)
 			}
 		}
 		options = append(options, grpc.WithPerRPCCredentials(shown))
 	}
-	target := "dns:///" + addr // a host that is called like a scheme is still a host
+	target := "dns:///" + addr // explicit scheme, in case the host is named like one
 	if several := strings.Split(addr, ","); len(several) > 1 {
 		edges := manual.NewBuilderWithScheme("rkcy-edges")
 		var state resolver.State
@@ -136,7 +135,7 @@ func (s secure) transport() (credentials.TransportCredentials, error) {
 	}
 	switch {
 	case (s.cert == "") != (s.key == ""):
-		return nil, usagef("--tls-cert and --tls-key belong together, and one is missing")
+		return nil, usagef("--tls-cert and --tls-key must be given together")
 	case s.cert != "":
 		pair, err := tls.LoadX509KeyPair(s.cert, s.key)
 		if err != nil {
@@ -147,8 +146,8 @@ func (s secure) transport() (credentials.TransportCredentials, error) {
 	return credentials.NewTLS(cfg), nil
 }
 
-// shown returns what is shown at an edge, nil for nothing. Flags count before
-// variables.
+// shown returns the credentials to send to the edge, or nil if there are none. Flags take
+// precedence over environment variables.
 func (s secure) shown(cfg Config) (credentials.PerRPCCredentials, error) {
 	if s.tokenFile+s.keyFile == "" {
 		s.tokenFile, s.keyFile = cfg.Getenv(cfg.variable("TOKEN_FILE")), cfg.Getenv(cfg.variable("API_KEY_FILE"))
@@ -176,10 +175,10 @@ func (s secure) shown(cfg Config) (credentials.PerRPCCredentials, error) {
 	case key != "":
 		return header{"x-api-key": key}, nil
 	}
-	return nil, nil //nolint:nilnil // nothing is shown
+	return nil, nil //nolint:nilnil // no credentials
 }
 
-// secret reads a file that has nothing but a secret.
+// secret reads a file that contains only a secret.
 func secret(file string) (string, error) {
 	raw, err := os.ReadFile(file)
 	if err != nil {
@@ -187,12 +186,12 @@ func secret(file string) (string, error) {
 	}
 	text := strings.TrimSpace(string(raw))
 	if text == "" || strings.ContainsAny(text, " \t\r\n") {
-		return "", errors.New(file + " is not one word; it has the secret and nothing else")
+		return "", errors.New(file + " must contain only the secret, as a single word")
 	}
 	return text, nil
 }
 
-// header is shown with every call.
+// header is credential metadata that is sent with every call.
 type header map[string]string
 
 // GetRequestMetadata implements credentials.PerRPCCredentials.
@@ -200,8 +199,8 @@ func (h header) GetRequestMetadata(context.Context, ...string) (map[string]strin
 	return h, nil
 }
 
-// RequireTransportSecurity implements credentials.PerRPCCredentials; dial has
-// checked it.
+// RequireTransportSecurity implements credentials.PerRPCCredentials. dial has already checked that
+// the connection is encrypted or on loopback.
 func (h header) RequireTransportSecurity() bool { return false }
 
 func onLoopback(addr string) bool {

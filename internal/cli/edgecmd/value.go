@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
 
-// describe says what a field takes, for messages and help.
+// describe describes the values that a field accepts, for errors and help.
 func describe(fd protoreflect.FieldDescriptor) string {
 	switch {
 	case fd.IsMap():
@@ -76,8 +76,8 @@ func wellKnownText(md protoreflect.MessageDescriptor) string {
 	return "JSON of a " + string(md.FullName())
 }
 
-// wrapped returns the field of a message that only wraps a scalar, like
-// google.protobuf.StringValue, else nil.
+// wrapped returns the value field of a wrapper type such as google.protobuf.StringValue, or nil for
+// other messages.
 func wrapped(md protoreflect.MessageDescriptor) protoreflect.FieldDescriptor {
 	if wellKnown(md) && md.ParentFile().Path() == "google/protobuf/wrappers.proto" {
 		return md.Fields().ByName("value")
@@ -93,8 +93,8 @@ func enumNames(ed protoreflect.EnumDescriptor) []string {
 	return names
 }
 
-// enumPrefix returns the length of what all names begin with, up to an
-// underscore: the name of the enum, by the usual style.
+// enumPrefix returns the length of the names' common prefix, up to and including its last
+// underscore. By convention, that prefix is the name of the enum.
 func enumPrefix(names []string) int {
 	if len(names) < 2 {
 		return 0
@@ -108,7 +108,7 @@ func enumPrefix(names []string) int {
 	return strings.LastIndexByte(common, '_') + 1
 }
 
-// fieldNames lists what a request takes.
+// fieldNames returns a comma-separated list of a request's settable fields.
 func fieldNames(md protoreflect.MessageDescriptor) string {
 	var names []string
 	for _, f := range listFields(md) {
@@ -134,7 +134,7 @@ type setter struct {
 	// given are the paths that were set, in order.
 	given []fieldPath
 	seen  map[string]bool
-	// oneofs remembers which field of a oneof was set.
+	// oneofs maps each oneof to the member that was set.
 	oneofs map[string]string
 }
 
@@ -142,7 +142,7 @@ func newSetter(request protoreflect.Message) *setter {
 	return &setter{request: request, seen: map[string]bool{}, oneofs: map[string]string{}}
 }
 
-// argument sets one field=value.
+// argument applies one field=value argument.
 func (s *setter) argument(arg string) error {
 	name, value, ok := strings.Cut(arg, "=")
 	if !ok || name == "" {
@@ -200,7 +200,7 @@ func (s *setter) set(path fieldPath, value string) error {
 		s.given = append(s.given, path)
 		return nil
 	}
-	// A message as JSON: its fields are given, too.
+	// The value is a JSON object, so record each field in it as set.
 	leaves := jsonFields(path, []byte(value))
 	for _, leaf := range leaves {
 		if s.seen[leaf.String()] {
@@ -212,8 +212,7 @@ func (s *setter) set(path fieldPath, value string) error {
 	return nil
 }
 
-// jsonFields returns the paths of the fields that a valid JSON object names,
-// in order of the .proto file.
+// jsonFields returns the paths of the leaf fields in a valid JSON object, in declaration order.
 func jsonFields(path fieldPath, object []byte) []fieldPath {
 	var values map[string]json.RawMessage
 	if json.Unmarshal(object, &values) != nil {
@@ -230,7 +229,7 @@ func jsonFields(path fieldPath, object []byte) []fieldPath {
 			}
 		}
 		at := fieldPath{fields: append(slices.Clone(path.fields), fd)}
-		if inside(fd) && bytes.HasPrefix(value, []byte("{")) { // an empty one names nothing
+		if inside(fd) && bytes.HasPrefix(value, []byte("{")) { // an empty object sets no fields
 			out = append(out, jsonFields(at, value)...)
 			continue
 		}
@@ -292,8 +291,7 @@ func setField(m protoreflect.Message, fd protoreflect.FieldDescriptor, key, valu
 	return nil
 }
 
-// message fills m from JSON, or from the text form that well-known messages
-// have.
+// message fills m from JSON or from the text format of a well-known type.
 func message(m protoreflect.Message, value string) error {
 	if fd := wrapped(m.Descriptor()); fd != nil {
 		v, err := scalar(fd, value)
@@ -336,8 +334,8 @@ func message(m protoreflect.Message, value string) error {
 	return nil
 }
 
-// fieldMask reads names with commas between. The JSON form has camel case;
-// people write what the .proto file has.
+// fieldMask parses comma-separated field names. Unlike protojson, which requires camel case, it
+// accepts the names used in the .proto file.
 func fieldMask(m protoreflect.Message, value string) error {
 	list := m.Mutable(m.Descriptor().Fields().ByName("paths")).List()
 	for path := range strings.SplitSeq(value, ",") {
@@ -353,9 +351,9 @@ func float(value string, bits int) (float64, error) {
 	n, err := strconv.ParseFloat(value, bits)
 	switch {
 	case errors.Is(err, strconv.ErrRange):
-		return 0, fmt.Errorf("%q is too large for a number of %d bits", value, bits)
+		return 0, fmt.Errorf("%q is out of range for a %d-bit float", value, bits)
 	case err != nil:
-		return 0, fmt.Errorf("%q is not a number; allowed are numbers like 1.5 and -2e3, NaN, Infinity, -Infinity", value)
+		return 0, fmt.Errorf("%q is not a number; use a value like 1.5 and -2e3, NaN, Infinity, -Infinity", value)
 	}
 	return n, nil
 }
@@ -373,7 +371,7 @@ func scalar(fd protoreflect.FieldDescriptor, value string) (protoreflect.Value, 
 		case "false":
 			return protoreflect.ValueOfBool(false), nil
 		}
-		return none, fmt.Errorf("%q is not allowed; allowed are true, false", value)
+		return none, fmt.Errorf("%q is not a boolean; use true or false", value)
 	case protoreflect.EnumKind:
 		names := enumNames(fd.Enum())
 		prefix := enumPrefix(names)
@@ -382,7 +380,7 @@ func scalar(fd protoreflect.FieldDescriptor, value string) (protoreflect.Value, 
 				return protoreflect.ValueOfEnum(fd.Enum().Values().Get(i).Number()), nil
 			}
 		}
-		return none, fmt.Errorf("%q is not known%s; allowed are %s", value, suggest.Hint(value, names), strings.Join(names, ", "))
+		return none, fmt.Errorf("unknown value %q%s; valid values are %s", value, suggest.Hint(value, names), strings.Join(names, ", "))
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
 		n, err := strconv.ParseInt(value, 10, 32)
 		if err != nil {
