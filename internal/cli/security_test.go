@@ -234,8 +234,8 @@ func TestSecuredEdge(t *testing.T) {
 	// What makes no sense is said before anything is sent.
 	ask(2, []string{"give one"}, "edge", "read", "player", "id=p1", "--token-file", key["viewer"], "--api-key-file", key["viewer"])
 	ask(2, []string{"no such file"}, "edge", "read", "player", "id=p1", "--token-file", "/no/such")
-	ask(2, []string{"not one word"}, "edge", "read", "player", "id=p1", "--token-file", files.Cert)
-	ask(2, []string{"belong together"}, "edge", "read", "player", "id=p1", "--tls-cert", files.Cert)
+	ask(2, []string{"must contain only the secret"}, "edge", "read", "player", "id=p1", "--token-file", files.Cert)
+	ask(2, []string{"must be given together"}, "edge", "read", "player", "id=p1", "--tls-cert", files.Cert)
 	ask(2, []string{"no certificate"}, "edge", "read", "player", "id=p1", "--tls-ca", files.Key)
 	t.Setenv("GAME_TLS_CA", "")
 	if r := s.game(t.Context(), "edge", "read", "player", "id=p1", "--edge", "192.0.2.1:1"); r.code != 2 || !strings.Contains(r.err, "in the clear") {

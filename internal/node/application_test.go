@@ -173,7 +173,7 @@ func TestValidate(t *testing.T) {
 	}
 	// All of them at once.
 	for _, want := range []string{
-		"name and Concerns", `Concern "player" has the mapping of "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: -1 bytes in memory",
+		"name and Concerns", `Concern "player" has the mapping of "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)

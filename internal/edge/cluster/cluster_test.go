@@ -286,10 +286,10 @@ func TestKeysRotate(t *testing.T) {
 func TestConfigIsChecked(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		"label and role":     {},
-		"needs a key":        {Label: "l", Role: "r", Listen: "192.0.2.1:0"},
+		"key is required":    {Label: "l", Role: "r", Listen: "192.0.2.1:0"},
 		"not host:port":      {Label: "l", Role: "r", Listen: "nonsense"},
 		"not an IP":          {Label: "l", Role: "r", Listen: "localhost:0"},
-		"could be told":      {Label: "l", Role: "r", Listen: "[::]:0"},
+		"wildcard address":   {Label: "l", Role: "r", Listen: "[::]:0"},
 		"join":               {Label: "l", Role: "r", Join: []string{"host"}},
 		"key 1":              {Label: "l", Role: "r", Keys: [][]byte{[]byte("short")}},
 		"at most 512":        {Label: "l", Role: "r", ReplicaSets: []string{strings.Repeat("x", 600)}},

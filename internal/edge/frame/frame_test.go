@@ -66,7 +66,7 @@ func TestBodyOfTheOtherEncoding(t *testing.T) {
 func TestCheckEscapes(t *testing.T) {
 	for text, want := range map[string]string{
 		`"\ud83d\ude00"`: "", `"\\ud800"`: "", `"\\\\\u00e9\n"`: "", `"a"`: "",
-		`"\ud800"`: `\ud800 is half of a surrogate pair, and no character (at byte 2)`, `"\\\uDFFFx"`: "(at byte 4)",
+		`"\ud800"`: `\ud800 is an unpaired surrogate, not a valid character (at byte 2)`, `"\\\uDFFFx"`: "(at byte 4)",
 		`"\ud800\u0041"`: "(at byte 2)", `"\ud83d\ude00\ud83d"`: "(at byte 14)", `"\ud800\ud83d\ude00"`: "(at byte 2)", `"\ud800\\ude00"`: "(at byte 2)",
 	} {
 		err := frame.CheckEscapes([]byte(text))

@@ -213,7 +213,7 @@ func TestRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, cfg := range map[string]Config{
-		"a folder is needed": {}, "at least 1048576": {Dir: "x", MaxBytes: 1}, "at least 1s": {Dir: "x", MaxAge: 1},
+		"a directory is required": {}, "minimum of 1048576": {Dir: "x", MaxBytes: 1}, "minimum of 1s": {Dir: "x", MaxAge: 1},
 	} {
 		if _, err := Open(cfg); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", want, err)
@@ -329,7 +329,7 @@ func TestDamaged(t *testing.T) {
 				await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
 					begunAnew++
-					if !strings.Contains(log.String(), "was damaged and begins anew") || !strings.Contains(log.String(), "reason=") {
+					if !strings.Contains(log.String(), "was damaged and has been reset") || !strings.Contains(log.String(), "reason=") {
 						t.Errorf("nothing was said: %s", log.String())
 					}
 				}

@@ -305,7 +305,7 @@ func TestSilentNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	silent.Store(false)
-	if err := ask(time.Minute); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "a moment ago") {
+	if err := ask(time.Minute); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "backing off") {
 		t.Errorf("it was asked again at once: %v", err)
 	}
 	for ctx := within(t); ask(time.Minute) != nil; {
@@ -463,13 +463,13 @@ func TestClientChecksAnswers(t *testing.T) {
 
 func TestConfig(t *testing.T) {
 	for want, cfg := range map[string]Config{
-		"a name":          {},
-		"not IP:port":     {Name: "n", Listen: "localhost:0"},
-		"could be told":   {Name: "n", Listen: "0.0.0.0:0"},
-		"needs a cert":    {Name: "n", Listen: "192.0.2.1:0"},
-		"belong together": {Name: "n", CertFile: "x"},
-		"negative":        {Name: "n", MaxInFlight: -1},
-		"no such file":    {Name: "n", CertFile: "x", KeyFile: "y", CAFile: "z"},
+		"a name":               {},
+		"not IP:port":          {Name: "n", Listen: "localhost:0"},
+		"wildcard address":     {Name: "n", Listen: "0.0.0.0:0"},
+		"files are required":   {Name: "n", Listen: "192.0.2.1:0"},
+		"must be set together": {Name: "n", CertFile: "x"},
+		"negative":             {Name: "n", MaxInFlight: -1},
+		"no such file":         {Name: "n", CertFile: "x", KeyFile: "y", CAFile: "z"},
 	} {
 		for _, open := range []func() error{
 			func() error { _, err := Listen(cfg, fake{}); return err },
