@@ -1,6 +1,6 @@
-// Package childproc lets a test start its own program again, as processes of their
-// own that can be killed. A variable of the environment carries what the child is to
-// do, as JSON; standard input ends with the parent, and the child with it.
+// Package childproc lets a test re-execute its own binary as child processes that it can kill. An
+// environment variable carries the child's task as JSON. The child exits when its standard input
+// closes, so it never outlives the parent.
 package childproc
 
 import (
@@ -14,8 +14,9 @@ import (
 	"testing"
 )
 
-// Run does a child's work and ends the process, if it was started as one; else it
-// returns at once. The program calls it first of all.
+// Run calls work with the task in the environment variable and then exits the process. If the
+// variable is not set, the process is not a child and Run returns immediately. Call it at the very
+// start of the program.
 func Run[T any](variable string, work func(T) error) {
 	text := os.Getenv(variable)
 	if text == "" {
@@ -37,8 +38,8 @@ func Run[T any](variable string, work func(T) error) {
 	os.Exit(0)
 }
 
-// Command returns the command that starts a program as a child with a task, and what
-// ends it when it is closed.
+// Command returns a command that runs program as a child with the given task. Closing the returned
+// Closer makes the child exit.
 func Command(program, variable string, task any) (*exec.Cmd, io.Closer, error) {
 	text, err := json.Marshal(task)
 	if err != nil {
@@ -50,9 +51,8 @@ func Command(program, variable string, task any) (*exec.Cmd, io.Closer, error) {
 	return cmd, stdin, err
 }
 
-// Need returns the path of a program that a test starts, the first of these names
-// that is installed. Where there is none the test is skipped, loudly; in continuous
-// integration, where CI is set, it fails.
+// Need returns the path of the first of the named programs that is installed. If none is, it skips
+// the test with a prominent message, or fails it if the variable CI is set.
 func Need(t testing.TB, names ...string) string {
 	t.Helper()
 	for _, name := range names {
@@ -68,8 +68,9 @@ func Need(t testing.TB, names ...string) string {
 	return ""
 }
 
-// Build returns the path of a program of the main module, such as "examples/rpg", which is
-// linked only if it has changed: all packages and runs share what is in build/test.
+// Build builds a program of the main module, such as "examples/rpg", and returns its path. All
+// packages and test runs share the binaries in build/test, so a program is relinked only when it
+// has changed.
 func Build(t testing.TB, program string, flags ...string) string {
 	t.Helper()
 	module, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rocketcycle/rocketcycle").Output()

@@ -15,30 +15,31 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// chain tells the versions that count from the records of the topic.
+// chain selects the valid versions from the records of the config topic. A version is valid if its
+// number is one more than the previous valid version's.
 type chain struct {
 	logger *slog.Logger
 	latest uint64
 }
 
-// next returns the version that a record has, or nil if it does not count.
+// next returns the version in r, or nil if r is malformed or not the next version.
 func (c *chain) next(r kafka.Record) *rkcyv1.ConfigVersion {
 	v := &rkcyv1.ConfigVersion{}
 	if err := proto.Unmarshal(r.Value, v); err != nil {
-		c.logger.Warn("a record on the config topic is not a version; it is ignored", "topic", r.Topic, "offset", r.Offset, "error", err)
+		c.logger.Warn("ignoring a malformed record on the config topic", "topic", r.Topic, "offset", r.Offset, "error", err)
 		return nil
 	}
 	if v.GetVersion() != c.latest+1 {
-		c.logger.Debug("a version lost against another", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+		c.logger.Debug("ignoring a config version that lost a concurrent update", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 		return nil
 	}
 	c.latest = v.GetVersion()
 	return v
 }
 
-// Read calls fn with every version that was published, in order. An Error with
-// errcode.NotFound says that the platform was not set up, one with errcode.Unavailable
-// that the brokers are away (bounded by ctx).
+// Read calls fn with every published version, in order. It fails with errcode.NotFound if the
+// platform has not been set up, and with errcode.Unavailable if the brokers cannot be reached
+// before ctx is done.
 func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*rkcyv1.ConfigVersion)) error {
 	log = log.WithDefaults()
 	admin, err := kafka.NewAdmin(log)
@@ -51,7 +52,7 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*
 		return away(err)
 	}
 	if _, exists := topics[names.ConfigTopic()]; !exists {
-		return txn.Errorf(errcode.NotFound, "there is no topic %s; make it with the command \"platform update\"", names.ConfigTopic())
+		return txn.Errorf(errcode.NotFound, "topic %s does not exist; create it with the command \"platform update\"", names.ConfigTopic())
 	}
 	reader, err := kafka.NewReader(log)
 	if err != nil {
@@ -62,7 +63,7 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*
 	return err
 }
 
-// readAll reads to the end, and returns the chain there and the offset.
+// readAll reads the topic to its end and returns the position from which to continue.
 func readAll(
 	ctx context.Context, log kafka.Config, reader *kafka.Reader, names topology.Names, fn func(*rkcyv1.ConfigVersion),
 ) (at position, err error) {
@@ -88,25 +89,25 @@ func topic(names topology.Names) kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: names.ConfigTopic()}
 }
 
-// State has the instances of all config Concerns as they were at one moment.
-// It is immutable, and so are the instances.
+// State is a snapshot of the instances of all config Concerns. Neither it nor its instances may be
+// modified.
 type State struct {
-	// Version is that of the latest record that the state contains.
+	// Version is the latest version included in the state.
 	Version uint64
-	// Sets by name of the Concern.
+	// Sets maps Concern names to their instances.
 	Sets map[string]Set
 }
 
-// Set has the instances of one config Concern.
+// Set holds the instances of one config Concern.
 type Set struct {
 	Version uint64
 	Time    time.Time
 	Author  string
-	// Instances by key.
+	// Instances maps keys to instances.
 	Instances map[string]proto.Message
 }
 
-// with returns the state in which a version has taken effect.
+// with returns a copy of s with version v applied.
 func (s *State) with(v *rkcyv1.ConfigVersion, set Set) *State {
 	next := &State{Version: v.GetVersion(), Sets: maps.Clone(s.Sets)}
 	if next.Sets == nil {
@@ -116,8 +117,8 @@ func (s *State) with(v *rkcyv1.ConfigVersion, set Set) *State {
 	return next
 }
 
-// Decode returns the instances that a version has. It fails where one of them
-// is not of the Concern's message or has another key.
+// Decode decodes the instances in v. It fails with errcode.DataLoss if an instance is not a valid
+// message of the Concern or does not match the key it is stored under.
 func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	set := Set{
 		Version: v.GetVersion(), Time: time.UnixMilli(v.GetTimeMs()), Author: v.GetAuthor(),
@@ -136,14 +137,13 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	return set, nil
 }
 
-// away marks errors of brokers that could not be asked.
+// away wraps a broker error as errcode.Unavailable.
 func away(err error) error { return txn.Errorf(errcode.Unavailable, "%w", err) }
 
-// Follow reads the config topic to its end, calls fn with the state there, and
-// then with each later one until ctx ends; then it returns nil. fn is called on
-// the caller's goroutine. A record that cannot be used is logged, and the
-// Concern's set stays as it was. Versions of Concerns without a definition are
-// passed over.
+// Follow reads the config topic to its end and calls fn with the resulting state. It then calls fn
+// with each new state until ctx is done, and returns nil. fn runs on the caller's goroutine. An
+// unusable version is logged and leaves the Concern's set unchanged. Versions of Concerns that are
+// not in definitions are skipped.
 func Follow(ctx context.Context, log kafka.Config, names topology.Names, definitions []Definition, fn func(*State)) error {
 	log = log.WithDefaults()
 	byName := map[string]Definition{}
@@ -159,12 +159,12 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, definit
 	take := func(v *rkcyv1.ConfigVersion) bool {
 		d, ok := byName[v.GetConcern()]
 		if !ok {
-			log.Logger.Debug("a version of a config Concern that this program does not have", "concern", v.GetConcern(), "version", v.GetVersion())
+			log.Logger.Debug("ignoring a version of an unknown config Concern", "concern", v.GetConcern(), "version", v.GetVersion())
 			return false
 		}
 		set, err := d.Decode(v)
 		if err != nil {
-			log.Logger.Error("a published set of a config Concern cannot be used; the one before stays",
+			log.Logger.Error("a published set of a config Concern cannot be used; keeping the previous set",
 				"concern", v.GetConcern(), "version", v.GetVersion(), "author", v.GetAuthor(), "error", err)
 			return false
 		}
@@ -181,7 +181,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, definit
 		})
 	}
 	if ctx.Err() != nil {
-		return nil //nolint:nilerr // the caller ended it
+		return nil //nolint:nilerr // canceled by the caller
 	}
 	return err
 }

@@ -271,7 +271,7 @@ func TestFollow(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	for _, want := range []string{"is not a version", "version=3", "vandal", "version=4", "the one before stays"} {
+	for _, want := range []string{"malformed record", "version=3", "vandal", "version=4", "keeping the previous set"} {
 		if !strings.Contains(logged.String(), want) {
 			t.Errorf("the log lacks %q:\n%s", want, logged.String())
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Definition describes a config Concern. It has the fields of
-// concern.ConfigDefinition, and is converted from one.
+// Definition describes a config Concern. It has the same fields as concern.ConfigDefinition, so
+// that one converts to the other.
 type Definition struct {
 	Name     string
 	New      func() proto.Message
@@ -20,11 +20,11 @@ type Definition struct {
 	Validate func(proto.Message) error
 }
 
-// MaxBytes is the largest set, in wire form.
+// MaxBytes is the maximum serialized size of a set.
 const MaxBytes = 4 << 20
 
-// check finds what is wrong with a set. at returns a fault without a message,
-// that says where an instance is from.
+// check validates a set and returns all its errors. at returns the source location of instance i,
+// as a Fault without a message.
 func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fault) protofile.Faults {
 	var faults protofile.Faults
 	fault := func(i int, format string, args ...any) {
@@ -42,9 +42,9 @@ func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fa
 		case err != nil:
 			fault(i, "%v", err)
 		case twice && at(first).Line > 0:
-			fault(i, "the key %q is there twice, first in line %d", key, at(first).Line)
+			fault(i, "duplicate key %q, first used on line %d", key, at(first).Line)
 		case twice:
-			fault(i, "the key %q is there twice", key)
+			fault(i, "duplicate key %q", key)
 		default:
 			seen[key] = i
 		}
@@ -55,7 +55,7 @@ func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fa
 		}
 	}
 	if size > MaxBytes {
-		f := protofile.Fault{Message: fmt.Sprintf("the set has some %d bytes; at most %d are allowed", size, MaxBytes)}
+		f := protofile.Fault{Message: fmt.Sprintf("the set has about %d bytes; at most %d are allowed", size, MaxBytes)}
 		if len(instances) > 0 {
 			f.File = at(0).File
 		}
@@ -64,7 +64,7 @@ func (d Definition) check(instances []proto.Message, at func(i int) protofile.Fa
 	return faults
 }
 
-// reason leaves the code out of an error: that it is refused is plain.
+// reason strips the code from a txn.Error, since it adds nothing to a validation message.
 func reason(err error) error {
 	if e, ok := errors.AsType[*txn.Error](err); ok {
 		return errors.New(e.Message)
@@ -72,14 +72,13 @@ func reason(err error) error {
 	return err
 }
 
-// numbered says which instance of a list is at fault.
+// numbered locates an instance by its index in the list.
 func numbered(i int) protofile.Fault { return protofile.Fault{Path: fmt.Sprintf("[%d]", i)} }
 
-// Parse reads the instances of a config Concern from a list in YAML or JSON,
-// whose elements have the fields of the Concern's message as protobuf writes
-// them in JSON, and checks them. file is used in messages; a name that ends in
-// .json makes the syntax JSON's. The error is of type protofile.Faults and has
-// everything that is wrong.
+// Parse decodes and validates the instances of a config Concern. data is a YAML or JSON list whose
+// elements follow the protobuf JSON mapping of the Concern's message. file appears in error
+// messages, and selects JSON if it ends in .json. The error has type protofile.Faults and lists
+// every problem.
 func Parse(d Definition, data []byte, file string) ([]proto.Message, error) {
 	source := protofile.Parse(data, file)
 	instances, places := source.List(d.New)

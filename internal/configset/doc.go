@@ -1,5 +1,5 @@
-// Package configset publishes and follows the instances of config Concerns:
-// small sets that handlers may read, the same in every processor.
+// Package configset publishes and follows the instances of config Concerns. These are small sets
+// that are replicated to every processor, where handlers can read them.
 //
 //	instances, err := configset.Parse(definition, data, "limits.yaml")
 //	...
@@ -9,17 +9,14 @@
 //	}
 //	version, err := r.Apply(ctx, "someone")
 //
-// One record of the config topic has all instances of one config Concern, so
-// whoever reads it switches from one whole set to the next. The versions are a
-// chain: each is one more than the last, whichever Concern it is of, and of
-// several with the same number the first in the log counts. So of two people
-// who replace something at the same time one wins and the other one is told.
-// The topic is not compacted, since compaction would keep the last of several
-// with the same number.
+// Each record of the config topic holds all instances of one config Concern, so readers switch
+// between sets atomically. Version numbers are consecutive across all Concerns. If several records
+// have the same number, the first in the log wins, so of two concurrent replacements one succeeds
+// and the other gets an error. The topic is not compacted, because compaction would keep the last
+// of those records instead of the first.
 //
 //	file ─ Parse ─► instances ─ PrepareReplace ─► changes ─ Apply ─► ConfigVersion ─ Follow ─► State
-//	         └─► platform.Faults, all at once
+//	         └─► protofile.Faults, listing every error
 //
-// The package imports platform, stream and txn. It must not know who uses the
-// instances.
+// The package must not depend on the code that uses the instances.
 package configset

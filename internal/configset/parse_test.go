@@ -101,7 +101,7 @@ func TestParseFaults(t *testing.T) {
 			`limits.yaml:10: [1].tiers[0].low: "x" is not a whole number`,
 			`limits.yaml:11: [2]: the key is empty`,
 			`limits.yaml:12: [3]: max_characters is 101; at most 100 make sense`,
-			`limits.yaml:15: [5]: the key "d" is there twice, first in line 14`,
+			`limits.yaml:15: [5]: duplicate key "d", first used on line 14`,
 			`limits.yaml:16: [6]: a number stands where the fields id, max_characters`,
 		}},
 		"a number that a double changes": {"l.yaml", "- {id: a, factor: 9007199254740993}\n", []string{

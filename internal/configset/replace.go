@@ -17,24 +17,23 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Replacement is a new set of instances that was prepared and can be looked at
-// before it is published. It is used by one goroutine.
+// Replacement is a validated set of instances that can be reviewed before it is published. It is
+// not safe for concurrent use.
 type Replacement struct {
 	// Current is the latest version of this Concern, nil if there is none.
 	Current *rkcyv1.ConfigVersion
-	// Changes, in order of key. Empty: everything is as wanted.
+	// Changes lists the differences from Current, sorted by key. It is empty if there are none.
 	Changes []Change
 
 	log     kafka.Config
 	names   topology.Names
-	version uint64 // that would follow
+	version uint64 // the version number to publish
 	wanted  *rkcyv1.ConfigVersion
 }
 
-// PrepareReplace checks the instances and compares them with what is
-// published. It changes nothing. The error is of type protofile.Faults if an
-// instance is not valid; else it has errcode.Unavailable while the brokers are
-// away (bounded by ctx), errcode.NotFound if the platform was not set up.
+// PrepareReplace validates the instances and compares them with the published set, without changing
+// anything. If an instance is invalid, the error has type protofile.Faults. Other errors are the
+// same as for Read.
 func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names, d Definition, instances []proto.Message) (*Replacement, error) {
 	if faults := d.check(instances, numbered); len(faults) > 0 {
 		return nil, faults
@@ -59,16 +58,15 @@ func PrepareReplace(ctx context.Context, log kafka.Config, names topology.Names,
 		return nil, err
 	}
 	before, err := d.Decode(r.Current)
-	if err != nil { // damage must not keep anybody from repairing it
-		r.log.Logger.Warn("what is published cannot be compared with", "concern", d.Name, "error", err)
+	if err != nil { // a corrupt set must still be replaceable
+		r.log.Logger.Warn("cannot decode the published set; treating it as empty", "concern", d.Name, "error", err)
 	}
 	r.Changes = compare(before.Instances, after)
 	return r, nil
 }
 
-// Apply publishes the set and returns its version. It does nothing if there is
-// no change. When somebody else publishes at the same time, one of the two gets
-// errcode.Aborted.
+// Apply publishes the set and returns the new version. If there are no changes, it returns Current.
+// It fails with errcode.Aborted if another version has been published since PrepareReplace.
 func (r *Replacement) Apply(ctx context.Context, author string) (*rkcyv1.ConfigVersion, error) {
 	if len(r.Changes) == 0 {
 		return r.Current, nil
@@ -87,23 +85,23 @@ func (r *Replacement) Apply(ctx context.Context, author string) (*rkcyv1.ConfigV
 	if err := producer.Send(ctx, r.names.ConfigTopic(), 0, []byte(version.GetConcern()), value); err != nil {
 		return nil, fmt.Errorf("publish version %d of %s: %w", version.GetVersion(), version.GetConcern(), err)
 	}
-	// The log decides who was first.
+	// Read the topic back to see whether this record was the first with its version number.
 	var won *rkcyv1.ConfigVersion
 	if err := Read(ctx, r.log, r.names, func(v *rkcyv1.ConfigVersion) {
 		if v.GetVersion() == version.GetVersion() {
 			won = v
 		}
 	}); err != nil {
-		return nil, fmt.Errorf("version %d of %s was sent, but whether it counts is not known: %w", version.GetVersion(), version.GetConcern(), err)
+		return nil, fmt.Errorf("version %d of %s was sent, but it is unknown whether it took effect: %w", version.GetVersion(), version.GetConcern(), err)
 	}
 	if !proto.Equal(won, version) {
-		return nil, txn.Errorf(errcode.Aborted, "%s published version %d (%s) at the same time; nothing was changed, look at the difference again",
+		return nil, txn.Errorf(errcode.Aborted, "%s published version %d (%s) at the same time; nothing was changed; review the differences and try again",
 			won.GetAuthor(), won.GetVersion(), won.GetConcern())
 	}
 	return version, nil
 }
 
-// ChangeKind says what happens to an instance.
+// ChangeKind is the type of a Change.
 type ChangeKind string
 
 // The kinds of changes.
@@ -113,12 +111,14 @@ const (
 	ChangeRemove ChangeKind = "remove"
 )
 
-// Change is how one instance differs.
+// Change is the difference in one instance between two sets.
 type Change struct {
 	Kind ChangeKind
 	Key  string
-	// Before and After are nil where there is no such instance.
-	Before, After proto.Message
+	// Before is the published instance, or nil for ChangeAdd.
+	Before proto.Message
+	// After is the new instance, or nil for ChangeRemove.
+	After proto.Message
 }
 
 func compare(before, after map[string]proto.Message) []Change {
@@ -139,7 +139,7 @@ func compare(before, after map[string]proto.Message) []Change {
 	return changes
 }
 
-// String returns the change as a person should read it.
+// String returns a one-line description of the change.
 func (c Change) String() string {
 	if c.Kind != ChangeUpdate {
 		m := c.After

@@ -10,21 +10,21 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// JSON returns an instance on one line, in the form that Parse takes.
+// JSON formats an instance as one line of JSON that Parse accepts as a list element.
 func JSON(m proto.Message) string {
 	raw, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if err != nil {
 		return fmt.Sprintf("(%v)", err)
 	}
-	var compact bytes.Buffer // the output of protojson has random spaces
+	var compact bytes.Buffer // protojson randomizes its whitespace
 	if err := json.Compact(&compact, raw); err != nil {
 		return fmt.Sprintf("(%v)", err)
 	}
 	return compact.String()
 }
 
-// differences returns "field: before -> after" for each field of the same type
-// of message that differs.
+// differences returns "field: before -> after" for each field that differs between two messages of
+// the same type.
 func differences(before, after proto.Message) []string {
 	b, a := before.ProtoReflect(), after.ProtoReflect()
 	fields := a.Descriptor().Fields()
@@ -36,12 +36,12 @@ func differences(before, after proto.Message) []string {
 		}
 	}
 	if len(out) == 0 {
-		out = append(out, "fields that this program does not know")
+		out = append(out, "fields unknown to this program")
 	}
 	return out
 }
 
-// alone returns a message that has no field but one.
+// alone returns a new message with only the field fd copied from m.
 func alone(m protoreflect.Message, fd protoreflect.FieldDescriptor) proto.Message {
 	out := m.New()
 	if m.Has(fd) {
@@ -58,7 +58,7 @@ func fieldText(m proto.Message, fd protoreflect.FieldDescriptor) string {
 	}
 	var compact bytes.Buffer
 	if err == nil && fields[fd.TextName()] == nil {
-		return "(not set)" // a member of a oneof, say
+		return "(not set)" // for example, an unset oneof member
 	}
 	if err == nil {
 		err = json.Compact(&compact, fields[fd.TextName()])

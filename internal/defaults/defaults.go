@@ -1,32 +1,35 @@
-// Package defaults has the settings that several packages use where nobody sets them. A
-// default of one package only stands there, and so do those of package txn that
-// others use, which imports nothing from here.
+// Package defaults holds the default settings that several packages share. A default used by only
+// one package is defined in that package. So are the defaults of package txn, which does not import
+// this package.
 package defaults
 
 import "time"
 
-// HTTPAddr and GRPCAddr are where an edge serves, and is looked for.
+// HTTPAddr and GRPCAddr are the addresses on which an edge listens and to which clients connect.
 const (
 	HTTPAddr = "127.0.0.1:11370"
 	GRPCAddr = "127.0.0.1:11371"
 )
 
-// Of requests: how large one may be, and how many an edge works on at once. How long one may
-// take is protocol.DefaultTimeout.
+// Request limits of an edge. The default request timeout is protocol.DefaultTimeout.
 const (
-	RequestBytes     = 1 << 20
+	// RequestBytes is the maximum size of a request.
+	RequestBytes = 1 << 20
+	// RequestsInFlight is the maximum number of concurrent requests.
 	RequestsInFlight = 4096
 )
 
-// Of processors: their workers, the bytes of instances in memory, the records of a batch,
-// and how long a read of the database may take.
+// Processor settings.
 const (
-	Workers     = 1
-	CacheBytes  = 256 << 20
-	BatchMax    = 1000
+	// Workers is the number of workers per process.
+	Workers = 1
+	// CacheBytes limits the size of the instances kept in memory.
+	CacheBytes = 256 << 20
+	// BatchMax is the maximum number of records in a batch.
+	BatchMax = 1000
+	// LoadTimeout bounds a read from the database.
 	LoadTimeout = 2 * time.Second
 )
 
-// SessionTimeout is how long a member of a group may be silent before others take
-// over its partitions, where nobody says so.
+// SessionTimeout is the time after which the partitions of a silent group member are reassigned.
 const SessionTimeout = 6 * time.Second

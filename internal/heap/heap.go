@@ -1,4 +1,4 @@
-// Package heap sets the garbage collector of a process to what the process does.
+// Package heap tunes the garbage collector to a process's workload.
 package heap
 
 import (
@@ -9,30 +9,29 @@ import (
 )
 
 const (
-	// ballastBytes is half of how far a heap may grow before it is collected,
-	// whatever lives in it.
+	// ballastBytes is the size of the ballast. With the default GOGC, the heap can grow to twice
+	// this size before a collection, however little live data it has.
 	ballastBytes = 64 << 20
-	// roomBytes is what a process with a limit may have besides what it keeps.
+	// roomBytes is the headroom that the memory limit allows above the expected live data.
 	roomBytes = 128 << 20
 )
 
 var once sync.Once
 
-// Tune is for the main function of a program, which it affects as a whole. Once
-// only; who sets GOGC or GOMEMLIMIT knows better, and nothing is done.
+// Tune configures the garbage collector for the whole process, so only main should call it. It does
+// nothing after the first call, or if GOGC or GOMEMLIMIT is set.
 //
-// A process that keeps little and allocates much would collect garbage many times a
-// second: now it lets 128 MiB of it come together. And one that keeps much would let
-// as much garbage gather as it keeps. keep says how many bytes it is meant to keep, a
-// cache for the most part: the collector works the harder the nearer the heap comes
-// to 128 MiB more than that. It is a soft limit; 0 is none.
+// A process with little live data and a high allocation rate would collect many times per second,
+// so Tune adds a ballast that raises the heap target by 128 MiB. A process with a large cache would
+// accumulate as much garbage as live data, so Tune also sets a soft memory limit of 128 MiB above
+// keep, not counting the ballast. keep is the expected live data in bytes; 0 means no limit.
 func Tune(keep int64) {
 	if os.Getenv("GOGC") != "" || os.Getenv("GOMEMLIMIT") != "" {
 		return
 	}
 	once.Do(func() {
-		// Memory that is never touched takes none of the machine's, but counts when
-		// the collector decides how far the heap may grow.
+		// The ballast is never touched, so it uses no physical memory, but it counts toward the
+		// heap target.
 		go hold(make([]byte, ballastBytes))
 		if keep > 0 {
 			debug.SetMemoryLimit(keep + roomBytes + ballastBytes)
@@ -40,7 +39,7 @@ func Tune(keep int64) {
 	})
 }
 
-// hold keeps the ballast for as long as the process runs.
+// hold keeps the ballast reachable for the life of the process.
 func hold(ballast []byte) {
 	forever := make(chan struct{})
 	<-forever

@@ -18,14 +18,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// States of an ended transaction. A saga that is stuck may end once more.
+// States of a finished transaction. A stuck saga may be retried and finish again.
 const (
 	Committed = "committed"
 	Refused   = "refused"
 	Stuck     = "stuck"
 )
 
-// Kinds of terms, which are hashes of what transactions are found by.
+// Kinds of search terms. A term is the hash of a kind and an attribute of a transaction.
 const (
 	termID       = "t"
 	termInstance = "i"
@@ -33,16 +33,16 @@ const (
 	termRequest  = "r"
 	termCaller   = "u"
 	termError    = "e"
-	termState    = "s" // of those that did not commit
+	termState    = "s" // only for transactions that did not commit
 	termSlow     = "d"
 )
 
-// slow are the durations whose transactions can be found without looking at the others.
+// slow returns the duration thresholds that are indexed as terms.
 func slow() []time.Duration {
 	return []time.Duration{time.Second, 10 * time.Second, time.Minute, 10 * time.Minute}
 }
 
-// term returns the hash of words: FNV-1a, 64 bits.
+// term returns the 64-bit FNV-1a hash of kind and words.
 func term[S ~string | ~[]byte](kind string, words ...S) int64 {
 	const offset, prime = 14695981039346656037, 1099511628211
 	sum := (uint64(offset) ^ uint64(kind[0])) * prime
@@ -50,28 +50,28 @@ func term[S ~string | ~[]byte](kind string, words ...S) int64 {
 		for i := range len(w) {
 			sum = (sum ^ uint64(w[i])) * prime
 		}
-		sum = (sum ^ 0xff) * prime // which UTF-8 does not have
+		sum = (sum ^ 0xff) * prime // separator; 0xff never occurs in UTF-8
 	}
 	return int64(sum) //nolint:gosec // a hash
 }
 
-// maxWords is how many words of an error are terms.
+// maxWords is the number of words of an error that are indexed.
 const maxWords = 50
 
-// words returns what texts are found by.
+// words splits text into lowercase search words.
 func words(text string) []string {
 	return strings.FieldsFunc(strings.ToLower(text), func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) })
 }
 
-// Numbers of fields that are read here. Thousands of records come in a second, and hardly one
-// is ever looked for, so they are not decoded as a whole.
+// Protobuf field numbers. Responses arrive by the thousands per second and few are ever searched
+// for, so the recorder reads only these fields instead of decoding whole messages.
 const (
 	responseID, responseError, responsePartition, responseTxn, responseEnded = 1, 3, 7, 15, 16
 	txnSteps, txnRequest, txnCaller                                          = 7, 14, 15
 	stepConcern, stepKey, stepCommand                                        = 1, 2, 3
 )
 
-// entry is what is known of an ended transaction without decoding it.
+// entry holds the attributes of a finished transaction that are available without a full decode.
 type entry struct {
 	id    txn.ID
 	ended time.Time
@@ -80,11 +80,11 @@ type entry struct {
 
 func (e entry) took() time.Duration { return max(e.ended.Sub(e.id.Time()), 0) }
 
-// errNoTransaction is of an answer about a partition.
-var errNoTransaction = errors.New("it is not to a transaction")
+// errNoTransaction marks a response to a request about a partition, such as a position request.
+var errNoTransaction = errors.New("the response does not belong to a transaction")
 
-// read reads a response, and gives add its terms,
-// some of them twice. ended is when it ended, unless the response says that.
+// read scans a serialized response and calls add for each of its terms, possibly with duplicates.
+// ended is the end time to use if the response has none.
 func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 	e := entry{ended: ended, state: Committed}
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
@@ -110,12 +110,12 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 			})
 		case responseEnded:
 			ms, _ := protowire.ConsumeVarint(field[protowire.SizeTag(number):])
-			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // written below
+			e.ended = time.UnixMilli(int64(ms)) //nolint:gosec // written by blocks
 		}
 		return err
 	})
 	if err == nil && e.id == (txn.ID{}) {
-		err = errors.New("it has no id")
+		err = errors.New("the response has no transaction ID")
 	}
 	for _, d := range slow() {
 		if e.took() >= d {
@@ -157,8 +157,8 @@ func step(value []byte, add func(int64)) error {
 	return err
 }
 
-// fields gives each the fields of a message: the whole field, and the value of one that has a
-// length.
+// fields calls each for every field of a serialized message. field is the whole encoded field
+// including its tag. value is the content of a length-delimited field, and nil for other types.
 func fields(message []byte, each func(number protowire.Number, field, value []byte) error) error {
 	for len(message) > 0 {
 		number, kind, tag := protowire.ConsumeTag(message)
@@ -183,7 +183,7 @@ func fields(message []byte, each func(number protowire.Number, field, value []by
 	return nil
 }
 
-// block is a row of the table.
+// block is a row of the table. It holds many transactions, compressed together.
 type block struct {
 	first, last  time.Time
 	terms        []int64
@@ -191,21 +191,21 @@ type block struct {
 }
 
 const (
-	// blockEntries and blockBytes bound a block. A large one costs less to write, and more to
-	// look through.
+	// blockEntries and blockBytes limit the size of a block. Larger blocks are cheaper to write but
+	// more expensive to search.
 	blockEntries = 512
 	blockBytes   = 1 << 20
 )
 
-// recorded is an entry that is to be written.
+// recorded is an entry waiting to be written.
 type recorded struct {
 	entry
 	again    bool
-	response []byte // as in the log
+	response []byte // serialized, as in the log
 	terms    []int64
 }
 
-// record reads a response of the log.
+// record extracts the entry and terms from a serialized response.
 func record(response []byte, ended time.Time) (recorded, error) {
 	r := recorded{response: response, terms: make([]int64, 0, 16)}
 	var err error
@@ -213,7 +213,8 @@ func record(response []byte, ended time.Time) (recorded, error) {
 	return r, err
 }
 
-// blocks gives write entries that are put together, in order of time. What it gets is reused.
+// blocks sorts list by end time, packs it into blocks and calls write for each. It reuses the
+// block's slices between calls.
 func blocks(list []recorded, write func(block) error) error {
 	slices.SortStableFunc(list, func(a, b recorded) int { return a.ended.Compare(b.ended) })
 	var b block
@@ -238,7 +239,7 @@ func blocks(list []recorded, write func(block) error) error {
 	return nil
 }
 
-// each gives do the responses of a row.
+// each decompresses a block's transactions column and calls do for each response in it.
 func each(transactions []byte, do func(response []byte) error) error {
 	responses, err := s2.Decode(nil, transactions)
 	if err != nil {

@@ -12,37 +12,40 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// Config configures a Recorder. All but SessionTimeout is needed.
+// Config configures a Recorder. All fields except SessionTimeout are required.
 type Config struct {
 	Log kafka.Config
-	// Topic is the response topic, and Group that of the recorders of the platform.
-	Topic, Group string
-	Table        *Table
-	// Keep is how long transactions are kept, from their submission on.
+	// Topic is the response topic.
+	Topic string
+	// Group is the consumer group of the platform's recorders.
+	Group string
+	Table *Table
+	// Keep is the retention time of transactions in the table.
 	Keep           time.Duration
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
 }
 
 const (
-	// linger is how long entries are collected, and most how many: few large transactions cost
-	// the database much less than many small ones.
+	// linger and most limit the time and the number of entries collected for one write. A few large
+	// database transactions cost much less than many small ones.
 	linger = time.Second
 	most   = 20_000
-	// mostBytes bounds what is collected.
+	// mostBytes limits the bytes collected for one write.
 	mostBytes = 32 << 20
-	// dropInterval is how often is looked for days that are too old.
+	// dropInterval is the interval between deletions of expired rows.
 	dropInterval = time.Hour
-	// writeTimeout bounds a transaction of the database.
+	// writeTimeout bounds a database transaction.
 	writeTimeout = 30 * time.Second
 )
 
-// Recorder writes what the response topic has into the table. Several share the partitions.
+// Recorder copies the response topic into the table. Several recorders share the partitions as a
+// consumer group.
 type Recorder struct {
 	cfg Config
-	// given are partitions that are to be started, and read what was read of the others and is
-	// in list.
-	given   []kafka.TopicPartition
+	// given lists the partitions that are assigned but not yet started.
+	given []kafka.TopicPartition
+	// read holds, for each started partition, the range of offsets collected in list.
 	read    map[int32]span
 	list    []recorded
 	bytes   int
@@ -55,16 +58,17 @@ func NewRecorder(cfg Config) *Recorder { return &Recorder{cfg: cfg} }
 // Assigned implements kafka.Listener.
 func (r *Recorder) Assigned(tps []kafka.TopicPartition) { r.given = append(r.given, tps...) }
 
-// Revoked implements kafka.Listener. What was read and not written is read by the next owner.
+// Revoked implements kafka.Listener. It discards unwritten entries, which the next owner reads
+// again.
 func (r *Recorder) Revoked([]kafka.TopicPartition, bool) { r.forget() }
 
 func (r *Recorder) forget() {
 	r.given, r.read, r.list, r.bytes = nil, map[int32]span{}, nil, 0
 }
 
-// Run records until ctx ends, and returns an error when something failed. It may be called again
-// then, and goes on where it was. While the database is away it waits, and is no member of the
-// group.
+// Run records transactions until ctx is done or an error occurs. After an error it may be called
+// again, and resumes from the offsets stored in the database. It does not join the consumer group
+// until the database is reachable.
 func (r *Recorder) Run(ctx context.Context) error {
 	for told := false; ; {
 		err := r.cfg.Table.pool.Ping(ctx)
@@ -72,10 +76,10 @@ func (r *Recorder) Run(ctx context.Context) error {
 			break
 		}
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // it has ended
+			return nil //nolint:nilerr // canceled by the caller
 		}
 		if !told {
-			r.cfg.Logger.Warn("ended transactions cannot be recorded while the database is away; they follow later")
+			r.cfg.Logger.Warn("the database is unavailable; the transaction history will catch up when it returns")
 			told = true
 		}
 		select {
@@ -90,7 +94,7 @@ func (r *Recorder) Run(ctx context.Context) error {
 	if log.Extra == nil {
 		log.Extra = map[string]string{}
 	}
-	// Brokers answer once there is much to read: nobody waits for it.
+	// Latency does not matter here, so let the brokers accumulate large fetches.
 	log.Extra["fetch.min.bytes"], log.Extra["fetch.wait.max.ms"] = "1048576", "500"
 	group, err := kafka.NewGroup(log, kafka.GroupConfig{Group: r.cfg.Group, Topics: []string{r.cfg.Topic}, SessionTimeout: r.cfg.SessionTimeout}, r)
 	if err != nil {
@@ -104,7 +108,7 @@ func (r *Recorder) Run(ctx context.Context) error {
 	return group.Close()
 }
 
-// turn collects entries and writes them.
+// turn collects one batch of entries and writes it.
 func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	if err := r.drop(ctx); err != nil {
 		return err
@@ -138,9 +142,10 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	}
 	clear(r.list)
 	r.list, r.bytes = r.list[:0], 0
-	// The table says where to go on; by these offsets records are deleted, and people see how far it is.
+	// Recording resumes from the offsets in the database. The group offsets serve only for log
+	// retention and lag monitoring.
 	if err := group.Commit(offsets); err != nil {
-		r.cfg.Logger.Debug("the offsets of the history are not committed", "error", err)
+		r.cfg.Logger.Debug("cannot commit the history's group offsets", "error", err)
 	}
 	return nil
 }
@@ -155,7 +160,7 @@ func (r *Recorder) take(records []kafka.Record) {
 			continue
 		}
 		if err != nil {
-			r.cfg.Logger.Warn("a record of the response topic is no response and is not in the history", "partition", in.Partition, "offset", in.Offset, "error", err)
+			r.cfg.Logger.Warn("omitting a malformed response from the history", "partition", in.Partition, "offset", in.Offset, "error", err)
 			continue
 		}
 		one.again = slices.ContainsFunc(in.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
@@ -164,7 +169,7 @@ func (r *Recorder) take(records []kafka.Record) {
 	}
 }
 
-// start begins to read partitions that were given.
+// start starts reading the newly assigned partitions at their stored offsets.
 func (r *Recorder) start(ctx context.Context, group *kafka.Group) error {
 	if len(r.given) == 0 {
 		return nil
@@ -180,7 +185,7 @@ func (r *Recorder) start(ctx context.Context, group *kafka.Group) error {
 	for _, tp := range r.given {
 		from := at[tp.Partition]
 		r.read[tp.Partition] = span{from, from}
-		if err := group.Start(tp, from); err != nil { // the first record that there is, if that is gone
+		if err := group.Start(tp, from); err != nil { // falls back to the earliest record if from has been deleted
 			return err
 		}
 	}
@@ -188,7 +193,7 @@ func (r *Recorder) start(ctx context.Context, group *kafka.Group) error {
 	return nil
 }
 
-// drop removes what is too old.
+// drop deletes expired rows, at most once per dropInterval.
 func (r *Recorder) drop(ctx context.Context) error {
 	now := time.Now()
 	if now.Sub(r.dropped) < dropInterval {

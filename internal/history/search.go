@@ -15,40 +15,43 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Instance names one, and Command that of a Concern.
+// Instance identifies an instance, and Command a command of a Concern.
 type (
 	Instance struct{ Concern, Key string }
 	Command  struct{ Concern, Name string }
 )
 
-// Query says which transactions are wanted. What is not set is any.
+// Query selects transactions. A field with the zero value matches all transactions.
 type Query struct {
-	// Ended since the one, and before the other.
+	// Since (inclusive) and Until (exclusive) bound the time at which the transaction ended.
 	Since, Until time.Time
-	// With a step on one of these instances, and one of one of these commands.
+	// Instances matches transactions with a step on any of these instances.
 	Instances []Instance
-	Commands  []Command
-	// ID, where set, is that of one that is wanted, too, whatever it is about.
+	// Commands matches transactions with a step that runs any of these commands.
+	Commands []Command
+	// ID, if set, matches the transaction with this ID as an alternative to Instances.
 	ID      txn.ID
 	Request string
 	Caller  string
 	States  []string
-	// With all of these words in the code and message of its error.
+	// Error matches transactions whose error code and message contain all of these words.
 	Error string
-	// That took so long or longer.
+	// Least is the minimum duration of the transaction.
 	Least time.Duration
-	// Limit is how many at most, and After the last one of the page before.
+	// Limit is the page size. It must be positive.
 	Limit int
+	// After is the place that Search returned with the previous page.
 	After Place
 }
 
-// Place is where a transaction is in the order of a search: the last that ended is first.
+// Place is a transaction's position in search results, which are ordered by end time and then ID,
+// newest first.
 type Place struct {
 	Ended time.Time
 	ID    txn.ID
 }
 
-// before reports whether a place comes before another one.
+// before reports whether p precedes other in search results.
 func (p Place) before(other Place) bool {
 	if !p.Ended.Equal(other.Ended) {
 		return p.Ended.After(other.Ended)
@@ -56,16 +59,17 @@ func (p Place) before(other Place) bool {
 	return strings.Compare(string(p.ID[:]), string(other.ID[:])) > 0
 }
 
-// Ended is an ended transaction.
+// Ended is a finished transaction.
 type Ended struct {
 	Place
-	State string
-	// Txn is empty if the transaction repeats another one.
+	State  string
 	Answer *rkcyv1.Response
-	Txn    *rkcyv1.Transaction
+	// Txn is empty if the transaction was an idempotent repeat of another.
+	Txn *rkcyv1.Transaction
 }
 
-// terms returns the terms of which a transaction has all, and groups of which it has one.
+// terms returns the terms for q. A matching transaction has every term in all, and at least one
+// term of each group.
 func (q Query) terms() (all []int64, groups [][]int64) {
 	if q.Request != "" {
 		all = append(all, term(termRequest, strings.ToLower(q.Request)))
@@ -109,7 +113,7 @@ func termsOf[T any](list []T, of func(T) int64) []int64 {
 	return out
 }
 
-// having returns the conditions on what rows have, from a parameter on.
+// having returns the SQL conditions for the terms and their arguments, numbered from $1.
 func having(all []int64, groups [][]int64) (where []string, args []any) {
 	if len(all) > 0 {
 		where, args = append(where, "terms @> $1"), append(args, all)
@@ -121,19 +125,21 @@ func having(all []int64, groups [][]int64) (where []string, args []any) {
 	return where, args
 }
 
-// few is how many rows are put in order here.
+// few is the maximum number of candidate rows that are sorted in memory.
 const few = 2000
 
-// rows are those that may have what is wanted, the latest first.
+// rows iterates over the rows that may contain matches, newest first.
 type rows struct {
 	table *Table
 	query Query
 	where []string
 	args  []any
-	// list has all of them, if they are few. Else they are read in the order of the index on last,
-	// behind a row, and there are so many that the next ones are near.
+	// list holds the remaining candidates, unless many is set.
 	list []rowAt
+	// many is set if there are too many candidates to sort in memory. The index on the column last
+	// is then scanned in order, which is efficient because matches are dense.
 	many bool
+	// last is the most recently read row.
 	last rowAt
 }
 
@@ -142,8 +148,9 @@ type rowAt struct {
 	id   int64
 }
 
-// rows looks for rows. The database would have to guess how many there are, and is often wrong: what is
-// unique for an instance is in each of its rows.
+// rows chooses a scan strategy by fetching up to few+1 candidates. The planner's estimates are
+// often wrong here, because a term that looks unique, such as an instance's, occurs in every row
+// that involves the instance.
 func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64) (*rows, error) {
 	r := &rows{table: t, query: q}
 	r.where, r.args = having(all, groups)
@@ -165,7 +172,7 @@ func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64
 	return r, err
 }
 
-// next gives take the next rows, n at most, and reports whether there may be others.
+// next calls take for up to n more rows, and reports whether further rows may exist.
 func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transactions []byte) error) (more bool, err error) {
 	var transactions []byte
 	if !r.many {
@@ -208,13 +215,13 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 	return got == n, err
 }
 
-// Search returns ended transactions, the latest first, and where the next page begins: after the
-// zero Place there is none.
+// Search returns a page of finished transactions, newest first. next is the value of Query.After
+// for the next page, or the zero Place if this page is the last.
 func (t *Table) Search(ctx context.Context, q Query) (list []Ended, next Place, err error) {
 	all, groups := q.terms()
 	s := search{Query: q, all: all, groups: groups}
 	r, err := t.rows(ctx, q, all, groups)
-	for n := 4; err == nil; n = min(2*n, 64) { // a row has many transactions, mostly enough
+	for n := 4; err == nil; n = min(2*n, 64) { // a row holds many transactions, so a few rows usually suffice
 		var more bool
 		if more, err = r.next(ctx, n, s.take); err != nil {
 			break
@@ -241,17 +248,19 @@ func compare(a, b Ended) int {
 	return 1
 }
 
-// search is one that goes on.
+// search is the state of a running Search.
 type search struct {
 	Query
 	all    []int64
 	groups [][]int64
-	// found are in order, of which no other comes before the first ones, sorted in number.
-	found  []Ended
+	// found holds the matches so far.
+	found []Ended
+	// sorted is the number of leading matches whose order is final: no unread row can hold a newer
+	// match.
 	sorted int
 }
 
-// take looks through a row, of which last is the end of the last one.
+// take adds the matches in a row. last is the latest end time in the row.
 func (s *search) take(last time.Time, transactions []byte) error {
 	slices.SortFunc(s.found, compare)
 	for s.sorted < len(s.found) && s.found[s.sorted].Ended.After(last) {
@@ -290,7 +299,7 @@ func decode(e entry, response []byte) (Ended, error) {
 	return out, err
 }
 
-// latest leaves out sagas that were stuck and have ended since.
+// latest removes the stuck entries of sagas that have since finished.
 func (t *Table) latest(ctx context.Context, list []Ended) ([]Ended, error) {
 	out := list[:0]
 	for _, e := range list {
@@ -306,7 +315,7 @@ func (t *Table) latest(ctx context.Context, list []Ended) ([]Ended, error) {
 	return out, nil
 }
 
-// Find returns one transaction; false if it is not there.
+// Find returns the latest entry for a transaction. ok is false if there is none.
 func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err error) {
 	var transactions []byte
 	err = t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms @> $1", []any{[]int64{term(termID, id[:])}}, []any{&transactions}, func() error {

@@ -14,23 +14,24 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Table is where ended transactions are: rkcy_ended in the primary database. It is safe for
-// concurrent use.
+// Table accesses the table rkcy_ended in the primary database, which holds finished transactions.
+// It is safe for concurrent use.
 type Table struct{ pool *pgxpool.Pool }
 
-// NewTable returns the table of a database, which may be away.
+// NewTable returns a Table that uses pool. The database need not be reachable yet.
 func NewTable(pool *pgxpool.Pool) *Table { return &Table{pool} }
 
-// watermarks is the Concern of the watermarks of the response topic. No Concern has such a name.
+// watermarks is the pseudo-Concern under which rkcy_watermark stores the applied offsets of the
+// response topic. It is not a valid Concern name.
 const watermarks = ":response"
 
-// span is what was read of a partition since the last write.
+// span is the range of offsets read from a partition since the last write.
 type span struct{ from, next int64 }
 
-// errStale says that somebody else has written what was read.
-var errStale = errors.New("another process records the same partition")
+// errStale means that another recorder has advanced the partition's applied offset.
+var errStale = errors.New("another process is recording the same partition")
 
-// next returns up to where partitions are in the table.
+// next returns the offset at which to resume each partition.
 func (t *Table) next(ctx context.Context, partitions []int32) (map[int32]int64, error) {
 	rows, err := t.pool.Query(ctx, "SELECT partition, next_offset FROM rkcy_watermark WHERE concern = $1 AND partition = ANY($2)", watermarks, partitions)
 	if err != nil {
@@ -46,8 +47,8 @@ func (t *Table) next(ctx context.Context, partitions []int32) (map[int32]int64, 
 	return out, err
 }
 
-// write adds what was read, and notes how far that is, in one transaction: so each record is
-// there once, whoever dies when.
+// write inserts the entries and advances the applied offsets in one database transaction, so each
+// record is stored exactly once despite crashes.
 func (t *Table) write(ctx context.Context, list []recorded, read map[int32]span) error {
 	list, err := t.fresh(ctx, list)
 	if err != nil {
@@ -71,14 +72,15 @@ ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDE
 	})
 }
 
-// fresh leaves out what a processor has sent again, and is there already.
+// fresh removes the responses that a processor has resent and that are already in the table or in
+// list.
 func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) {
 	if !slices.ContainsFunc(list, func(r recorded) bool { return r.again }) {
 		return list, nil
 	}
 	type end struct {
 		id    txn.ID
-		stuck bool // it may end again
+		stuck bool // a stuck saga may finish again
 	}
 	endOf := func(e entry) end { return end{e.id, e.state == Stuck} }
 	var ids []int64
@@ -107,8 +109,9 @@ func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) 
 	}), nil
 }
 
-// query gives each the rows of a query. The planner does not know how large rows are, and what is in
-// them, so it is told to read them by an index in order, or to collect them by one first.
+// query runs sql and calls each after scanning every row into into. The planner cannot estimate the
+// size and contents of these rows, so query forces an index scan if ordered is true and a bitmap
+// scan otherwise.
 func (t *Table) query(ctx context.Context, ordered bool, sql string, args, into []any, each func() error) error {
 	return pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_indexscan', $1, true), set_config('enable_bitmapscan', $2, true)",
@@ -124,13 +127,13 @@ func (t *Table) query(ctx context.Context, ordered bool, sql string, args, into 
 	})
 }
 
-// Drop removes what ended before a time.
+// Drop deletes the rows whose transactions all ended before the given time.
 func (t *Table) Drop(ctx context.Context, before time.Time) error {
-	if before.Year() < 1 { // kept for ever
+	if before.Year() < 1 { // unlimited retention
 		return nil
 	}
 	if _, err := t.pool.Exec(ctx, "DELETE FROM rkcy_ended WHERE last < $1", before); err != nil {
-		return fmt.Errorf("old transactions: %w", err)
+		return fmt.Errorf("delete expired transactions: %w", err)
 	}
 	return nil
 }

@@ -1,12 +1,11 @@
-// Package portal has the pages of the web portal, and serves them.
+// Package portal contains and serves the pages of the web portal.
 //
 //	edge.Config{Wrap: portal.Config{}.Wrap, …}
 //
-// The pages are plain HTML, CSS and modules of JavaScript, embedded in the program.
-// They call nobody but the host that they come from, and what they show comes from
-// its API: TransactionService, PlatformService and ActivityService, the last of
-// which package activity implements. They know no more than any other client, and
-// may do no more: who may do what is decided by the server that Wrap is given to.
+// The pages are plain HTML, CSS and JavaScript modules embedded in the program. They contact only
+// the host that served them, and get all data from its API: TransactionService, PlatformService and
+// ActivityService (see package activity). They have no more access than any other client, because
+// the wrapped server makes all authorization decisions.
 //
-// The package imports nothing of the platform.
+// The package does not depend on the rest of the platform.
 package portal

@@ -20,28 +20,27 @@ var assets embed.FS
 
 // Config configures the pages.
 type Config struct {
-	// Local: only requests to a name of this machine are answered. It is for a
-	// server on loopback that asks nobody who he is: the page of another site, whose
-	// name its owner lets point to 127.0.0.1, could act through the reader's browser
-	// otherwise.
+	// Local rejects requests whose Host header does not name this machine. It protects an
+	// unauthenticated server on loopback from DNS rebinding, in which another site points its own
+	// name at 127.0.0.1 to send requests through the user's browser.
 	Local bool
-	// Hosts are names that are answered, too, where Local is set.
+	// Hosts lists additional host names to accept if Local is set.
 	Hosts []string
 }
 
-// policy is what pages may do. They load and call nothing but their own host, and
-// text never becomes markup.
+// policy is the Content-Security-Policy. Pages may load from and connect to only their own origin,
+// and Trusted Types prevent text from being parsed as markup.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// file is one of the assets.
+// file is an embedded asset.
 type file struct {
 	body []byte
 	kind string
 	tag  string
 }
 
-// Wrap serves the pages, and hands everything else to api.
+// Wrap returns a handler that serves the pages and passes all other requests to api.
 func (c Config) Wrap(api http.Handler) http.Handler {
 	files, err := load()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -49,7 +48,7 @@ func (c Config) Wrap(api http.Handler) http.Handler {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		if c.Local && !weborigin.Local(r.Host, c.Hosts...) {
-			refuse(w, http.StatusMisdirectedRequest, fmt.Sprintf("%q is not a name of this server; add it with --portal-host if it is meant to be", r.Host))
+			refuse(w, http.StatusMisdirectedRequest, fmt.Sprintf("%q is not a name of this server; to allow it, add it with --portal-host", r.Host))
 			return
 		}
 		f, found := files[strings.TrimPrefix(r.URL.Path, "/")]
@@ -65,9 +64,9 @@ func (c Config) Wrap(api http.Handler) http.Handler {
 	})
 }
 
-// refuse answers as the API does.
+// refuse writes an error in the API's JSON format.
 func refuse(w http.ResponseWriter, code int, message string) {
-	body, _ := json.Marshal(map[string]any{"code": 9, "message": message}) // FAILED_PRECONDITION; texts always can
+	body, _ := json.Marshal(map[string]any{"code": 9, "message": message}) // 9 is FAILED_PRECONDITION; encoding cannot fail
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	_, _ = w.Write(append(body, '\n'))
@@ -80,7 +79,7 @@ func (f file) serve(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	h.Set("X-Frame-Options", "DENY")
 	h.Set("Content-Type", f.kind)
-	h.Set("Cache-Control", "no-cache") // ask whether it is still the same
+	h.Set("Cache-Control", "no-cache") // always revalidate
 	h.Set("Etag", f.tag)
 	if r.Header.Get("If-None-Match") == f.tag {
 		w.WriteHeader(http.StatusNotModified)
@@ -92,9 +91,9 @@ func (f file) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// load returns the assets by path; that of index.html is empty, too.
+// load returns the assets by URL path. index.html is also served at the empty path.
 func load() (map[string]file, error) {
-	// Not those of the machine, which may know others.
+	// Use fixed types, since the system's MIME table varies between machines.
 	kinds := map[string]string{".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
 	files := map[string]file{}
 	err := fs.WalkDir(assets, "assets", func(name string, entry fs.DirEntry, err error) error {

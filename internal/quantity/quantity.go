@@ -9,25 +9,27 @@ import (
 	"time"
 )
 
-// Day is the unit d.
+// Day is the duration of the unit "d".
 const Day = 24 * time.Hour
 
-// Forever is a duration without an end.
+// Forever is the value of the duration "forever".
 const Forever time.Duration = math.MaxInt64
 
-// Duration returns a duration of a valid platform file; 0 if it is not set.
+// Duration parses a duration from an already validated platform file. It returns 0 for an empty
+// string.
 func Duration(text string) time.Duration {
 	d, _ := ParseDuration(text)
 	return d
 }
 
-// Size returns a number of bytes of a valid platform file; 0 if it is not set.
+// Size parses a size in bytes from an already validated platform file. It returns 0 for an empty
+// string.
 func Size(text string) int64 {
 	n, _ := ParseSize(text)
 	return n
 }
 
-// ParseDuration reads a duration as platform files write it.
+// ParseDuration parses a non-negative Go duration, a number of days such as 7d, or "forever".
 func ParseDuration(s string) (time.Duration, error) {
 	if s == "forever" {
 		return Forever, nil
@@ -43,8 +45,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	return 0, fmt.Errorf("%q is not a duration; write it like 500ms, 30s, 24h, 7d or forever", s)
 }
 
-// RetentionText returns a retention in ms, of which -1 is for ever, as it may stand in a
-// platform file.
+// RetentionText formats a Kafka retention time in milliseconds as a platform-file duration. A
+// negative value becomes "forever".
 func RetentionText(ms int64) string {
 	d := time.Duration(ms) * time.Millisecond
 	switch {
@@ -70,7 +72,7 @@ var sizeUnits = []struct {
 	{"kB", 1e3}, {"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1},
 }
 
-// ParseSize reads a number of bytes as platform files write it.
+// ParseSize parses a number of bytes with an optional unit, such as 512KiB or 2GB.
 func ParseSize(s string) (int64, error) {
 	number, factor := s, int64(1)
 	for _, u := range sizeUnits {
@@ -86,7 +88,8 @@ func ParseSize(s string) (int64, error) {
 	return n * factor, nil
 }
 
-// RetentionMs returns a retention as Kafka has it: -1 is for ever.
+// RetentionMs converts a platform-file duration to a Kafka retention time in milliseconds.
+// "forever" becomes -1.
 func RetentionMs(text string) int64 {
 	if d := Duration(text); d != Forever {
 		return d.Milliseconds()

@@ -1,5 +1,5 @@
-// Package query reads the primary database with a guarantee: a caller sees its own writes, or a consistent
-// snapshot. See "Lists" and "Snapshots" in docs/design.md.
+// Package query reads the primary database with a consistency guarantee: read-your-writes or a
+// consistent snapshot. See "Lists" and "Snapshots" in docs/design.md.
 package query
 
 import (
@@ -23,26 +23,28 @@ import (
 )
 
 const (
-	// catchUpTimeout is how long a read waits for the database, and pollInterval how long between two looks.
+	// catchUpTimeout bounds a read's wait for the database to catch up.
 	catchUpTimeout = 10 * time.Second
-	pollInterval   = 10 * time.Millisecond
-	// knownTxns is how many transactions are remembered that the database has.
+	// pollInterval is the interval between checks of the database's applied offsets.
+	pollInterval = 10 * time.Millisecond
+	// knownTxns is the number of transaction IDs per Concern that are cached as applied.
 	knownTxns = 16_384
-	// parallelAsks is how many partitions are asked at once.
+	// parallelAsks limits concurrent position requests.
 	parallelAsks = 64
 )
 
 type (
-	positions  = map[storage.Partition]*rkcyv1.Response // answers to AskPosition
+	positions  = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
 	watermarks = map[storage.Partition]kafka.Watermark
 )
 
-// Database lets reads of a database wait until it has what was answered. Safe for concurrent use.
+// Database makes reads wait until the database has applied acknowledged transactions. It is safe
+// for concurrent use.
 type Database struct {
-	// Target is nil if this process does not know the primary database.
+	// Target is the primary database, or nil if this process has no address for it.
 	Target Target
 	Log    kafka.Config
-	// Client returns the client of the edge, or an error while it starts.
+	// Client returns the edge's transaction client, or an error while the edge is starting.
 	Client func() (*txnclient.Client, error)
 	// Published returns the current configuration, and a channel that is closed when it changes.
 	Published func() (*rkcyv1.PlatformConfig, <-chan struct{})
@@ -53,27 +55,29 @@ type Database struct {
 	of map[string]*concernState
 }
 
-// Close ends the connections that snapshots have made.
+// Close closes the Kafka connections that snapshots have opened.
 func (f *Database) Close() { f.readers.close() }
 
 // Target is a database that can be queried.
 type Target interface {
-	// Watermarks returns how far the database has got.
+	// Watermarks returns the applied offset of each partition.
 	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error)
-	// List returns a page of instances, as the database has them.
+	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in storage.List) (*storage.Page, error)
-	// Read runs queries, on a snapshot if there is a tail.
+	// Read calls fn in a read-only transaction. If tail is not nil, fn sees a consistent snapshot
+	// that includes the changes tail returns.
 	Read(ctx context.Context, partitions []storage.Partition, tail storage.Tail, fn func(postgres.Tx) error) error
 }
 
-// concernState has what reads of a Concern share.
+// concernState is the state shared by all reads of a Concern.
 type concernState struct {
 	positions  shared[positions]
 	watermarks shared[watermarks]
 
 	mu sync.Mutex
-	// known are transactions that the database has, in order as they became known.
+	// known holds the IDs of transactions that the database is known to have applied.
 	known map[string]bool
+	// order lists the keys of known, oldest first, for eviction.
 	order []string
 }
 
@@ -91,8 +95,8 @@ func (f *Database) concern(name string) *concernState {
 	return c
 }
 
-// Await waits until the database has what answered transactions have changed of a Concern: those
-// of after, or all if there are none.
+// Await waits until the database has applied the changes that the acknowledged transactions in
+// after made to the Concern name. If after is empty, it waits for all acknowledged transactions.
 func (f *Database) Await(ctx context.Context, name string, after []string) error {
 	c := f.concern(name)
 	if failpoint.Off(failpoint.ListSession) || len(after) > 0 && c.has(after) {
@@ -111,7 +115,7 @@ func (f *Database) Await(ctx context.Context, name string, after []string) error
 	return nil
 }
 
-// reach waits until the database has certain changes of a Concern.
+// reach waits until the database has applied a Concern's changes up to the positions in want.
 func (f *Database) reach(ctx context.Context, name string, want positions) error {
 	c := f.concern(name)
 	ask := make([]storage.Partition, 0, len(want))
@@ -135,14 +139,15 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 		case <-ctx.Done():
 		}
 		if err != nil && missing == 0 {
-			return txn.Errorf(errcode.Unavailable, "the database does not answer: %w", err)
+			return txn.Errorf(errcode.Unavailable, "the database is not responding: %w", err)
 		}
-		return txn.Errorf(errcode.Unavailable, "the database lacks %d changes of %s that were answered; try again, or ask for consistency EVENTUAL", missing, name).
+		return txn.Errorf(errcode.Unavailable, "the database has not yet applied %d acknowledged changes of %s; try again, or use consistency EVENTUAL", missing, name).
 			With(errdetail.Concern, name)
 	}
 }
 
-// positions returns where the partitions of a Concern are, behind all that was answered.
+// positions returns a position for each partition of a Concern that covers all transactions
+// acknowledged so far.
 func (f *Database) positions(ctx context.Context, name string) (positions, error) {
 	client, err := f.Client()
 	if err != nil {
@@ -155,7 +160,7 @@ func (f *Database) positions(ctx context.Context, name string) (positions, error
 		if txn.CodeOf(err) != errcode.Aborted {
 			return out, err
 		}
-		select { // the Concern has other partitions now, and this node is about to hear of it
+		select { // the Concern was repartitioned; wait for the new configuration
 		case <-changed:
 		case <-time.After(catchUpTimeout):
 		case <-ctx.Done():
@@ -172,7 +177,7 @@ func partitionsOf(router *topology.Router, names ...string) (out []storage.Parti
 	return out
 }
 
-// ask asks partitions for their positions, and tells them of a cut.
+// ask requests the position of each partition. A nonzero cut also announces that epoch to them.
 func ask(ctx context.Context, client *txnclient.Client, router *topology.Router, cut uint64, partitions []storage.Partition) (positions, error) {
 	var mu sync.Mutex
 	out := positions{}
@@ -217,10 +222,11 @@ func (c *concernState) remember(ids []string) {
 	}
 }
 
-// shared lets callers share what one of them finds out, if it began after all of them had come.
+// shared coalesces concurrent calls. Unlike singleflight, it gives a caller only the result of a
+// call that started after the caller arrived, so results are never stale.
 type shared[T any] struct {
 	mu   sync.Mutex
-	next *sharedCall[T] // has not begun
+	next *sharedCall[T] // the call that has not started yet, if any
 	turn chan struct{}
 }
 
@@ -252,21 +258,21 @@ func (s *shared[T]) do(ctx context.Context, fn func(context.Context) (T, error))
 			if c.err == nil || ctx.Err() != nil {
 				return c.value, c.err
 			}
-			// Whoever asked may have had less time.
+			// Retry, since the leader may have had an earlier deadline.
 		case <-ctx.Done():
-			return c.value, txn.Errorf(errcode.Unavailable, "the platform has not answered in time: %w", ctx.Err())
+			return c.value, txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
 		}
 	}
 }
 
-// lead makes a call once the one before has ended.
+// lead runs the call c once the previous call has finished.
 func (s *shared[T]) lead(ctx context.Context, c *sharedCall[T], fn func(context.Context) (T, error)) {
 	defer close(c.done)
 	select {
 	case s.turn <- struct{}{}:
 		defer func() { <-s.turn }()
 	case <-ctx.Done():
-		c.err = txn.Errorf(errcode.Unavailable, "the platform has not answered in time: %w", ctx.Err())
+		c.err = txn.Errorf(errcode.Unavailable, "the platform did not respond in time: %w", ctx.Err())
 	}
 	s.mu.Lock()
 	s.next = nil

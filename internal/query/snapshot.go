@@ -22,7 +22,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// readerPool keeps the reader of one snapshot for the next: connecting costs more than reading.
+// readerPool keeps one Kafka reader for reuse between snapshots, because connecting costs more than
+// reading.
 type readerPool struct {
 	mu     sync.Mutex
 	idle   *kafka.Reader
@@ -40,7 +41,7 @@ func (p *readerPool) get(log kafka.Config) (*kafka.Reader, error) {
 	return r, nil
 }
 
-// put takes a reader back. One that has failed is not used again.
+// put returns a reader to the pool. It closes the reader if it has failed or is not needed.
 func (p *readerPool) put(r *kafka.Reader, failure error) {
 	p.mu.Lock()
 	keep := failure == nil && !p.closed && p.idle == nil
@@ -62,7 +63,8 @@ func (p *readerPool) close() {
 	p.idle, p.closed = nil, true
 }
 
-// Read reads all tables.
+// Read calls fn in a read-only transaction over all tables, with the consistency that seen
+// requests.
 func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx) error) error {
 	if f.Target == nil {
 		return ErrNoDatabase()
@@ -89,18 +91,19 @@ func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres
 			return f.tail(ctx, router, partitions, marks)
 		}, fn)
 	default:
-		return txn.Errorf(errcode.InvalidArgument, "there is no storage.Seen %d", seen)
+		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Seen value %d", seen)
 	}
 	return f.Target.Read(ctx, nil, nil, fn)
 }
 
-// ErrNoDatabase is the error of a query without a Target.
+// ErrNoDatabase returns the error for a query when there is no Target.
 func ErrNoDatabase() error {
-	return txn.Errorf(errcode.Unimplemented, "this edge does not know the address of the primary storage target; write it into the platform file")
+	return txn.Errorf(errcode.Unimplemented, "this edge has no address for the primary storage target; add it to the platform file")
 }
 
-// tail returns the changes before a cut that a database lacks: it was read before the cut was made,
-// so it has nothing that lies behind.
+// tail starts a new epoch and returns the changes from earlier epochs that the database has not
+// applied. The database's snapshot was taken before the epoch started, so it contains no later
+// changes.
 func (f *Database) tail(ctx context.Context, router *topology.Router, partitions []storage.Partition, marks watermarks) (map[string][]*rkcyv1.Change, error) {
 	if failpoint.Off(failpoint.SnapshotTail) {
 		return nil, nil
@@ -127,7 +130,8 @@ func (f *Database) tail(ctx context.Context, router *topology.Router, partitions
 	return changes, err
 }
 
-// makeCut returns a new cut, and positions that count all changes before it.
+// makeCut starts a new epoch. It returns the epoch and positions that cover all changes from
+// earlier epochs.
 func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Router, partitions []storage.Partition) (uint64, positions, error) {
 	for {
 		cut := client.NewCut()
@@ -143,10 +147,11 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 				held = append(held, p)
 			}
 		}
-		if latest > cut { // somebody else has made one meanwhile
+		if latest > cut { // another caller has started a later epoch
 			continue
 		}
-		// All commit markers from before the cut are in the log by now. Only holds wait for them.
+		// All commit markers of earlier epochs are in the log by now. Only partitions with locks
+		// can be waiting for one, so ask those again.
 		later, err := ask(ctx, client, router, 0, held)
 		maps.Copy(ends, later)
 		return cut, ends, err
@@ -164,17 +169,17 @@ func moved(err error) error {
 type storageTail struct {
 	concern string
 	read    kafka.Watermark
-	last    uint64 // number of its last change
+	last    uint64 // sequence number of the last change needed
 }
 
-// readTails returns the changes that lie before a cut, by Concern.
+// readTails reads the tails and returns the changes from epochs before cut, by Concern.
 func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.DefaultTimeout)
 	defer cancel()
 	out := map[string][]*rkcyv1.Change{}
 	from, until, order := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]*kafka.Sequence{}
 	for tp, t := range tails {
-		if t.read.Number < t.last { // at which offset it ends is not known
+		if t.read.Number < t.last { // only the last sequence number is known, not its offset
 			from[tp], until[tp], order[tp] = t.read.Next, math.MaxInt64, &kafka.Sequence{}
 			order[tp].Begin(t.read.Number)
 		}
@@ -203,7 +208,7 @@ func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicP
 		return nil
 	})
 	if err == nil && len(order) > 0 {
-		err = txn.Errorf(errcode.Unavailable, "the changes that the database lacks could not be read in time; try again when it has caught up: %w", ctx.Err())
+		err = txn.Errorf(errcode.Unavailable, "timed out reading the changes that the database has not applied yet; try again when it has caught up: %w", ctx.Err())
 	}
 	return out, err
 }

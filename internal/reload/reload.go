@@ -1,5 +1,5 @@
-// Package reload reads files again when they have changed: certificates, keys.
-// It imports nothing of the project.
+// Package reload rereads files, such as certificates and keys, when they change. It imports no
+// other package of the project.
 package reload
 
 import (
@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// checkInterval is how often it is looked whether files have changed.
+// checkInterval is the minimum interval between checks for changes.
 const checkInterval = time.Second
 
-// Files are files that make one value together. Get may be called concurrently.
+// Files is a value parsed from a set of files. Get is safe for concurrent use.
 type Files[T any] struct {
 	paths  []string
 	parse  func(contents [][]byte) (T, error)
@@ -26,10 +26,11 @@ type Files[T any] struct {
 	value   T
 	seen    []os.FileInfo
 	checked time.Time
-	failed  string // what was logged last
+	failed  string // the last error logged
 }
 
-// Open reads the files. now and logger may be nil.
+// Open reads the files and passes their contents to parse, in the order of paths. now and logger
+// may be nil.
 func Open[T any](paths []string, now func() time.Time, logger *slog.Logger, parse func(contents [][]byte) (T, error)) (*Files[T], error) {
 	if now == nil {
 		now = time.Now
@@ -49,13 +50,13 @@ func Open[T any](paths []string, now func() time.Time, logger *slog.Logger, pars
 	return f, nil
 }
 
-// Get returns what the files say. While they say nothing that can be used, it is
-// what they said before, and the reason is logged.
+// Get returns the current value, reloading it if the files have changed. If they cannot be read or
+// parsed, Get logs the error and returns the previous value.
 func (f *Files[T]) Get() T {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	now := f.now()
-	if now.Sub(f.checked).Abs() < checkInterval { // clocks may be set back
+	if now.Sub(f.checked).Abs() < checkInterval { // the clock may jump backward
 		return f.value
 	}
 	f.checked = now
@@ -67,13 +68,13 @@ func (f *Files[T]) Get() T {
 		var value T
 		if value, err = f.read(); err == nil {
 			f.value, f.seen, f.failed = value, seen, ""
-			f.logger.Info("files have changed and were read again", "files", f.paths)
+			f.logger.Info("reloaded changed files", "files", f.paths)
 			return f.value
 		}
 	}
 	if text := err.Error(); text != f.failed {
 		f.failed = text
-		f.logger.Error("files have changed and cannot be used; what they said before holds", "files", f.paths, "error", err)
+		f.logger.Error("changed files cannot be used; keeping the previous contents", "files", f.paths, "error", err)
 	}
 	return f.value
 }
@@ -108,8 +109,8 @@ func (f *Files[T]) read() (T, error) {
 	return value, nil
 }
 
-// same reports whether a file is unchanged. A file that was put in its place is
-// another one.
+// same reports whether a file is unchanged. Replacing a file counts as a change even if the size
+// and modification time match.
 func same(a, b os.FileInfo) bool {
 	return os.SameFile(a, b) && a.Size() == b.Size() && a.ModTime().Equal(b.ModTime())
 }

@@ -1,5 +1,5 @@
-// Package suggest finds the name that somebody probably meant, for messages
-// about names that do not exist. It imports nothing of the project.
+// Package suggest finds likely corrections for misspelled names, for use in error messages. It
+// imports no other package of the project.
 package suggest
 
 import (
@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// Nearest returns the candidate that is closest to name by edits of one
-// character, ignoring case, or "" if none is close enough to be a likely slip
-// of the keyboard.
+// Nearest returns the candidate with the smallest case-insensitive edit distance to name, or "" if
+// none is close enough for name to be a likely typo.
 func Nearest(name string, candidates []string) string {
 	best, distance := "", max(2, len(name)/3)+1
 	for _, c := range candidates {
@@ -28,8 +27,8 @@ func Hint(name string, candidates []string) string {
 	return ""
 }
 
-// edits is the number of insertions, deletions, replacements and swaps of
-// neighbours that turn a into b.
+// edits returns the number of insertions, deletions, substitutions and adjacent transpositions
+// needed to turn a into b.
 func edits(a, b string) int {
 	x, y := []rune(a), []rune(b)
 	before, last, row := make([]int, len(y)+1), make([]int, len(y)+1), make([]int, len(y)+1)

@@ -1,4 +1,4 @@
-// Package supervise restarts a part of a process when it fails.
+// Package supervise restarts a component of a process when it fails.
 package supervise
 
 import (
@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// Run runs a part until ctx ends, and starts it again when it fails, with
-// a pause that grows up to 5 s and shrinks again once the part has run for a
-// while.
+// Run calls run repeatedly until ctx is done. Between calls it backs off exponentially from 100 ms
+// to 5 s. The backoff resets after a call that lasts more than a minute.
 func Run(ctx context.Context, logger *slog.Logger, name string, run func(context.Context) error) {
 	const shortest, longest = 100 * time.Millisecond, 5 * time.Second
 	pause := shortest
@@ -26,7 +25,7 @@ func Run(ctx context.Context, logger *slog.Logger, name string, run func(context
 		if time.Since(began) > time.Minute {
 			pause = shortest
 		}
-		logger.Error("a part failed and is started again", "part", name, "error", err, "pause", pause)
+		logger.Error("a part failed; restarting it", "part", name, "error", err, "pause", pause)
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():

@@ -1,11 +1,10 @@
-// Package terminal writes for people what may come from outside: keys, reasons, names,
-// errors. Whoever chooses such a text must be able neither to add lines to the output nor
-// to control the terminal. So the format that the program gives has the lines and tabs,
-// and arguments have none:
+// Package terminal safely prints untrusted text, such as keys, reasons, names and errors. Such text
+// must not be able to add lines to the output or send control sequences to the terminal. Only the
+// format string may contain newlines and tabs; arguments are escaped:
 //
 //	terminal.Fprintf(w, "paused: %s, by %s\n", what, author)
 //
-// Commands write through this package only.
+// Commands must write all output through this package.
 package terminal
 
 import (
@@ -24,7 +23,7 @@ func Fprintf(w io.Writer, format string, args ...any) (int, error) {
 	safe := make([]any, len(args))
 	for i, a := range args {
 		switch a.(type) {
-		case int, int32, int64, uint32, uint64, float64, bool: // a width may be among them
+		case int, int32, int64, uint32, uint64, float64, bool: // must stay unwrapped to work as a * width
 			safe[i] = a
 		default:
 			safe[i] = escaped{a}
@@ -33,7 +32,7 @@ func Fprintf(w io.Writer, format string, args ...any) (int, error) {
 	return fmt.Fprintf(w, format, safe...)
 }
 
-// escaped is a value that any verb writes escaped.
+// escaped wraps a value so that its formatted text is escaped, whatever the verb.
 type escaped struct{ value any }
 
 // Format implements fmt.Formatter.
@@ -41,8 +40,7 @@ func (e escaped) Format(s fmt.State, verb rune) {
 	_, _ = io.WriteString(s, Escape(fmt.Sprintf(fmt.FormatString(s, verb), e.value)))
 }
 
-// Escape returns a text as one line, with what is not printable as Go writes it in a
-// string.
+// Escape returns s as a single line, with unprintable characters replaced by Go escape sequences.
 func Escape(s string) string {
 	var b strings.Builder
 	for _, r := range strings.ToValidUTF8(s, "\uFFFD") {
@@ -55,7 +53,7 @@ func Escape(s string) string {
 	return b.String()
 }
 
-// Lines escapes each line of a text whose lines are the program's own.
+// Lines escapes each line of text but keeps the line breaks, which must come from a trusted source.
 func Lines(text string) string {
 	lines := strings.Split(text, "\n")
 	for i, l := range lines {
@@ -65,13 +63,13 @@ func Lines(text string) string {
 	return strings.Join(lines, "\n")
 }
 
-// JSON escapes the characters of a document that a terminal may act upon. JSON itself
-// asks for that below U+0020 only.
+// JSON escapes all unprintable characters in a JSON document. JSON itself requires escaping only
+// those below U+0020.
 func JSON(document []byte) []byte {
 	var b bytes.Buffer
 	for _, r := range string(document) {
 		switch {
-		case unicode.IsPrint(r) || r == '\n' || r == '\t' || r == '\r': // the latter are between values
+		case unicode.IsPrint(r) || r == '\n' || r == '\t' || r == '\r': // in valid JSON, these occur only between tokens
 			b.WriteRune(r)
 		case r > 0xffff:
 			high, low := utf16.EncodeRune(r)

@@ -1,4 +1,4 @@
-//nolint:gosec // numbers are truncated as protobuf does it
+//nolint:gosec // numbers are truncated as in protobuf
 package wire
 
 import (
@@ -13,15 +13,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The decoders know only the usual fields, and allocate what belongs together at once. The library gets every
-// other field, so a new one needs no change here.
+// The decoders handle only the common fields, and combine related allocations. They pass all other
+// fields to the protobuf library, so adding a field requires no change here.
 
-// other has the library decode the current field.
+// other decodes the current field with the protobuf library.
 func (r *reader) other(into proto.Message) {
 	r.err = proto.UnmarshalOptions{Merge: true}.Unmarshal(r.field, into)
 }
 
-// text returns the current field of a message as a string: one of the known ones, if it is equal.
+// text returns the current field as a string. It avoids an allocation if the value equals one of
+// known.
 func (r *reader) text(of proto.Message, known ...string) string {
 	for _, s := range known {
 		if s == string(r.bytes) {
@@ -29,16 +30,16 @@ func (r *reader) text(of proto.Message, known ...string) string {
 		}
 	}
 	if !utf8.Valid(r.bytes) {
-		r.other(of) // for its error
+		r.other(of) // let the library produce the error
 	}
 	return string(r.bytes)
 }
 
-// Names remembers the names of Concerns, commands and requests, so that each is allocated once. The zero value is
-// ready. It is used by one goroutine.
+// Names interns the names of Concerns, commands and requests to avoid allocating them repeatedly.
+// The zero value is ready to use. It is not safe for concurrent use.
 type Names [256]string
 
-// name is text for a field that has few different values.
+// name is like text but interns the value. It suits fields with few distinct values.
 func (r *reader) name(of proto.Message, names *Names) string {
 	hash := uint8(0)
 	for _, b := range r.bytes[:min(len(r.bytes), maxName)] {
@@ -53,7 +54,7 @@ func (r *reader) name(of proto.Message, names *Names) string {
 
 const maxName = 128
 
-// count returns how many fields with the current tag follow each other, the current one included.
+// count returns the number of consecutive fields with the current tag, including the current field.
 func (r *reader) count() int {
 	n, ahead := 1, reader{rest: r.rest}
 	for ahead.next() && ahead.tag == r.tag {
@@ -62,7 +63,7 @@ func (r *reader) count() int {
 	return n
 }
 
-// add appends a new element to a repeated field, and returns it. spare has those that were allocated ahead.
+// add appends a new element to a repeated field and returns it. spare holds preallocated elements.
 func add[T any](r *reader, list *[]*T, spare *[]T) *T {
 	if len(*spare) == 0 {
 		*spare = make([]T, r.count())
@@ -73,7 +74,7 @@ func add[T any](r *reader, list *[]*T, spare *[]T) *T {
 	return one
 }
 
-// ensure returns the message in a field, a new one if it is not set.
+// ensure returns the message in a field, allocating it if the field is nil.
 func ensure[T any](field **T) *T {
 	if *field == nil {
 		*field = new(T)
@@ -81,8 +82,8 @@ func ensure[T any](field **T) *T {
 	return *field
 }
 
-// Change returns what proto.Unmarshal makes of a storage record, or an error. It shares bytes with raw,
-// which must not be written to afterwards.
+// Change decodes a storage record, with the same result as proto.Unmarshal. The result aliases raw,
+// which must not be modified afterward.
 func Change(raw []byte) (*rkcyv1.Change, error) {
 	c := &rkcyv1.Change{}
 	if err := ChangeInto(c, raw); err != nil {
@@ -91,7 +92,8 @@ func Change(raw []byte) (*rkcyv1.Change, error) {
 	return c, nil
 }
 
-// ChangeInto is Change for callers that reuse the message. It overwrites c, but nothing that c refers to.
+// ChangeInto is like Change but decodes into c. It overwrites c without modifying anything that c
+// pointed to.
 func ChangeInto(c *rkcyv1.Change, raw []byte) error {
 	*c = rkcyv1.Change{}
 	r := reader{rest: raw}
@@ -186,8 +188,9 @@ func result(raw []byte, out *rkcyv1.StepResult) error {
 	return r.err
 }
 
-// ProcessRecord returns what proto.Unmarshal makes of a record of a process topic, or an error. It shares nothing with
-// raw, since a visit may wait for months. txn, unless it is nil, is the part of raw that has the transaction of a visit.
+// ProcessRecord decodes a process-topic record, with the same result as proto.Unmarshal. record
+// does not alias raw, since a visit may be kept for months. txn, if not nil, is the slice of raw
+// that encodes the visit's transaction.
 func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn []byte, err error) {
 	r := reader{rest: raw}
 	if !r.next() || r.tag != 1<<3|sized || len(r.rest) > 0 {
@@ -204,7 +207,7 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 	for r.rest = r.bytes; r.next(); {
 		switch r.tag {
 		case 1<<3 | sized:
-			if txn = r.bytes; v.Txn != nil { // it comes in pieces
+			if txn = r.bytes; v.Txn != nil { // the field is split into several occurrences
 				txn = nil
 			}
 			r.err = transaction(r.bytes, ensure(&v.Txn), names)
@@ -269,7 +272,7 @@ func replyTo(raw []byte, to *rkcyv1.ReplyTo) error {
 func plan(raw []byte, p *rkcyv1.VisitPlan) error {
 	r := reader{rest: raw}
 	for r.next() {
-		if r.tag != 1<<3|sized || len(r.bytes) == 0 || slices.Max(r.bytes) >= 0x80 { // else each byte is a number
+		if r.tag != 1<<3|sized || len(r.bytes) == 0 || slices.Max(r.bytes) >= 0x80 { // the fast path needs packed one-byte varints
 			r.other(p)
 			continue
 		}
@@ -281,7 +284,7 @@ func plan(raw []byte, p *rkcyv1.VisitPlan) error {
 	return r.err
 }
 
-// step decodes s. It often has the key of a or b, the steps before it.
+// step decodes raw into s. a and b are the two previous steps, whose key strings s can often share.
 func step(raw []byte, s, a, b *rkcyv1.Step, names *Names) error {
 	r := reader{rest: raw}
 	for r.next() {

@@ -1,4 +1,4 @@
-//nolint:gosec // numbers are extended as protobuf does it
+//nolint:gosec // numbers are sign-extended as in protobuf
 package wire
 
 import (
@@ -11,8 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The encoders write the usual fields in one pass. The library gets a message that has any other field.
-// TestEncodeEveryField fails if a new field is on neither list.
+// The encoders write the common fields in one pass. A message with any other field is passed to the
+// protobuf library. TestEncodeEveryField fails if a new field is neither written nor checked for.
 
 // Writer appends fields to a serialized message. Like protobuf, it leaves out zero values.
 type Writer struct {
@@ -27,7 +27,7 @@ func (w *Writer) Number(field protowire.Number, n uint64) {
 	}
 }
 
-// Data appends a field of bytes.
+// Data appends a bytes field.
 func (w *Writer) Data(field protowire.Number, value []byte) {
 	if len(value) > 0 {
 		w.Bytes = append(binary.AppendUvarint(w.tag(field, sized), uint64(len(value))), value...)
@@ -41,13 +41,13 @@ func (w *Writer) Text(field protowire.Number, value string) {
 	}
 }
 
-// Begin starts a field that is a message. Pass its result to End once the message is written.
+// Begin starts a nested message. Pass its result to End after writing the message's fields.
 func (w *Writer) Begin(field protowire.Number) (start int) {
 	w.Bytes = append(w.tag(field, sized), 0)
 	return len(w.Bytes)
 }
 
-// End puts the length before a message.
+// End finishes a nested message by filling in its length prefix.
 func (w *Writer) End(start int) {
 	size := len(w.Bytes) - start
 	if more := protowire.SizeVarint(uint64(size)) - 1; more > 0 {
@@ -67,7 +67,8 @@ func (w *Writer) fixed(field protowire.Number, n uint64) {
 	}
 }
 
-// unusual has the library write m if rare is true, or if m has unknown fields. It reports whether it did.
+// unusual encodes m with the protobuf library if rare is true or m has unknown fields. It reports
+// whether it did.
 func (w *Writer) unusual(m proto.Message, rare bool) bool {
 	if !rare && len(m.ProtoReflect().GetUnknown()) == 0 {
 		return false
@@ -78,7 +79,8 @@ func (w *Writer) unusual(m proto.Message, rare bool) bool {
 	return true
 }
 
-// AppendChange appends what proto.Marshal makes of a change, or returns its error.
+// AppendChange appends the encoding of c to to. The bytes and errors are the same as
+// proto.Marshal's.
 func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w := Writer{Bytes: to}
 	if w.unusual(c, c.After == nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
@@ -120,8 +122,9 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	return w.Bytes, w.err
 }
 
-// AppendFirstVisit appends the ProcessRecord that starts a transaction, or returns the error of proto.Marshal.
-// The record claims the idempotency key, if the transaction has one.
+// AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an
+// idempotency key, the record is the one that checks and records the key. Errors are the same as
+// proto.Marshal's.
 func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, error) {
 	w := Writer{Bytes: to}
 	visit := w.Begin(1)

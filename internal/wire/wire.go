@@ -1,5 +1,5 @@
-// Package wire reads and writes protobuf messages where the library or reflection would cost too much: on the path
-// of every transaction. Fuzz tests compare each function with the library.
+// Package wire has hand-written protobuf encoders and decoders for the path of every transaction,
+// where the library and reflection are too slow. Fuzz tests compare each function with the library.
 package wire
 
 import (
@@ -11,20 +11,21 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// A tag is the number of a field times 8, plus one of these.
+// Wire types. A tag is the field number times 8, plus the wire type.
 const (
 	varint  = uint64(protowire.VarintType)
 	fixed64 = uint64(protowire.Fixed64Type)
 	sized   = uint64(protowire.BytesType)
 )
 
-// reader steps through the fields of a message.
+// reader iterates over the fields of a serialized message.
 type reader struct {
 	rest []byte
-	// field is the current one with its tag. Damage makes all the rest one field with the tag 0.
+	// field is the current field, including its tag. On malformed input, it holds all remaining
+	// bytes and tag is 0.
 	field []byte
 	tag   uint64
-	// Its value is in one of these, by its wire type.
+	// Depending on the wire type, the field's value is in number or in bytes.
 	number uint64
 	bytes  []byte
 	err    error
@@ -34,7 +35,7 @@ func (r *reader) next() bool {
 	if len(r.rest) == 0 || r.err != nil {
 		return false
 	}
-	if raw := r.rest; len(raw) > 1 && uint64(raw[0]&0x87) == sized && raw[1] < 0x80 && int(raw[1])+2 <= len(raw) { // the most common
+	if raw := r.rest; len(raw) > 1 && uint64(raw[0]&0x87) == sized && raw[1] < 0x80 && int(raw[1])+2 <= len(raw) { // fast path: one-byte tag and length
 		end := int(raw[1]) + 2
 		r.tag, r.bytes, r.field, r.rest = uint64(raw[0]), raw[2:end:end], raw[:end], raw[end:]
 		return true
@@ -62,7 +63,8 @@ func (r *reader) next() bool {
 	return true
 }
 
-// Same reports whether two serialized messages have the same bytes in some fields. If so, these fields are equal.
+// Same reports whether the given fields are encoded identically in two serialized messages. If so,
+// the fields are equal; the converse does not hold.
 func Same(a, b []byte, fields []protowire.Number) bool {
 	next := func(r *reader) []byte {
 		for r.next() {
@@ -82,7 +84,7 @@ func Same(a, b []byte, fields []protowire.Number) bool {
 	}
 }
 
-// shape has the fields of a type by number, up to maxShape.
+// shape describes a message type's fields, indexed by field number below maxShape.
 type shape []struct {
 	tag    uint64
 	nested *shape
@@ -92,15 +94,15 @@ const maxShape = 256
 
 var shapes sync.Map // protoreflect.MessageDescriptor to *shape
 
-// Known reports whether a serialized message certainly has only fields of its type, at any depth. If not, it may have
-// unknown ones. Safe for concurrent use.
+// Known reports whether raw is certain to have no unknown fields at any depth. It may return false
+// for a message that has none. It is safe for concurrent use.
 func Known(of protoreflect.MessageDescriptor, raw []byte) bool {
 	s, ok := shapes.Load(of)
 	if !ok {
 		s = shapeOf(of, map[protoreflect.MessageDescriptor]*shape{})
 		shapes.Store(of, s)
 	}
-	return s.(*shape).knows(raw) //nolint:forcetypeassert // nothing else is in it
+	return s.(*shape).knows(raw) //nolint:forcetypeassert // shapes holds only *shape
 }
 
 func (s shape) knows(raw []byte) bool {
@@ -116,7 +118,8 @@ func (s shape) knows(raw []byte) bool {
 	return true
 }
 
-// shapeOf returns the shape of a type. begun has those that were met, since a type may contain itself.
+// shapeOf returns the shape of a message type. begun holds the types already visited, since types
+// can be recursive.
 func shapeOf(d protoreflect.MessageDescriptor, begun map[protoreflect.MessageDescriptor]*shape) *shape {
 	if s := begun[d]; s != nil {
 		return s

@@ -13,21 +13,20 @@ import (
 type Config struct {
 	Log    kafka.Config
 	Router *topology.Router
-	// History is how far back a journal that begins to read looks. Default 1 h,
-	// which is how long answers are kept.
+	// History is how far back the journal starts reading. The default, 1 h, is the retention time
+	// of responses.
 	History time.Duration
-	// MaxRecords bounds how many records of a partition it then reads. Default
-	// 20,000.
+	// MaxRecords limits the past records read from each partition at the start. Default 20,000.
 	MaxRecords int64
-	// MaxTransactions is how many transactions are remembered; the oldest that have
-	// ended are forgotten first. Default 20,000.
+	// MaxTransactions limits the transactions kept in memory. The oldest finished ones are evicted
+	// first. Default 20,000.
 	MaxTransactions int
-	// Idle is how long it reads on when nobody asks any more. Default 5 min.
+	// Idle is the time for which the journal keeps reading after the last request. Default 5 min.
 	Idle   time.Duration
 	Logger *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	if c.History == 0 {
 		c.History = time.Hour
@@ -47,14 +46,14 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	if c.Router == nil {
 		faults = append(faults, errors.New("activity: Router is missing"))
 	}
 	if c.History < 0 || c.MaxRecords < 0 || c.MaxTransactions < 0 || c.Idle < 0 {
-		faults = append(faults, errors.New("activity: History, MaxRecords, MaxTransactions and Idle are not negative"))
+		faults = append(faults, errors.New("activity: History, MaxRecords, MaxTransactions and Idle must not be negative"))
 	}
 	return errors.Join(faults...)
 }

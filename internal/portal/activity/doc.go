@@ -1,16 +1,15 @@
-// Package activity keeps a bounded memory of a platform's log, from which the pages
-// of the portal are made: the newest transactions, those that have ended too, where
-// each of their records is, and how much each partition has done.
+// Package activity maintains a bounded in-memory index of a platform's log for the portal. It holds
+// the most recent transactions, both running and finished, the locations of their records, and the
+// throughput of each partition.
 //
 //	j, err := activity.NewJournal(activity.Config{Log: log, Router: router})
 //	go j.Run(ctx)
 //	var s activity.Service // an adminv1.ActivityServiceServer
 //	s.Start(activity.ServiceConfig{Journal: j, Types: types, About: about})
 //
-// A Journal reads the log while somebody asks, and some minutes longer; nobody's
-// looking costs nothing. What it knows is a hint for people: it is put together
-// from records of many partitions, whose order among each other is not known.
+// A Journal reads the log only while it receives requests and for a few minutes afterward, so an
+// unused portal costs nothing. Its view is approximate and meant for display: it combines records
+// from many partitions whose relative order is unknown.
 //
-// The package imports stream, txn, platform and admin. It must not know
-// processors: it reads what they have written.
+// The package must not depend on the processor. It only reads the records that processors write.
 package activity

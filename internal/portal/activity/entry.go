@@ -11,48 +11,49 @@ import (
 )
 
 const (
-	// maxPlaces bounds how many records of one transaction are remembered, maxSteps
-	// how many of its steps.
+	// maxPlaces limits the record locations kept per transaction.
 	maxPlaces = 200
-	maxSteps  = 64
+	// maxSteps limits the steps kept per transaction.
+	maxSteps = 64
 )
 
-// place is where a record is.
+// place is the location of a record in the log.
 type place struct {
 	tp     kafka.TopicPartition
 	offset int64
 }
 
-// step is what a list shows of one.
+// step is the summary of a step that lists display.
 type step struct{ concern, key, command string }
 
-// entry is what is known of a transaction. Payloads and results are not: whoever
-// wants them reads the records again.
+// entry summarizes a transaction. It omits payloads and results; a trace rereads the records to get
+// them.
 type entry struct {
 	id        txn.ID
 	submitted time.Time
-	// steps are the first maxSteps of stepCount; none before a visit was seen.
+	// steps holds the first maxSteps of the stepCount steps. It is empty until a visit has been
+	// read.
 	steps     []step
 	stepCount int
 	saga      bool
-	// request and caller are who asked for it.
+	// request and caller identify the request that submitted the transaction, and its sender.
 	request, caller string
-	// answered: there is a response, with this error or none.
+	// answered is set once a response has been read. err is then that response's error, if any.
 	answered bool
 	err      *rkcyv1.Error
 	ended    time.Time
 	attempt  uint32
-	// waits has its state by the state records that are live.
+	// waits maps the transaction's live state records to the state that each implies.
 	waits  map[liveKey]string
-	went   bool // on, after a wait that ended when answers were known
+	went   bool // a wait ended after memory.before, so a response would have been seen
 	places []place
-	lost   bool // there were more places
-	// frozen is the state at the time of a copy.
+	lost   bool // some locations were dropped because of maxPlaces
+	// frozen is the transaction's state when the entry was copied for a trace.
 	frozen string
 }
 
-// state puts together what is known. The order in which records of several
-// partitions were seen has no influence.
+// state derives the transaction's state. The result does not depend on the order in which
+// partitions were read.
 func (e *entry) state() string {
 	stuck := e.err.GetDetails()[errdetail.Saga] == errdetail.SagaStuck
 	switch {
@@ -73,7 +74,7 @@ func (e *entry) state() string {
 	return found
 }
 
-// over says whether it goes no further.
+// over reports whether the transaction has committed or aborted.
 func (e *entry) over() bool {
 	s := e.state()
 	return s == admin.StateCommitted || s == admin.StateRefused

@@ -16,21 +16,23 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Journal follows a platform's log while somebody asks. Run is called once; the
-// other methods are safe for concurrent use.
+// Journal follows a platform's log on demand. It is unrelated to a worker's journal. Only one
+// goroutine may call Run; the other methods are safe for concurrent use.
 type Journal struct {
 	cfg  Config
 	wake chan struct{}
 
 	mu   sync.Mutex
 	used time.Time
-	// memory is nil while nobody asks; begun is closed once it is there, caught
-	// once it has what was in the log when it began.
-	memory        *memory
-	begun, caught chan struct{}
+	// memory is nil while the journal is idle.
+	memory *memory
+	// begun is closed once memory is set.
+	begun chan struct{}
+	// caught is closed once memory has caught up with the log.
+	caught chan struct{}
 }
 
-// NewJournal returns a journal that knows nothing yet.
+// NewJournal returns an empty journal. Call Run to start it.
 func NewJournal(cfg Config) (*Journal, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -39,8 +41,8 @@ func NewJournal(cfg Config) (*Journal, error) {
 	return &Journal{cfg: cfg, wake: make(chan struct{}, 1), begun: make(chan struct{}), caught: make(chan struct{})}, nil
 }
 
-// Run reads while somebody asks, until ctx ends or the log cannot be read. It may
-// be called again after an error, and begins anew.
+// Run follows the log whenever there have been recent requests, until ctx is done or reading fails.
+// After an error it may be called again, and starts from scratch.
 func (j *Journal) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		if !j.wanted() {
@@ -58,18 +60,17 @@ func (j *Journal) Run(ctx context.Context) error {
 	return nil
 }
 
-// wanted says whether somebody has asked lately.
+// wanted reports whether there has been a request within Config.Idle.
 func (j *Journal) wanted() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return time.Since(j.used) < j.cfg.Idle
 }
 
-// patience is how long an answer waits for a journal that has begun to read.
+// patience is the longest that a request waits for the journal to catch up.
 const patience = 2 * time.Second
 
-// ask makes the journal read, and waits, but not for long, until it knows what is
-// in the log.
+// ask wakes the journal and waits up to patience for it to catch up with the log.
 func (j *Journal) ask(ctx context.Context) {
 	j.mu.Lock()
 	j.used = time.Now()
@@ -98,8 +99,8 @@ func (j *Journal) ask(ctx context.Context) {
 	}
 }
 
-// read gives fn the memory, nil if there is none yet; loading says that there is
-// more to come.
+// read calls fn with the lock held. m is nil if reading has not started, and loading is true until
+// the journal has caught up.
 func (j *Journal) read(ctx context.Context, fn func(m *memory, loading bool)) {
 	j.ask(ctx)
 	j.mu.Lock()
@@ -113,7 +114,7 @@ func (j *Journal) read(ctx context.Context, fn func(m *memory, loading bool)) {
 	fn(j.memory, loading)
 }
 
-// follow reads until nobody asks any more, or other topics are published.
+// follow reads the log until the journal becomes idle or the platform configuration changes.
 func (j *Journal) follow(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -178,18 +179,18 @@ func (j *Journal) take(batch []kafka.Record) error {
 	return nil
 }
 
-// span is a part of the log.
+// span is a range of offsets in each of several partitions.
 type span struct {
 	from, until map[kafka.TopicPartition]int64
-	// cut has the partitions of answers whose beginning is left out.
+	// cut marks the response partitions whose range was shortened to MaxRecords.
 	cut map[kafka.TopicPartition]bool
-	// config is the version of the platform whose topics these are.
+	// config is the platform configuration that the partitions belong to.
 	config *rkcyv1.PlatformConfig
 }
 
-// span returns where to begin, and up to where a journal reads before it says that
-// it knows the log. State topics are read whole: they are short, and tell of
-// transactions that have waited for longer than the history.
+// span returns the range that the journal must read to catch up. State topics are read in full:
+// they are short, and they include transactions that have been waiting for longer than
+// Config.History.
 func (j *Journal) span(ctx context.Context) (*span, error) {
 	s, low, err := j.since(ctx, time.Now().Add(-j.cfg.History))
 	if err != nil {
@@ -208,7 +209,8 @@ func (j *Journal) span(ctx context.Context) (*span, error) {
 	return s, nil
 }
 
-// since returns what was written since a time, and where the partitions begin.
+// since returns the range of records written since at, and the first available offset of each
+// partition.
 func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.TopicPartition]int64, error) {
 	admin, err := kafka.NewAdmin(j.cfg.Log)
 	if err != nil {
@@ -235,15 +237,17 @@ func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.Top
 	return s, low, nil
 }
 
-// lookupAhead is how much of a partition is read for a transaction that is not
-// remembered any more.
+// lookupAhead is the number of offsets per partition that lookup scans for a transaction that is
+// not in the history.
 const lookupAhead = 5_000
 
-// around is how much before a transaction and after its end its records are looked for.
+// around is the margin before a transaction's start and after its end within which lookup scans for
+// its records.
 const around = 5 * time.Second
 
-// lookup looks for a transaction: where the history says that it was, else where its id says that it
-// began.
+// lookup scans the log for a transaction that is not in memory, and returns nil if it finds no
+// record. It uses the partitions and end time in past if the history has the transaction, and
+// otherwise only the timestamp in its ID.
 func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, past *history.Ended) (*entry, error) {
 	began := id.Time().Add(-time.Minute)
 	if past.State != "" {
@@ -271,7 +275,7 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, p
 			for _, r := range batch {
 				m.take(r)
 			}
-			for other := range m.entries { // the others are not asked for
+			for other := range m.entries { // keep only the requested transaction
 				if other != id {
 					delete(m.entries, other)
 				}
@@ -289,7 +293,8 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, p
 	return m.entries[id], nil
 }
 
-// narrow leaves the part of a span that an ended transaction was in.
+// narrow restricts s to the partitions that a finished transaction used, up to shortly after its
+// end.
 func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) error {
 	names := j.cfg.Router.Names()
 	touched := map[kafka.TopicPartition]int64{}
@@ -322,7 +327,7 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 	return nil
 }
 
-// partitions returns those of the topics that tell of transactions.
+// partitions returns the partitions of all topics that hold records about transactions.
 func partitions(p *rkcyv1.PlatformConfig) (all []kafka.TopicPartition) {
 	names := topology.NewNames(p)
 	add := func(topic string, n int32) {

@@ -11,11 +11,11 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// filter is a checked request for a list.
+// filter is a validated ListActivityRequest.
 type filter struct {
 	states        []string
 	concern, key  string
-	id            string // in lower case, as ids are written
+	id            string // key in lower case, for matching as an ID prefix
 	before, after time.Time
 	error         string
 	notAfter      *txn.ID
@@ -50,7 +50,7 @@ func newFilter(in *adminv1.ListActivityRequest, now time.Time) (*filter, error) 
 	return f, nil
 }
 
-// matches leaves the state out.
+// matches reports whether e satisfies every condition except states.
 func (f *filter) matches(e *entry) bool {
 	if f.notAfter != nil && bytes.Compare(e.id[:], f.notAfter[:]) > 0 {
 		return false
@@ -77,7 +77,7 @@ func errorText(e *entry) string {
 	return strings.TrimPrefix(e.err.GetCode().String(), "CODE_") + ": " + e.err.GetMessage()
 }
 
-// list answers a request.
+// list returns the page of transactions that f selects, with counts by state.
 func (m *memory) list(f *filter) *adminv1.ListActivityResponse {
 	out := &adminv1.ListActivityResponse{Counts: map[string]int64{}, SinceMs: m.before.UnixMilli()}
 	if m.forgotten.After(m.before) {
@@ -124,7 +124,7 @@ func activityOf(e *entry, state string) *adminv1.Activity {
 	return a
 }
 
-// throughput answers what was done until now.
+// throughput returns the counts of the buckets up to now.
 func (m *memory) throughput(now time.Time) *adminv1.Throughput {
 	from := max(number(now)-buckets+1, 0)
 	out := &adminv1.Throughput{

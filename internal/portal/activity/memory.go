@@ -16,37 +16,40 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// liveKey is the key of a state record in its partition.
+// liveKey identifies a state record by partition and key.
 type liveKey struct {
 	tp  kafka.TopicPartition
 	key string
 }
 
-// memory is what a journal knows. It has no lock.
+// memory is the journal's index of transactions. It is not safe for concurrent use.
 type memory struct {
 	max     int
 	entries map[txn.ID]*entry
-	// sorted are the entries, newest first; nil when it has to be made again.
+	// sorted caches the entries, newest first. It is nil when it must be rebuilt.
 	sorted []*entry
 	live   map[liveKey]*entry
-	// once and newest tell which records count, the latter in state partitions.
-	once   order.Once
+	// once filters out duplicate records, except in state partitions.
+	once order.Once
+	// newest filters out superseded records in each state partition.
 	newest map[kafka.TopicPartition]*order.State
 	rates  *rates
-	// before is how far back answers are known: what is older, has none and waits
-	// for nothing may have ended without our knowing. forgotten is when the newest
-	// was submitted that had to make room.
-	before, forgotten time.Time
-	// gone are those that had ended when they were forgotten, some of them: records
-	// that come later must not make them run again.
+	// before is the time since which all responses have been read. An older transaction with no
+	// response and no live state record may have finished unobserved.
+	before time.Time
+	// forgotten is the submit time of the newest evicted transaction.
+	forgotten time.Time
+	// gone holds the IDs of recently evicted finished transactions, so that a late record does not
+	// make one appear to be running again.
 	gone      map[txn.ID]bool
 	goneOrder []txn.ID
-	// taken is the next offset of each partition, cut has the partitions of answers
-	// whose beginning was left out, until their first record was read.
+	// taken is the next offset of each partition.
 	taken map[kafka.TopicPartition]int64
+	// cut marks the response partitions that were limited to MaxRecords, until their first record
+	// is read.
 	cut   map[kafka.TopicPartition]bool
 	words map[string]string
-	// watchers are told of every change.
+	// watchers are notified of every change.
 	watchers map[*watcher]bool
 }
 
@@ -57,19 +60,19 @@ func newMemory(limit int, since time.Time, cut map[kafka.TopicPartition]bool) *m
 	}
 }
 
-// word returns one and the same string for equal ones.
+// word interns s.
 func (m *memory) word(s string) string {
 	if known, ok := m.words[s]; ok {
 		return known
 	}
-	if len(m.words) > 10_000 { // names of topics, Concerns and commands are few
+	if len(m.words) > 10_000 { // topics, Concerns and commands have far fewer names than this
 		return s
 	}
 	m.words[s] = s
 	return s
 }
 
-// take notes what a record tells. One that was taken before has no effect.
+// take applies a record to the index. Duplicates are ignored.
 func (m *memory) take(r kafka.Record) {
 	r.Topic = m.word(r.Topic)
 	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
@@ -94,7 +97,7 @@ func (m *memory) take(r kafka.Record) {
 		}
 	case topology.KindResponse:
 		response := &rkcyv1.Response{}
-		if proto.Unmarshal(r.Value, response) == nil && response.GetPartition() == nil { // else it is of no transaction
+		if proto.Unmarshal(r.Value, response) == nil && response.GetPartition() == nil { // responses about a partition have no transaction
 			m.response(r, response, tp)
 		}
 	case topology.KindError:
@@ -227,8 +230,8 @@ func (m *memory) response(r kafka.Record, response *rkcyv1.Response, tp kafka.To
 	e.attempt = max(e.attempt, response.GetAttempts())
 }
 
-// note returns the entry of a transaction that a record is about, made where there
-// was none.
+// note adds r's location to the entry of the transaction with ID raw, creating the entry if
+// necessary. It returns nil if the ID is invalid or in gone.
 func (m *memory) note(raw []byte, r kafka.Record) *entry {
 	id, err := protocol.IDFromBytes(raw)
 	if err != nil {
@@ -248,20 +251,21 @@ func (m *memory) note(raw []byte, r kafka.Record) *entry {
 	return e
 }
 
-// noteKnown is for records that go to every partition.
+// noteKnown adds r's location only to an existing entry. It is for records that are broadcast to
+// every partition.
 func (m *memory) noteKnown(raw []byte, r kafka.Record) {
 	if id, err := protocol.IDFromBytes(raw); err == nil && m.entries[id] != nil {
 		m.entries[id].at(r)
 	}
 }
 
-// lost says whether a transaction has most likely ended, with an answer that was left
-// out when the journal began.
+// lost reports whether a transaction has probably finished with a response that is older than the
+// range read.
 func (m *memory) lost(e *entry) bool {
 	return !e.answered && e.submitted.Before(m.before) && len(e.waits) == 0 && !e.went
 }
 
-// stateOf is the state of an entry, admin.StateUnknown if it is lost.
+// stateOf returns an entry's state, or admin.StateUnknown if it is lost.
 func (m *memory) stateOf(e *entry) string {
 	if m.lost(e) {
 		return admin.StateUnknown
@@ -269,8 +273,8 @@ func (m *memory) stateOf(e *entry) string {
 	return e.state()
 }
 
-// forget makes room once there is a tenth too much: the oldest that have ended go
-// first, and, if that is not enough, the oldest of all.
+// forget evicts entries down to the limit once it is exceeded by 10%. It evicts the oldest finished
+// entries first, and then the oldest of any state.
 func (m *memory) forget() {
 	if len(m.entries) <= m.max+m.max/10 {
 		return
@@ -297,7 +301,7 @@ func (m *memory) forget() {
 	m.sorted = nil
 }
 
-// leave notes that a transaction has ended and is forgotten.
+// leave adds an evicted finished transaction to gone.
 func (m *memory) leave(id txn.ID) {
 	if len(m.goneOrder) >= 10*m.max {
 		delete(m.gone, m.goneOrder[0])
@@ -307,7 +311,7 @@ func (m *memory) leave(id txn.ID) {
 	m.goneOrder = append(m.goneOrder, id)
 }
 
-// all returns the entries, newest first. They must not be changed.
+// all returns the entries, newest first. The caller must not modify the slice.
 func (m *memory) all() []*entry {
 	if m.sorted == nil {
 		m.sorted = make([]*entry, 0, len(m.entries))

@@ -5,12 +5,13 @@ import (
 )
 
 const (
-	// bucket is the length of one, and buckets how many there are.
+	// bucket is the duration of one bucket, and buckets is the number of buckets in a ring.
 	bucket  = 5 * time.Second
 	buckets = 60
 )
 
-// ring counts by bucket; the counts of an older round are void.
+// ring counts events per bucket. round holds the bucket number in each slot, which identifies stale
+// counts.
 type ring struct {
 	counts [buckets]uint32
 	round  [buckets]int64
@@ -27,7 +28,7 @@ func (r *ring) add(at int64) {
 	r.counts[i]++
 }
 
-// series returns the counts from a bucket on.
+// series returns the counts of consecutive buckets, starting at bucket number from.
 func (r *ring) series(from int64) []uint32 {
 	out := make([]uint32, buckets)
 	for n := range out {
@@ -45,7 +46,7 @@ type rateKey struct {
 
 type partitionRates struct{ processed, changes ring }
 
-// rates count what was done in the last minutes.
+// rates holds the throughput counters for the last five minutes.
 type rates struct {
 	committed, refused ring
 	partitions         map[rateKey]*partitionRates
@@ -53,7 +54,7 @@ type rates struct {
 
 func newRates() *rates { return &rates{partitions: map[rateKey]*partitionRates{}} }
 
-// number is that of the bucket of a time.
+// number returns the number of the bucket that contains at.
 func number(at time.Time) int64 { return max(at.UnixMilli()/bucket.Milliseconds(), 0) }
 
 func (r *rates) of(concern string, partition int32) *partitionRates {

@@ -17,27 +17,27 @@ import (
 type ServiceConfig struct {
 	Journal *Journal
 	Types   admin.Types
-	// History has what the journal does not remember any more; nil: nobody has.
+	// History is searched for transactions that are no longer in the journal. May be nil.
 	History *history.Table
-	// About answers GetPortal, but for the time.
+	// About returns the response to GetPortal. The service fills in the current time.
 	About func(context.Context) *adminv1.Portal
 }
 
-// Service implements adminv1.ActivityServiceServer. Until Start it refuses every
-// request with errcode.Unavailable. Safe for concurrent use.
+// Service implements adminv1.ActivityServiceServer. It rejects every request with
+// errcode.Unavailable until Start is called. It is safe for concurrent use.
 type Service struct {
 	adminv1.UnimplementedActivityServiceServer
 	started atomic.Pointer[ServiceConfig]
 }
 
-// Start makes the service answer.
+// Start configures the service and makes it accept requests.
 func (s *Service) Start(cfg ServiceConfig) { s.started.Store(&cfg) }
 
 func (s *Service) config() (*ServiceConfig, error) {
 	if cfg := s.started.Load(); cfg != nil {
 		return cfg, nil
 	}
-	return nil, txn.Errorf(errcode.Unavailable, "it is starting; try again")
+	return nil, txn.Errorf(errcode.Unavailable, "the portal is starting; try again")
 }
 
 // GetPortal implements adminv1.ActivityServiceServer.
@@ -100,7 +100,7 @@ func (s *Service) TraceTransaction(ctx context.Context, in *adminv1.TraceTransac
 	return cfg.trace(ctx, id)
 }
 
-// traceID returns the id in a W3C traceparent, "" if it is none.
+// traceID returns the trace ID in a W3C traceparent header, or "" if the header is invalid.
 func traceID(parent string) string {
 	parts := strings.Split(parent, "-")
 	if len(parts) < 4 || len(parts[1]) != 32 || strings.Trim(parts[1], "0123456789abcdef") != "" || strings.Trim(parts[1], "0") == "" {

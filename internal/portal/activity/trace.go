@@ -22,9 +22,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// trace shows what a transaction has left in the log, from the places that the
-// journal remembers; if it does not, from where its id says that it began. While the
-// journal does not know the log yet, it does not say that a state is unknown.
+// trace reconstructs a transaction from its log records. It uses the locations in the journal if it
+// has them, and otherwise scans the log. While the journal is still catching up, trace returns
+// errcode.Unavailable instead of reporting an unknown state.
 func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.TransactionTrace, error) {
 	var found *entry
 	var loading bool
@@ -52,7 +52,7 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		}
 		if found != nil {
 			if found.frozen = found.state(); !found.answered {
-				found.frozen = admin.StateUnknown // its answer is not kept any more
+				found.frozen = admin.StateUnknown // the response may have expired
 			}
 		}
 	}
@@ -63,7 +63,7 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 		found.recall(past)
 	}
 	if loading && (found == nil || found.frozen == admin.StateUnknown) {
-		return nil, txn.Errorf(errcode.Unavailable, "the log is being read, and what was read so far does not tell what became of it; try again")
+		return nil, txn.Errorf(errcode.Unavailable, "the log is still being read and the transaction's outcome has not been found yet; try again")
 	}
 	if found == nil {
 		return &adminv1.TransactionTrace{TxnId: id.String(), State: admin.StateUnknown, SubmittedMs: id.Time().UnixMilli()}, nil
@@ -78,8 +78,8 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 	return t.result(), nil
 }
 
-// past returns what the history has of a transaction, else nothing. A database that is away is no
-// reason not to show what the log has.
+// past returns the transaction's entry in the history, or the argument nothing if there is none.
+// Database errors are only logged, so that the trace can still show the log records.
 func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.Ended) (*history.Ended, error) {
 	if cfg.History == nil {
 		return nothing, nil
@@ -88,7 +88,7 @@ func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.
 	defer cancel()
 	e, ok, err := cfg.History.Find(ctx, id)
 	if err != nil {
-		cfg.Journal.cfg.Logger.Warn("the history of transactions cannot be asked", "error", err)
+		cfg.Journal.cfg.Logger.Warn("cannot query the transaction history", "error", err)
 	}
 	if err != nil || !ok {
 		return nothing, nil
@@ -96,7 +96,7 @@ func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.
 	return &e, nil
 }
 
-// recall takes what the history has.
+// recall fills in e from the history.
 func (e *entry) recall(past *history.Ended) {
 	e.answered, e.err, e.ended, e.frozen = true, past.Answer.GetError(), past.Ended, past.State
 	e.submitted, e.attempt, e.saga = e.id.Time(), past.Answer.GetAttempts(), txnplan.IsSaga(past.Txn)
@@ -104,16 +104,16 @@ func (e *entry) recall(past *history.Ended) {
 
 type instance struct{ concern, key string }
 
-// change is what a transaction did to an instance.
+// change is a transaction's effect on one instance.
 type change struct {
 	at            place
 	before, after *rkcyv1.Instance
 	unknown       bool
-	// number is that of its record.
+	// number is the sequence number of the change record.
 	number uint64
 }
 
-// tracer puts together one trace.
+// tracer builds one trace.
 type tracer struct {
 	cfg      *ServiceConfig
 	reader   *kafka.Reader
@@ -122,11 +122,11 @@ type tracer struct {
 	txn      *rkcyv1.Transaction
 	response *rkcyv1.Response
 	changes  map[instance]*change
-	calls    string // another service, as far as the last record tells
+	calls    string // description of the most recent external call
 }
 
-// readPlaces reads the records of the transaction again. One that was deleted
-// meanwhile is left out, and so are those of others that share an offset with it.
+// readPlaces rereads the transaction's records. It skips records that have since been deleted, and
+// records of other transactions that share an offset with them.
 func (t *tracer) readPlaces(ctx context.Context) error {
 	id, decoder := t.entry.id.String(), admin.NewDecoder(t.cfg.Types)
 	by := map[kafka.TopicPartition][]int64{}
@@ -137,7 +137,7 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 		slices.Sort(offsets)
 		offsets = slices.Compact(offsets)
 		for len(offsets) > 0 {
-			// Those that lie near each other are read at once.
+			// Read nearby offsets in one request.
 			n := 1
 			for n < len(offsets) && offsets[n]-offsets[n-1] < 500 {
 				n++
@@ -154,8 +154,8 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 			}
 		}
 	}
-	// Causes come before their effects: what has the same time is put in the order
-	// in which a transaction goes through the topics.
+	// Order causes before effects: sort records of the same millisecond by the order in which a
+	// transaction passes through the topics.
 	slices.SortStableFunc(t.records, func(a, b kafka.Record) int {
 		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)), cmp.Compare(rank(a.Topic), rank(b.Topic)),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
@@ -166,10 +166,10 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 	return nil
 }
 
-// take notes what a record tells of the transaction as a whole.
+// take extracts the transaction, its changes and its response from a record.
 func (t *tracer) take(r kafka.Record) {
 	_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
-	switch kind { //nolint:exhaustive // others tell nothing of it
+	switch kind { //nolint:exhaustive // other topics are irrelevant
 	case topology.KindProcess:
 		m := &rkcyv1.ProcessRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
@@ -214,16 +214,15 @@ func rank(topic string) int {
 	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindError, topology.KindResponse}, kind)
 }
 
-// lookBack is how many offsets of the change feed are read to find what an
-// instance was before.
+// lookBack is the number of storage-topic offsets searched for an instance's previous value.
 const lookBack = 5000
 
-// findBefore looks for the change before that of the transaction, in the same
-// partition of the feed: in a short part first, then in a long one.
+// findBefore finds the previous value of each changed instance by searching backward in its storage
+// partition, first over a short range and then over a long one.
 func (t *tracer) findBefore(ctx context.Context) error {
 	for key, c := range t.changes {
 		if c.after.GetVersion() == 1 {
-			continue // it was made
+			continue // the transaction created the instance
 		}
 		end := c.at.offset
 		var newest order.Newest
@@ -315,7 +314,7 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 	return out
 }
 
-// compare sets what an instance was before and after.
+// compare sets the instance's values before and after the change, and their differences, in s.
 func (t *tracer) compare(s *adminv1.TracedStep, c *change) {
 	types := t.cfg.Types
 	s.Changed, s.BeforeVersion, s.AfterVersion, s.BeforeUnknown = true, c.before.GetVersion(), c.after.GetVersion(), c.unknown

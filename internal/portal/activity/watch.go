@@ -14,19 +14,21 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// watcher is somebody who follows transactions.
+// watcher is the state of one WatchActivity stream.
 type watcher struct {
 	filter *filter
-	// since is when it began: what ended before is not told.
+	// since is the start of the watch. Transactions that ended earlier are not reported.
 	since time.Time
-	// changed are the transactions that records have told of since the last look. They stay
-	// whole where the memory forgets them meanwhile; missed is how many more there were.
+	// changed holds the transactions with new records since the last poll. Their entries stay valid
+	// even if memory evicts them.
 	changed map[txn.ID]*entry
-	missed  int
-	// told has the last state that was told; what was told long ago is in older.
+	// missed counts the transactions dropped from changed because it overflowed.
+	missed int
+	// told holds the last state reported for each transaction. When it is full, it replaces older,
+	// which bounds the size of both.
 	told, older map[txn.ID]string
-	// awaited are those whose end was read before their beginning, which is in another
-	// partition.
+	// awaited holds the transactions whose steps are not known yet, because their first visit is in
+	// a partition that has not been read that far. They are held back for one poll.
 	awaited map[txn.ID]bool
 }
 
@@ -45,10 +47,10 @@ func newWatcher(in *adminv1.WatchActivityRequest, now time.Time) (*watcher, erro
 	return w, nil
 }
 
-// mark notes that a record has told of a transaction.
+// mark notifies all watchers that e has a new record.
 func (m *memory) mark(e *entry) {
 	for w := range m.watchers {
-		if len(w.changed) >= 10*m.max { // it asks seldom
+		if len(w.changed) >= 10*m.max { // the watcher is not keeping up
 			w.missed += len(w.changed)
 			clear(w.changed)
 		}
@@ -56,11 +58,11 @@ func (m *memory) mark(e *entry) {
 	}
 }
 
-// next returns the transactions whose state has changed since the last time, in order of their
-// end, or beginning where they go on.
+// next returns the transactions whose state has changed since the previous call, ordered by end
+// time or, if they are still running, by submit time.
 func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 	list := slices.Collect(maps.Values(w.changed))
-	begun := !m.watchers[w] // the journal began to read since the last time
+	begun := !m.watchers[w] // first poll of this memory
 	if begun {
 		m.watchers[w] = true
 		list = slices.Clone(m.all())
@@ -99,7 +101,7 @@ func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 	return out
 }
 
-// last returns the state that was told last.
+// last returns the last state reported for a transaction.
 func (w *watcher) last(id txn.ID) string {
 	if s := w.told[id]; s != "" {
 		return s
@@ -107,11 +109,11 @@ func (w *watcher) last(id txn.ID) string {
 	return w.older[id]
 }
 
-// watchPause is the time between two looks at the memory.
+// watchPause is the interval at which a watch polls the memory.
 const watchPause = 500 * time.Millisecond
 
-// WatchActivity implements adminv1.ActivityServiceServer. It sends its header once it knows
-// the log.
+// WatchActivity implements adminv1.ActivityServiceServer. It sends the response header once the
+// journal has caught up with the log.
 func (s *Service) WatchActivity(in *adminv1.WatchActivityRequest, out grpc.ServerStreamingServer[adminv1.Activity]) error {
 	cfg, err := s.config()
 	if err != nil {
@@ -155,7 +157,7 @@ func (s *Service) WatchActivity(in *adminv1.WatchActivityRequest, out grpc.Serve
 	}
 }
 
-// forget ends a watch.
+// forget unregisters a watcher.
 func (j *Journal) forget(w *watcher) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package provider has the OpenTelemetry SDK: it serves metrics to Prometheus and
-// sends traces by OTLP. Nothing in it is global.
+// Package provider sets up the OpenTelemetry SDK. It serves metrics to Prometheus and exports
+// traces over OTLP, without using global state.
 package provider
 
 import (
@@ -36,23 +36,22 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Config says where telemetry goes. What is empty is off.
+// Config configures telemetry. An empty address disables the corresponding signal.
 type Config struct {
 	// Service and Instance name this process in traces.
 	Service, Instance string
-	// MetricsListen is where Prometheus asks, as host:port; port 0 picks a free
-	// one.
+	// MetricsListen is the host:port that Prometheus scrapes. Port 0 picks a free port.
 	MetricsListen string
-	// OTLPEndpoint is where traces are sent by gRPC: host:port for plain text, or
-	// a URL http://host:port or https://host:port.
+	// OTLPEndpoint is the gRPC endpoint that receives traces: host:port or http://host:port for
+	// plaintext, or https://host:port for TLS.
 	OTLPEndpoint string
-	// TraceRatio is the share of requests that are traced which do not come with
-	// a decision, 0 to 1.
+	// TraceRatio is the fraction of requests to trace, from 0 to 1. It applies only to requests
+	// that arrive without a sampling decision.
 	TraceRatio float64
 	Logger     *slog.Logger
 }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	if c.MetricsListen != "" {
@@ -78,7 +77,7 @@ func (c Config) endpoint() (string, error) {
 	}
 	u, err := url.Parse(text)
 	if err == nil && (u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.Port() == "") {
-		err = errors.New("scheme, host and port are needed")
+		err = errors.New("scheme, host and port are required")
 	}
 	if err != nil {
 		return "", fmt.Errorf("OTLP endpoint %q is neither host:port nor a URL http(s)://host:port: %w", c.OTLPEndpoint, err)
@@ -86,7 +85,7 @@ func (c Config) endpoint() (string, error) {
 	return text, nil
 }
 
-// Provider has the providers of a process. Those of what is off are nil.
+// Provider holds a process's tracer and meter providers. Each is nil if its signal is disabled.
 type Provider struct {
 	Tracer trace.TracerProvider
 	Meter  metric.MeterProvider
@@ -96,7 +95,7 @@ type Provider struct {
 	close []func(context.Context) error
 }
 
-// Start listens, and begins to send. Close must be called.
+// Start starts the metrics server and the trace exporter. The caller must call Close.
 func Start(ctx context.Context, cfg Config) (*Provider, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "telemetry: %w", err)
@@ -138,14 +137,14 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(exporter), sdkmetric.WithResource(about), sdkmetric.WithView(requestDuration()))
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{
-		EnableOpenMetrics:   true, // exemplars need it
+		EnableOpenMetrics:   true, // required for exemplars
 		MaxRequestsInFlight: 4, Timeout: 10 * time.Second,
 		ErrorLog: slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelWarn),
 	}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "ok\n") })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
 		if !p.ready.Load() {
-			http.Error(w, "it does not serve yet, or not any more", http.StatusServiceUnavailable)
+			http.Error(w, "not ready: starting or shutting down", http.StatusServiceUnavailable)
 			return
 		}
 		_, _ = io.WriteString(w, "ok\n")
@@ -154,7 +153,7 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 	var serving sync.WaitGroup
 	serving.Go(func() {
 		if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			cfg.Logger.Error("metrics are not served any more", "error", err)
+			cfg.Logger.Error("the metrics server has stopped", "error", err)
 		}
 	})
 	p.Meter, p.addr = provider, listener.Addr().String()
@@ -166,7 +165,8 @@ func (p *Provider) serveMetrics(ctx context.Context, cfg Config, about *resource
 	return nil
 }
 
-// requestDuration makes the metric of otelgrpc one of the catalogue.
+// requestDuration gives otelgrpc's duration metric the description, buckets and attributes of our
+// metric catalog.
 func requestDuration() sdkmetric.View {
 	i := slices.IndexFunc(telemetry.Catalogue(), func(m telemetry.Metric) bool { return m.Name == "rpc.server.call.duration" })
 	return sdkmetric.NewView(sdkmetric.Instrument{Name: "rpc.server.call.duration"}, sdkmetric.Stream{
@@ -176,8 +176,8 @@ func requestDuration() sdkmetric.View {
 	})
 }
 
-// forThisMachine answers only to names of this machine where the address is of loopback,
-// as edge and portal do; see weborigin.Local.
+// forThisMachine protects a loopback listener from DNS rebinding, as the edge and the portal do, by
+// rejecting other host names. See weborigin.Local.
 func forThisMachine(addr net.Addr, listen string, next http.Handler) http.Handler {
 	at, ok := addr.(*net.TCPAddr)
 	local := ok && at.IP.IsLoopback()
@@ -210,14 +210,14 @@ func (p *Provider) sendTraces(ctx context.Context, cfg Config, about *resource.R
 	return nil
 }
 
-// SetReady says what /readyz answers, beside /metrics: whether the process serves.
-// /healthz answers as long as the process does.
+// SetReady sets the readiness that /readyz reports on the metrics address. /healthz succeeds as
+// long as the process responds.
 func (p *Provider) SetReady(ready bool) { p.ready.Store(ready) }
 
-// Addr returns where metrics are served, "" if they are not.
+// Addr returns the address of the metrics server, or "" if it is disabled.
 func (p *Provider) Addr() string { return p.addr }
 
-// Close sends what is left, for a few seconds, and stops listening.
+// Close stops the metrics server and flushes pending traces, waiting up to 3 s.
 func (p *Provider) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
 	defer cancel()
@@ -230,8 +230,8 @@ func (p *Provider) Close(ctx context.Context) error {
 	return errors.Join(faults...)
 }
 
-// quietExporter tells the process's own log of spans that could not be sent, once
-// until it works again. A collector that is away is no reason for more.
+// quietExporter logs only the first of a series of export failures, and the recovery, so that an
+// unavailable collector does not flood the log.
 type quietExporter struct {
 	sdktrace.SpanExporter
 	logger *slog.Logger
@@ -246,11 +246,11 @@ func (e *quietExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOn
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if err != nil && !e.away {
-		e.logger.Warn("traces cannot be sent and are dropped; trying again", "error", err)
+		e.logger.Warn("cannot export traces; dropping them until the collector is reachable", "error", err)
 	}
 	if err == nil && e.away {
-		e.logger.Info("traces are sent again")
+		e.logger.Info("trace export has recovered")
 	}
 	e.away = err != nil
-	return nil //nolint:nilerr // told above; else the SDK would tell a logger that is global
+	return nil //nolint:nilerr // logged above; the SDK would report it to a global logger
 }
