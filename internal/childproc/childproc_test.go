@@ -31,7 +31,7 @@ func TestChildren(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// It works until its standard input ends.
+	// The child runs until its standard input is closed.
 	cmd, stdin, err := childproc.Command(self, variable, task{Say: "hello"})
 	if err != nil {
 		t.Fatal(err)
@@ -50,9 +50,9 @@ func TestChildren(t *testing.T) {
 		t.Error(err)
 	}
 	if err := cmd.Wait(); err == nil {
-		t.Error("it ended as if it were done")
+		t.Error("the child exited successfully after its input was closed")
 	}
-	// It says why it fails, and its exit code does.
+	// A failing child prints its error and exits with a nonzero code.
 	cmd, stdin, err = childproc.Command(self, variable, task{Fail: "no luck"})
 	if err != nil {
 		t.Fatal(err)

@@ -8,8 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// FuzzChain reads any record of the config topic: it is the next version, or it is
-// passed over.
+// FuzzChain checks that any record is either accepted as the next version or skipped.
 func FuzzChain(f *testing.F) {
 	raw, err := os.ReadFile("../../internal/processor/testdata/wire/config.pb")
 	if err != nil {
@@ -25,7 +24,7 @@ func FuzzChain(f *testing.F) {
 			t.Errorf("%v, and the latest is %d", v, c.latest)
 		}
 		if v != nil && c.next(kafka.Record{Value: value}) != nil {
-			t.Error("the same version counts twice")
+			t.Error("the same version was accepted twice")
 		}
 	})
 }

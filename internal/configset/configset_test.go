@@ -46,7 +46,7 @@ message Limits {
   bool strict = 12;
 }`
 
-// limits is the definition of a config Concern with a field of every form.
+// limits returns the definition of a config Concern with a field of every kind.
 func limits(t testing.TB) configset.Definition {
 	t.Helper()
 	compiler := protocompile.Compiler{Resolver: protocompile.WithStandardImports(&protocompile.SourceResolver{
@@ -81,7 +81,7 @@ func parse(t *testing.T, d configset.Definition, text string) []proto.Message {
 	return instances
 }
 
-// world is a published platform.
+// world publishes a platform and returns its log and topic names.
 func world(t *testing.T) (kafka.Config, topology.Names) {
 	t.Helper()
 	log := kafkatest.Config(t)
@@ -132,14 +132,14 @@ add new: {"id":"new"}`
 	if r.Current.GetVersion() != 1 || r.Current.GetAuthor() != "anna" {
 		t.Errorf("current: %v", r.Current)
 	}
-	// Nothing was changed by looking; and the same again is no version.
+	// PrepareReplace changed nothing, and republishing the same set creates no version.
 	if v := replace(t, log, names, d, "- {id: high, gold: {low: 1}, max_characters: 9}\n- {id: low, max_characters: 3}\n", "ben"); v.GetVersion() != 1 || v.GetAuthor() != "anna" {
 		t.Errorf("the same set made version %v", v)
 	}
 	if v, err := r.Apply(t.Context(), "ben"); err != nil || v.GetVersion() != 2 {
 		t.Errorf("%v, %v", v, err)
 	}
-	// Another Concern shares the chain, and has a set of its own.
+	// Another Concern shares the version numbers but has a separate set.
 	other := d
 	other.Name = "prices"
 	if v := replace(t, log, names, other, "- id: a\n", "carl"); v.GetVersion() != 3 {
@@ -150,8 +150,8 @@ add new: {"id":"new"}`
 	}
 }
 
-// Of two people who replace something at the same time one wins, even if others
-// have gone on before the loser looks.
+// Exactly one of several concurrent replacements wins, even if later versions are published before
+// a loser checks.
 func TestReplaceAtTheSameTime(t *testing.T) {
 	log, names := world(t)
 	d := limits(t)
@@ -187,7 +187,7 @@ func TestReplaceAtTheSameTime(t *testing.T) {
 			}
 		}
 	}
-	// A loser that wakes up when two versions lie between.
+	// A replacement that is two versions out of date loses too.
 	late, err := configset.PrepareReplace(t.Context(), log, names, d, parse(t, d, "- id: late\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -237,14 +237,14 @@ func TestFollow(t *testing.T) {
 		}
 	}
 	early, earlyDone := follow()
-	next(early, 0, 0) // an empty topic is an answer, too
+	next(early, 0, 0) // an empty topic also yields a state
 	replace(t, log, names, d, "- id: a\n", "anna")
 	next(early, 1, 1)
 	replace(t, log, names, d, "- id: a\n- id: b\n", "anna")
 	next(early, 2, 2)
 
-	// What cannot be used is passed over: it is no version at all; it lost; an
-	// instance of it is broken; it has another key than it says.
+	// Unusable records are skipped: malformed ones, a duplicate version number, a corrupt instance,
+	// and an instance under the wrong key.
 	marshal := func(v *rkcyv1.ConfigVersion) []byte {
 		raw, err := proto.Marshal(v)
 		if err != nil {

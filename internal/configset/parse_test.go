@@ -47,7 +47,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("got  %s\nwant %s", configset.JSON(got[i]), want[i])
 		}
 	}
-	// What is shown can be read again, as JSON and as YAML.
+	// The output of JSON parses again, both as JSON and as YAML.
 	for _, file := range []string{"x.json", "x.yaml"} {
 		again, err := configset.Parse(d, []byte("["+strings.Join(want, ",\n")+"]"), file)
 		if err != nil || len(again) != 2 || !proto.Equal(again[0], got[0]) || !proto.Equal(again[1], got[1]) {
@@ -59,7 +59,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// laughs returns a short file with 10 to the power of n values.
+// laughs returns a "billion laughs" file, whose aliases expand to 10^n values.
 func laughs(n int) string {
 	levels := []string{"&l0 [" + strings.Repeat("x, ", 9) + "x]"}
 	for i := 1; i < n; i++ {
@@ -68,7 +68,7 @@ func laughs(n int) string {
 	return "- {id: x, since: [" + strings.Join(levels, ", ") + "]}\n"
 }
 
-// Every fault is told, with its line.
+// Every error is reported with its line number.
 func TestParseFaults(t *testing.T) {
 	d := limits(t)
 	for name, c := range map[string]struct {

@@ -15,7 +15,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// What a platform file leaves open is the same as what a package does by itself.
+// The defaults of the platform file match the defaults of each package.
 func TestDefaultsAgree(t *testing.T) {
 	file, processor, server := &platformv1.File{}, processor.Config{}.WithDefaults(), edge.Config{}.WithDefaults()
 	for name, values := range map[string][]any{

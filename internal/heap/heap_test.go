@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/heap"
 )
 
-// TestTune runs itself as processes, since there is no way back from a setting.
+// TestTune runs each case in a child process, because Tune cannot be undone.
 func TestTune(t *testing.T) {
 	const keepVariable = "RKCY_TEST_HEAP_KEEP"
 	if keep := os.Getenv(keepVariable); keep != "" {
@@ -30,10 +30,10 @@ func TestTune(t *testing.T) {
 		set  []string
 		want string
 	}{
-		"no limit":             {[]string{keepVariable + "=0"}, none},
-		"a cache":              {[]string{keepVariable + "=1073741824"}, "limit=1275068416"},
-		"GOGC is set":          {[]string{keepVariable + "=1073741824", "GOGC=80"}, none},
-		"a limit of their own": {[]string{keepVariable + "=1073741824", "GOMEMLIMIT=500MiB"}, "limit=524288000"},
+		"no limit":          {[]string{keepVariable + "=0"}, none},
+		"a cache":           {[]string{keepVariable + "=1073741824"}, "limit=1275068416"},
+		"GOGC is set":       {[]string{keepVariable + "=1073741824", "GOGC=80"}, none},
+		"GOMEMLIMIT is set": {[]string{keepVariable + "=1073741824", "GOMEMLIMIT=500MiB"}, "limit=524288000"},
 	} {
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestTune$", "-test.v") //nolint:gosec // this program
 		for _, v := range os.Environ() {

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Write records responses that the log has.
+// Write records the responses in the given log records.
 func (t *Table) Write(ctx context.Context, again bool, records ...kafka.Record) error {
 	list := make([]recorded, len(records))
 	for i, r := range records {
@@ -22,7 +22,7 @@ func (t *Table) Write(ctx context.Context, again bool, records ...kafka.Record) 
 	return t.write(ctx, list, nil)
 }
 
-// Plan returns how the database answers a query.
+// Plan returns PostgreSQL's plan for a query.
 func (t *Table) Plan(ctx context.Context, q Query) (string, error) {
 	where, args := having(q.terms())
 	var plan, line string
@@ -33,7 +33,7 @@ func (t *Table) Plan(ctx context.Context, q Query) (string, error) {
 	return plan, err
 }
 
-// IDAt returns an id of a time.
+// IDAt returns a transaction ID with the given timestamp.
 func IDAt(at time.Time, number int) txn.ID {
 	id := txn.NewID()
 	for i := range 6 {

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Each transaction is there once, though recorders come and go while it is written.
+// Each transaction is stored exactly once, even as recorders start and stop.
 func TestRecorders(t *testing.T) {
 	t.Parallel()
 	table, pool := open(t)
@@ -73,7 +73,7 @@ func TestRecorders(t *testing.T) {
 		t.Helper()
 		for end := time.Now().Add(2 * time.Minute); len(found()) < n; time.Sleep(50 * time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%d of %d are there", len(found()), n)
+				t.Fatalf("found %d of %d transactions", len(found()), n)
 			}
 		}
 	}
@@ -88,7 +88,7 @@ func TestRecorders(t *testing.T) {
 	one()
 	send(100)
 	two()
-	stop = record(kafkatest.Name("forgotten")) // the group does not know where it was; the table does
+	stop = record(kafkatest.Name("forgotten")) // a new group has no offsets, so they must come from the table
 	send(100)
 	await(len(sent))
 	stop()
@@ -96,11 +96,11 @@ func TestRecorders(t *testing.T) {
 	slices.SortFunc(got, compare)
 	slices.SortFunc(sent, compare)
 	if !slices.Equal(got, sent) {
-		t.Errorf("%d are there, and %d ended", len(got), len(sent))
+		t.Errorf("found %d transactions, want %d", len(got), len(sent))
 	}
 	var blocks int
 	if err := pool.QueryRow(t.Context(), "SELECT count(*) FROM rkcy_ended").Scan(&blocks); err != nil || blocks > len(sent)/4 {
-		t.Errorf("they are in %d rows, %v", blocks, err)
+		t.Errorf("the transactions take %d rows, %v", blocks, err)
 	}
 }
 

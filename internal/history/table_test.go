@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 var ended = flag.Int("history.ended", 100_000, "how many transactions have ended in the database that is searched")
 
-// open returns an empty table, and its database.
+// open returns an empty table and its connection pool.
 func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
@@ -43,13 +43,13 @@ func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 	return history.NewTable(pool), pool
 }
 
-// trade returns the response to a trade between two characters, as the log has it.
+// trade returns the response record of a trade between two characters.
 func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Error) kafka.Record {
 	t.Helper()
 	step := func(key, command string) *rkcyv1.Step {
 		return &rkcyv1.Step{Concern: "character", Key: key, Command: command, Payload: []byte("\x0a\x04\x08\x05\x10\x03")}
 	}
-	// of is a character, as a step returns it.
+	// of returns a step result that holds a character.
 	of := func(key string) *rkcyv1.StepResult {
 		value := fmt.Sprintf("\x0a\x24%s\x12\x240199f3a0-5c1e-7c44-9d7e-3f2d5b6a7c8d\x1a\x10Number %09d\x32\x12\x0a\x02i1\x12\x0ca rusty rope", key, rand.IntN(1e9)) //nolint:gosec // no secret
 		return &rkcyv1.StepResult{Value: []byte(value), Version: 9}
@@ -69,7 +69,8 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	return kafka.Record{Value: value, Time: id.Time().Add(40 * time.Millisecond)}
 }
 
-// fillMany is fill, and repeats what it has recorded in earlier times until there are n.
+// fillMany is like fill, but for large n it copies rows to earlier times instead of generating
+// them.
 func fillMany(t testing.TB, table *history.Table, pool *pgxpool.Pool, now time.Time, n int) {
 	t.Helper()
 	own := min(n, 1_000_000)
@@ -80,8 +81,8 @@ SELECT first - n * interval '30 days', last - n * interval '30 days', terms, tra
 	}
 }
 
-// fill records trades of the last 30 days between 1 % as many characters, by 1,000 callers. One in 50
-// was refused.
+// fill records n trades over the last 30 days, between n/100 characters and from 1,000 callers. One
+// in 50 is aborted.
 func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 	t.Helper()
 	const batch = 10_000
@@ -103,7 +104,7 @@ func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 	}
 }
 
-// Each query finds what it names, and the database reads an index for it, not the table.
+// Each query finds the right transactions and uses the index on terms.
 func TestSearch(t *testing.T) {
 	table, pool := open(t)
 	now := time.Now().Truncate(time.Millisecond)
@@ -185,7 +186,7 @@ func TestSearch(t *testing.T) {
 	})
 }
 
-// What a processor sends again is there once, and the end of a saga that was stuck counts instead of that.
+// A resent response is stored once, and a saga's final outcome replaces its stuck entry.
 func TestWriteAgain(t *testing.T) {
 	table, _ := open(t)
 	one, two := history.IDAt(time.Now(), 1), history.IDAt(time.Now(), 2)
@@ -223,7 +224,8 @@ func TestWriteAgain(t *testing.T) {
 	}
 }
 
-// What a trade between two of 1,000 characters costs the recorder, and it and the database together.
+// BenchmarkWrite measures the recorder's CPU time and the total time, including the database's, per
+// trade among 1,000 characters.
 func BenchmarkWrite(b *testing.B) {
 	table, _ := open(b)
 	const batch = 10_000

@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 )
 
-// The pages beside an API.
+// Serve the pages alongside an API.
 func ExampleConfig_Wrap() {
 	api := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

@@ -40,8 +40,8 @@ func TestWrap(t *testing.T) {
 		"the icon":              {local, "GET", "/assets/icon.svg", "OPS.example", 200, "image/svg+xml", "<svg"},
 		"head":                  {local, "HEAD", "/", "localhost", 200, "text/html; charset=utf-8", ""},
 		"the API":               {local, "GET", "/v1/portal", "localhost", 200, "", "api /v1/portal"},
-		"a file there is not":   {local, "GET", "/assets/js/gone.js", "localhost", 200, "", "api /assets/js/gone.js"},
-		"a way out":             {local, "GET", "/assets/../portal.go", "localhost", 200, "", "api"},
+		"a missing file":        {local, "GET", "/assets/js/gone.js", "localhost", 200, "", "api /assets/js/gone.js"},
+		"path traversal":        {local, "GET", "/assets/../portal.go", "localhost", 200, "", "api"},
 		"a post to the page":    {local, "POST", "/", "localhost", 200, "", "api /"},
 		"another name":          {local, "GET", "/", "evil.example", 421, "application/json", "--portal-host"},
 		"another name, the API": {local, "POST", "/v1/x", "evil.example:1", 421, "application/json", "evil.example"},
@@ -54,21 +54,21 @@ func TestWrap(t *testing.T) {
 				t.Errorf("%d %q %.80q", w.Code, w.Header().Get("Content-Type"), w.Body.String())
 			}
 			if w.Header().Get("X-Content-Type-Options") != "nosniff" {
-				t.Error("browsers may guess")
+				t.Error("X-Content-Type-Options is not nosniff")
 			}
 		})
 	}
 	first := serve(local, "GET", "/", "localhost", "")
 	if again := serve(local, "GET", "/", "localhost", first.Header().Get("Etag")); again.Code != http.StatusNotModified || again.Body.Len() > 0 {
-		t.Errorf("what is the same is sent again: %d", again.Code)
+		t.Errorf("an unchanged file was sent again: %d", again.Code)
 	}
 	if other := serve(local, "GET", "/assets/app.css", "localhost", first.Header().Get("Etag")); other.Code != http.StatusOK {
 		t.Errorf("another file has the same tag: %d", other.Code)
 	}
 }
 
-// The pages need nothing from elsewhere, and nothing that their policy forbids;
-// every module that one imports is there.
+// The pages reference no other host, use nothing that the Content-Security-Policy forbids, and
+// import only modules that exist.
 func TestAssets(t *testing.T) {
 	elsewhere := regexp.MustCompile(`(https?:)?//[a-z0-9-]+\.[a-z]`)
 	forbidden := regexp.MustCompile(`innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\(|new Function|setAttribute\('style'|\son[a-z]+="`)
@@ -92,7 +92,7 @@ func TestAssets(t *testing.T) {
 		}
 		for _, m := range imports.FindAllStringSubmatch(text, -1) {
 			if _, err := os.Stat(filepath.Join(filepath.Dir(path), m[1])); err != nil {
-				t.Errorf("%s imports what is not there: %v", path, err)
+				t.Errorf("%s imports a missing module: %v", path, err)
 			}
 		}
 		return nil

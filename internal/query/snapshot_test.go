@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// After a takeover, a storage partition has changes twice, and some too early.
+// After a takeover, a storage partition may hold duplicate and out-of-order changes.
 func TestReadTails(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

@@ -18,7 +18,7 @@ func TestFiles(t *testing.T) {
 	one, two := filepath.Join(dir, "one"), filepath.Join(dir, "two")
 	write := func(path, text string) {
 		t.Helper()
-		// Put in place, as whoever renews certificates does: never half a file.
+		// Replace the file atomically, as certificate renewal tools do.
 		if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -58,7 +58,7 @@ func TestFiles(t *testing.T) {
 	}
 	want("ab")
 	write(two, "c")
-	want("ab") // it is not looked at every time
+	want("ab") // checkInterval has not passed yet
 	now = now.Add(time.Second)
 	want("ac")
 	write(one, "bad")

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A part that fails runs again, until there is an end.
+// A failing part is restarted until the context is canceled.
 func TestSupervise(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	runs := 0

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/terminal"
 )
 
-// hostile has what ends a line, a column, or controls a terminal, also to its own old
-// 8-bit codes, and what turns the direction of text.
+// hostile contains line breaks, a tab, 7-bit and 8-bit terminal control sequences, a bidirectional
+// override and invalid UTF-8.
 const hostile = "a\nb\r\tc\x1b[31m\u009b2J\u202e\u2028\xff"
 
 const harmless = `a\nb\r\tc\x1b[31m\u009b2J\u202e\u2028` + "\uFFFD"
@@ -29,7 +29,7 @@ func TestArgumentsAddNoLines(t *testing.T) {
 		{"%v|%v|%s\n", []any{errors.New(hostile), []string{hostile}, named(hostile)}, harmless + "|[" + harmless + "]|<" + harmless + ">\n"},
 		{"%q %-5s|%-*s|%04d", []any{"a\nb", "x", 3, "y", uint32(5)}, `"a\nb" x    |y  |0005`},
 		{"%+v", []any{struct{ A string }{hostile}}, "{A:" + harmless + "}"},
-		{"Zoë 日本 \x1b[0m", nil, "Zoë 日本 \x1b[0m"}, // the format is the program's
+		{"Zoë 日本 \x1b[0m", nil, "Zoë 日本 \x1b[0m"}, // the format string is trusted
 	} {
 		var b strings.Builder
 		if _, err := terminal.Fprintf(&b, c.format, c.args...); err != nil || b.String() != c.want {
@@ -44,7 +44,7 @@ func TestLines(t *testing.T) {
 	}
 }
 
-// JSON stays what it was, and has nothing that a terminal acts upon.
+// JSON output decodes to the same value and contains no control characters.
 func TestJSON(t *testing.T) {
 	text := strings.ToValidUTF8(hostile, "") + "\U000E0001"
 	var b strings.Builder

@@ -123,7 +123,7 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 }
 
 // AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an
-// idempotency key, the record is the one that checks and records the key. Errors are the same as
+// idempotency key, the record checks and stores the key. Errors are the same as
 // proto.Marshal's.
 func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, error) {
 	w := Writer{Bytes: to}

@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// usual returns messages that the encoders write without the library. Their values have so many bytes.
+// usual returns messages that the encoders handle without the library, with values of size bytes.
 func usual(size int) []proto.Message {
 	value, id := make([]byte, size), bytes.Repeat([]byte{7}, 16)
 	return []proto.Message{
@@ -44,14 +44,14 @@ func checkEncode(t *testing.T, what string, m proto.Message) {
 	if (err != nil) != (wantErr != nil) {
 		t.Errorf("%s: got %v; protobuf says %v", what, err, wantErr)
 	}
-	// The order of a map is not defined.
+	// Map order is undefined, so the bytes may differ.
 	if v := m.ProtoReflect().New().Interface(); err == nil && !bytes.Equal(got, want) &&
 		(len(got) != len(want) || proto.Unmarshal(got[len("before"):], v) != nil || !proto.Equal(v, m)) {
 		t.Errorf("%s: got %.200x; protobuf makes %.200x", what, got, want)
 	}
 }
 
-// vary changes one field of m at a time, also of the messages in it, and calls check each time.
+// vary changes one field of m or its nested messages at a time, and calls check after each change.
 func vary(m protoreflect.Message, check func(what string)) {
 	m.SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 99, protowire.VarintType), 1))
 	check(fmt.Sprint("an unknown field in ", m.Descriptor().Name()))
@@ -80,14 +80,14 @@ func vary(m protoreflect.Message, check func(what string)) {
 	}
 }
 
-// No field is lost, also not one that is added to the protocol later.
+// The encoders lose no field, including fields added to the protocol later.
 func TestEncodeEveryField(t *testing.T) {
 	for _, m := range usual(5) {
 		vary(m.ProtoReflect(), func(what string) { checkEncode(t, what, m) })
 	}
 }
 
-// The length of a message takes one byte more at each of these sizes.
+// The length prefix grows by one byte at each of these sizes.
 func TestEncodeLengths(t *testing.T) {
 	for _, around := range []int{1 << 7, 1 << 14, 1 << 21} {
 		for size := around - 64; size <= around; size++ {

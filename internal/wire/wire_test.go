@@ -31,7 +31,7 @@ func change() *rkcyv1.Change {
 	}
 }
 
-// filled returns m with all fields set, so that one that is added to the protocol is tested, too.
+// filled sets every field of m, so that new protocol fields are tested automatically.
 func filled(m protoreflect.Message, depth int) proto.Message {
 	for i := range m.Descriptor().Fields().Len() {
 		fd := m.Descriptor().Fields().Get(i)
@@ -67,11 +67,11 @@ func seed(f *testing.F) {
 	f.Add(protowire.AppendVarint(protowire.AppendTag(nil, 4, protowire.VarintType), 1<<40))
 	f.Add(protowire.AppendString(protowire.AppendTag(nil, 1, protowire.BytesType), "\xff"))
 	f.Add(protowire.AppendString(protowire.AppendTag(nil, 99, protowire.BytesType), "unknown"))
-	f.Add([]byte{1<<3 | 2, 2, 7 << 3, 1}) // within a message, a number in place of a message
+	f.Add([]byte{1<<3 | 2, 2, 7 << 3, 1}) // a nested field has a varint where a message is expected
 	f.Add([]byte{})
 }
 
-// What the decoders make of any bytes is what protobuf makes of them.
+// FuzzDecode checks that the decoders agree with the protobuf library on any input.
 func FuzzDecode(f *testing.F) {
 	var names wire.Names
 	seed(f)
@@ -87,7 +87,7 @@ func FuzzDecode(f *testing.F) {
 		own := bytes.Clone(raw)
 		record, txn, err := wire.ProcessRecord(own, &names)
 		txn = bytes.Clone(txn)
-		clear(own) // nothing is shared
+		clear(own) // the record must not alias its input
 		if check(record, err); err == nil && txn != nil {
 			raw = txn
 			check(record.GetVisit().GetTxn(), nil)
@@ -95,7 +95,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// Known and Same say what reflection says.
+// FuzzKnownAndSame checks that Known and Same agree with reflection.
 func FuzzKnownAndSame(f *testing.F) {
 	seed(f)
 	full, _ := filled((&rkcyv1.Visit{}).ProtoReflect(), 4).(*rkcyv1.Visit)
@@ -117,7 +117,7 @@ func FuzzKnownAndSame(f *testing.F) {
 	})
 }
 
-// Bytes are shared, but nobody can grow into what follows them.
+// Decoded slices alias the input, but appending to them cannot overwrite it.
 func TestUnmarshalShares(t *testing.T) {
 	raw := marshal(t, change())
 	c, err := wire.Change(raw)
@@ -125,7 +125,7 @@ func TestUnmarshalShares(t *testing.T) {
 		t.Fatal(err)
 	}
 	if v := c.GetAfter().GetValue(); cap(v) != len(v) {
-		t.Errorf("the value has %d bytes of others behind it", cap(v)-len(v))
+		t.Errorf("the value has %d bytes of spare capacity", cap(v)-len(v))
 	}
 	if got := testing.AllocsPerRun(100, func() { _, _ = wire.Change(raw) }); got > 3 {
 		t.Errorf("%.0f allocations; the change, its instance and its key need 3", got)

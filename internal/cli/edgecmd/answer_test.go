@@ -56,7 +56,7 @@ items:
 	if want := "id:         p\nusername:   \"a\\x1b[31mb\\u009b\\u202e\\n\\u0085<é>\"\nactive:     false\nlimits_id:  \"\"\ncharacters: []\n"; o.out != want {
 		t.Errorf("got  %q\nwant %q", o.out, want)
 	}
-	// JSON is for programs, and as safe to look at.
+	// JSON output round-trips and is also safe for a terminal.
 	o = s.run(t, rpg(), "read", "player", "id=p", "--json")
 	var back rpgv1.PlayerView
 	if err := protojson.Unmarshal([]byte(o.out), &back); err != nil || back.GetUsername() != "a\x1b[31mb\u009b\u202e\n\u0085<é>" {
@@ -77,7 +77,7 @@ func printableOnly(t *testing.T, text string) {
 	}
 }
 
-// All forms of values that the rpg does not have.
+// Covers the field types that the rpg example does not use.
 func TestAnswerForms(t *testing.T) {
 	things := labService(t)
 	s := serve(t, things)
@@ -129,7 +129,7 @@ colors:
 	}
 }
 
-// An answer above gRPC's usual 4 MiB arrives.
+// A response may exceed gRPC's default limit of 4 MiB.
 func TestBigAnswer(t *testing.T) {
 	s := serve(t, rpg())
 	s.answer = func(string, proto.Message) (proto.Message, error) {
@@ -221,14 +221,14 @@ func TestAddress(t *testing.T) {
 			t.Errorf("flag %s: exit %d %s", good, o.code, o.err)
 		}
 	}
-	// Of several the first that is there is asked.
+	// With several addresses, the first reachable one is used.
 	for _, good := range []string{"127.0.0.1:1," + s.addr, s.addr + ",127.0.0.1:1"} {
 		if o := try(good); o.code != 0 {
 			t.Errorf("%s: exit %d %s", good, o.code, o.err)
 		}
 	}
 	if o := try("127.0.0.1:1,127.0.0.1:2"); o.code != 4 || !strings.Contains(o.err, "127.0.0.1:1,127.0.0.1:2") {
-		t.Errorf("nobody is there: exit %d %s", o.code, o.err)
+		t.Errorf("all addresses unreachable: exit %d %s", o.code, o.err)
 	}
 	if o := try(s.addr + ",nowhere"); o.code != 2 || !strings.Contains(o.err, `"nowhere" is not an address`) {
 		t.Errorf("exit %d %s", o.code, o.err)
@@ -253,7 +253,7 @@ func TestAddress(t *testing.T) {
 }
 
 func TestServerAway(t *testing.T) {
-	const addr = "127.0.0.1:9" // no test server gets it
+	const addr = "127.0.0.1:9" // never assigned to a test server
 	o := command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", addr)
 	if o.code != 4 || !strings.HasPrefix(o.err, "UNAVAILABLE: ") ||
 		!strings.HasSuffix(o.err, "\nIs the edge running at "+addr+"? Set another address with --edge or MY_APP_EDGE.") {
@@ -263,7 +263,7 @@ func TestServerAway(t *testing.T) {
 		t.Errorf("JSON: exit %d %s", o.code, o.err)
 	}
 
-	// Something that is no edge, and somebody who never answers.
+	// A server that does not speak gRPC, and then a server that never responds.
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -302,7 +302,7 @@ func TestServerAway(t *testing.T) {
 	}
 }
 
-// Metadata that the program puts into the context goes along.
+// Outgoing metadata in the context is sent with the request.
 func TestMetadata(t *testing.T) {
 	s := serve(t, rpg())
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "x-request-id", "r1")
@@ -345,7 +345,7 @@ func TestHelp(t *testing.T) {
 	if o := command(t.Context(), rpg(), nil, "edge"); o.code != 0 || !strings.Contains(o.out, "Exit codes: 0 success, 2 usage error, 3 rejected by the server, 4 unavailable, 1 other errors.") {
 		t.Errorf("exit %d %s", o.code, o.out)
 	}
-	// A stream is not offered.
+	// Streaming RPCs get no command.
 	if o := command(t.Context(), labService(t), nil, "edge", "watch"); o.code != 2 {
 		t.Errorf("watch: exit %d %s", o.code, o.out)
 	}

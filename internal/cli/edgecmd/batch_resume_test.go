@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A run that is cut short goes on where its results end: every request has one
-// result, in order, and what was sent twice had the same key.
+// An interrupted run resumes after its last result. Every request gets exactly one result, in
+// order, and resent requests keep their idempotency keys.
 func TestBatchResume(t *testing.T) {
 	s, sent := batchServer(t)
 	answer := s.answer
@@ -27,7 +27,7 @@ func TestBatchResume(t *testing.T) {
 		lines = append(lines, fmt.Sprintf(`{"method":"ReadPlayer","request_id":"%d","body":{"id":%q}}`, i, id))
 	}
 	requests, results := fileOf(t, lines...), filepath.Join(t.TempDir(), "results.jsonl")
-	var lost [][]string // keys of batches whose answer never came
+	var lost [][]string // keys of the batches whose response was lost
 	s.answer = func(method string, in proto.Message) (proto.Message, error) {
 		out, err := answer(method, in)
 		if len(*sent) == 2 {
@@ -55,7 +55,7 @@ func TestBatchResume(t *testing.T) {
 	if n := len(have()); n != 500 || len(lost) != 1 {
 		t.Fatalf("%d results, %d batches were lost", n, len(lost))
 	}
-	// Killed in the middle of a line.
+	// Simulate a kill in the middle of writing a line.
 	f, err := os.OpenFile(results, os.O_APPEND|os.O_WRONLY, 0)
 	if err == nil {
 		_, err = f.WriteString(`{"request_id":"500","bo`)
@@ -87,7 +87,7 @@ func TestBatchResume(t *testing.T) {
 			t.Fatalf("key %q was %q", again, key)
 		}
 	}
-	// Nothing is left to do, and a file of other requests is noticed.
+	// Resuming a finished run sends nothing, and a different request file is detected.
 	before := len(*sent)
 	if o := s.run(t, rpg(), append(args, "--resume")...); o.code != 0 || len(*sent) != before || !strings.Contains(o.out+o.err, "nothing is left to send") {
 		t.Errorf("exit %d %s", o.code, o.err)
@@ -102,8 +102,8 @@ func TestBatchResume(t *testing.T) {
 	}
 }
 
-// A run that ended before its first result may have had its effect all the same. One
-// that never began has not.
+// A run that ended before its first result may still have taken effect, so resuming it needs keys.
+// A run that never started does not.
 func TestBatchResumeWithoutResults(t *testing.T) {
 	s, sent := batchServer(t)
 	answer, lost := s.answer, true
@@ -131,8 +131,8 @@ func TestBatchResumeWithoutResults(t *testing.T) {
 	}
 }
 
-// With results in a file, what failed is told with its line; with --mode stop
-// nothing runs after it, in a run that goes on neither.
+// With --output, failures are reported with their line numbers. With --mode stop, nothing runs
+// after a failure, even in a resumed run.
 func TestBatchOutput(t *testing.T) {
 	s, sent := batchServer(t)
 	requests, results := fileOf(t, readLine(0, "p"), "", readLine(1, "bad"), readLine(2, "p")), filepath.Join(t.TempDir(), "results.jsonl")

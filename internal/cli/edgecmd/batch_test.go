@@ -17,8 +17,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// batchServer runs batches of ReadPlayer: an id that begins with "bad" is not
-// found. It keeps what it was sent.
+// batchServer serves batches of ReadPlayer and records them. IDs that start with "bad" are not
+// found.
 func batchServer(t *testing.T) (*server, *[]*edgev1.BatchRequest) {
 	var sent []*edgev1.BatchRequest
 	s := serve(t, edgev1.File_rkcy_edge_v1_batch_proto.Services().ByName("BatchService"))
@@ -104,7 +104,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-// An update in a file changes the fields that its JSON names, as one that an edge gets.
+// An update in a file gets a mask of the fields in its JSON, as it would at an edge.
 func TestBatchFillsMasks(t *testing.T) {
 	s, sent := batchServer(t)
 	o := s.run(t, rpg(), "batch", "-f", fileOf(t, `{"method":"UpdatePlayer","body":{"player":{"id":"p","active":false}}}`))
@@ -114,8 +114,8 @@ func TestBatchFillsMasks(t *testing.T) {
 	}
 }
 
-// A long file goes in several batches; with --mode stop none follows one that
-// failed, and every request still has its line.
+// A long file is sent in several batches. With --mode stop, no batch is sent after a failure, but
+// every request still gets a result line.
 func TestLongBatch(t *testing.T) {
 	s, sent := batchServer(t)
 	lines := make([]string, 1203)
@@ -132,13 +132,13 @@ func TestLongBatch(t *testing.T) {
 		}
 		for i, l := range got {
 			if l.ID != fmt.Sprint(i) {
-				t.Fatalf("%s: line %d is of %s", mode, i, l.ID)
+				t.Fatalf("%s: line %d has request ID %s", mode, i, l.ID)
 			}
 		}
 	}
 }
 
-// Nothing is sent if a line cannot be meant.
+// Nothing is sent if any line is invalid.
 func TestBatchUsage(t *testing.T) {
 	s, sent := batchServer(t)
 	good := fileOf(t, readLine(0, "p"))
@@ -161,6 +161,6 @@ func TestBatchUsage(t *testing.T) {
 		t.Errorf("sent %v", *sent)
 	}
 	if o := command(t.Context(), rpg(), nil, "edge", "batch", "-f", good, "--edge", "127.0.0.1:1"); o.code != 4 {
-		t.Errorf("nobody serves: exit %d %s", o.code, o.err)
+		t.Errorf("unreachable edge: exit %d %s", o.code, o.err)
 	}
 }

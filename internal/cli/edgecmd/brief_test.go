@@ -2,7 +2,7 @@ package edgecmd
 
 import "testing"
 
-// A list of commands has one line for each, whatever their comments say.
+// A command's summary is a single line, however long its comment is.
 func TestBrief(t *testing.T) {
 	for comment, want := range map[string]string{
 		"Creates a player.":                                   "Creates a player",

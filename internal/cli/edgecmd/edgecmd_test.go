@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// lab has what the rpg's service lacks.
+// lab defines the field types and RPC kinds that the rpg service lacks.
 const lab = `
 syntax = "proto3";
 package lab.v1;
@@ -83,15 +83,14 @@ func rpg() protoreflect.ServiceDescriptor {
 	return rpgv1.File_rpg_v1_edge_proto.Services().ByName("RpgService")
 }
 
-// server answers every method of a service over a real connection and
-// remembers what it was asked.
+// server serves every method of a service over a real connection and records the last request.
 type server struct {
 	addr   string
 	answer func(method string, in proto.Message) (proto.Message, error)
 
 	mu     sync.Mutex
 	method string
-	asked  string // the request as JSON, "" if none came
+	asked  string // the request as JSON; "" if none was received
 	header metadata.MD
 }
 
@@ -146,7 +145,7 @@ func (s *server) last() (method, asked string) {
 	return method, asked
 }
 
-// outcome is what a user sees of a command.
+// outcome is a command's exit code and output.
 type outcome struct {
 	code     int
 	out, err string

@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 )
 
-// Each rpc of a service is a command, with arguments for the fields of its request.
+// Each RPC becomes a command whose arguments are the fields of its request.
 func ExampleNew() {
 	cmd := edgecmd.New(edgecmd.Config{
 		App: "game", Service: rpgv1.File_rpg_v1_edge_proto.Services().ByName("RpgService"),

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 )
 
-// Requests go to the edge that is nearby where none is named.
+// Without an explicit address, requests go to the edge that Config.Nearby returns.
 func TestEdgeNearby(t *testing.T) {
 	service := labService(t)
 	s := serve(t, service)
@@ -33,9 +33,9 @@ func TestEdgeNearby(t *testing.T) {
 	}
 	away = errors.New("it starts")
 	if err := run("make"); !errors.Is(err, away) {
-		t.Errorf("an edge nearby that does not serve: %v", err)
+		t.Errorf("Nearby failed: %v", err)
 	}
 	if err := run("make", "--edge", s.addr); err != nil {
-		t.Errorf("an edge that is named: %v", err)
+		t.Errorf("explicit --edge: %v", err)
 	}
 }

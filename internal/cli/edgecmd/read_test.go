@@ -17,7 +17,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// reader answers reads of instances; one that is called "late" cannot be read.
+// reader is a fake ReadService. Reading the key "late" times out.
 type reader struct {
 	edgev1.UnimplementedReadServiceServer
 	asked  *edgev1.ReadRequest
@@ -55,7 +55,7 @@ func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRe
 	return &edgev1.ReadResponse{Answers: []*edgev1.ReadAnswer{a}}, nil
 }
 
-// serveReads returns what types commands of a program whose edge is r.
+// serveReads serves r and returns a function that runs commands against it.
 func serveReads(t *testing.T, r *reader) func(args ...string) outcome {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

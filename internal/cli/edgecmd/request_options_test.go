@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// What came beside an answer is shown, and stands for it where there is none.
+// Response headers are printed, and replace the body if the transaction is pending.
 func TestWishesTell(t *testing.T) {
 	left := metadata.Pairs("rkcy-txn-id", "t-1", "location", "/v1/txns/t-1", "preference-applied", "respond-async")
 	for name, c := range map[string]struct {

@@ -33,7 +33,7 @@ func TestRequests(t *testing.T) {
 		{`trade lhs={"character_id":"A"} rhs={"characterId":"B"}`, "Trade", `{"lhs":{"character_id":"A"},"rhs":{"character_id":"B"}}`},
 		{"trade lhs=A rhs=B mode=TRADE_MODE_SAGA", "Trade", `{"lhs":{"character_id":"A"},"rhs":{"character_id":"B"},"mode":"TRADE_MODE_SAGA"}`},
 		{"trade lhs=A rhs=B mode=saga", "Trade", `{"lhs":{"character_id":"A"},"rhs":{"character_id":"B"},"mode":"TRADE_MODE_SAGA"}`},
-		// The mask has what is given, not what identifies.
+		// The mask lists the fields that were set, except the ID.
 		{"update player id=p active=false", "UpdatePlayer", `{"player":{"id":"p"},"update_mask":"active"}`},
 		{"update player id=p username=x limits_id=", "UpdatePlayer", `{"player":{"id":"p","username":"x"},"update_mask":"username,limitsId"}`},
 		{"update player id=p", "UpdatePlayer", `{"player":{"id":"p"}}`},
@@ -88,8 +88,7 @@ func sameJSON(t *testing.T, a, b string) bool {
 	return reflect.DeepEqual(x, y)
 }
 
-// Every fault is told, names the offender and says what is allowed; nothing is
-// sent.
+// Every invalid argument is reported with its name and the valid values, and nothing is sent.
 func TestFaults(t *testing.T) {
 	const player = "id, username, active, limits_id"
 	const trade = "lhs, lhs.character_id, lhs.currency.gold, lhs.currency.faction_0, lhs.currency.faction_1, lhs.currency.faction_2, lhs.items, " +
@@ -130,7 +129,7 @@ func TestFaults(t *testing.T) {
 		{true, []string{"make", "thing", "spots.x={}"}, `field "spots.x": key: "x" is not a whole number between -2147483648 and 2147483647`},
 		{true, []string{"make", "thing", "labels.a=1", "labels.a=2"}, `field "labels.a": thing.labels.a is given twice`},
 		{true, []string{"make", "thing", "left=l", "right=1"}, `field "right": set either thing.right or thing.left, not both`},
-		{true, []string{"make", "thing", "ratio=x"}, `field "ratio": "x" is not a number; use a value like 1.5 and -2e3, NaN, Infinity, -Infinity`},
+		{true, []string{"make", "thing", "ratio=x"}, `field "ratio": "x" is not a number; use a value like 1.5, -2e3, NaN, Infinity or -Infinity`},
 		{true, []string{"make", "thing", "ratio=9007199254740993"}, `field "ratio": 9007199254740993 would be kept as 9007199254740992, since a double has 53 bits; text keeps all of it`},
 		{true, []string{"make", "thing", "small=1e39"}, `field "small": "1e39" is out of range for a 32-bit float`},
 		{true, []string{"make", "thing", "count=-1"}, `field "count": "-1" is not a whole number between 0 and 4294967295`},
@@ -149,7 +148,7 @@ func TestFaults(t *testing.T) {
 			server, service = l, things
 		}
 		o := server.run(t, service, c.args...)
-		start, open := strings.CutSuffix(c.want, "…") // what follows is the library's
+		start, open := strings.CutSuffix(c.want, "…") // the rest of the message comes from the protobuf library
 		if o.code != 2 || o.out != "" || !open && o.err != c.want || open && (!strings.HasPrefix(o.err, start) || o.err == start) {
 			t.Errorf("%q: exit %d\n got %s\nwant %s\n out %s", c.args, o.code, o.err, c.want, o.out)
 		}
@@ -159,8 +158,8 @@ func TestFaults(t *testing.T) {
 	}
 }
 
-// FuzzArguments: no argument crashes the program, and no error carries
-// anything to the terminal that it may act upon.
+// FuzzArguments checks that no argument crashes the program or gets control characters into its
+// output.
 func FuzzArguments(f *testing.F) {
 	for _, a := range []string{"username=x", "thing.labels.\x1b[31m=1", "x\x1b]0;t\a=1", "color=\x9b", "points={\x1b}", "at=\u009b31m", "place.x.\u202e=1", "labels.\u009b=1",
 		"spots.1={\"x\":\"\u009b\"}", "thing={\"labels\":{\"a\":\"b\"}}", "note=\"", "update_mask=\u0085,", "left=\x7f", "next.next.next.name=1", "a.b.c.d=1", "."} {

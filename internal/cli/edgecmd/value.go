@@ -353,7 +353,7 @@ func float(value string, bits int) (float64, error) {
 	case errors.Is(err, strconv.ErrRange):
 		return 0, fmt.Errorf("%q is out of range for a %d-bit float", value, bits)
 	case err != nil:
-		return 0, fmt.Errorf("%q is not a number; use a value like 1.5 and -2e3, NaN, Infinity, -Infinity", value)
+		return 0, fmt.Errorf("%q is not a number; use a value like 1.5, -2e3, NaN, Infinity or -Infinity", value)
 	}
 	return n, nil
 }

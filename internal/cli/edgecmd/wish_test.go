@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Flags become the metadata that an edge goes by.
+// The precondition and async flags become request metadata.
 func TestWishes(t *testing.T) {
 	s := serve(t, rpg())
 	for _, c := range []struct {

@@ -61,7 +61,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// told collects events.
+// told collects membership events.
 type told struct {
 	mu   sync.Mutex
 	list []string
@@ -90,7 +90,7 @@ func TestMembership(t *testing.T) {
 	release := make(chan struct{})
 	wg.Go(func() { a.Follow(ctx, seen.add) })
 	wg.Go(func() {
-		a.Follow(ctx, func(e Event) { // holds up no other
+		a.Follow(ctx, func(e Event) { // a slow follower must not delay the others
 			select {
 			case <-release:
 			case <-ctx.Done():
@@ -103,8 +103,8 @@ func TestMembership(t *testing.T) {
 	for _, n := range []*Cluster{a, b, c} {
 		eventually(t, "three nodes do not know each other", func() bool { return len(n.Nodes()) == 3 })
 	}
-	// On a slow machine one that lives may be taken for dead, for a moment.
-	eventually(t, "c does not know what b is", func() bool {
+	// On a slow machine, a live node may briefly be considered dead.
+	eventually(t, "c has not received the metadata of b", func() bool {
 		n, _ := c.Find("b")
 		return n.Role == "process" && n.Tunnel == "127.0.0.1:2"
 	})
@@ -112,28 +112,28 @@ func TestMembership(t *testing.T) {
 		set := c.ReplicaSet("edge/one")
 		return len(set) == 2 && set[0].ID == "a" && set[1].ID == "b"
 	})
-	// What a node tells goes with it, and is none of what it owns.
+	// A note replaces the previous one, and an oversized note is ignored.
 	b.Tell([]byte("first"))
 	b.Tell([]byte("news"))
 	b.Tell(make([]byte, MaxNote+1))
-	eventually(t, "a is told nothing", func() bool { return string(a.Told()["b"]) == "news" })
-	// b dies, c goes in order.
+	eventually(t, "a has not received the note of b", func() bool { return string(a.Told()["b"]) == "news" })
+	// b crashes, and c leaves gracefully.
 	b.Own(map[string][]int32{"topic": {3}})
 	eventually(t, "b owns nothing", func() bool { n, _, ok := a.Owner("topic", 3); return ok && n.ID == "b" })
 	b.mu.Lock()
-	b.closed = true // its Close has nothing to do
+	b.closed = true // make Close a no-op
 	b.mu.Unlock()
 	if err := b.list.Shutdown(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a dead node stays", func() bool { _, found := a.Find("b"); return !found && seen.has("fail b") })
+	eventually(t, "the dead node is still a member", func() bool { _, found := a.Find("b"); return !found && seen.has("fail b") })
 	if _, _, ok := a.Owner("topic", 3); ok || len(a.Told()) > 0 {
 		t.Error("a dead node owns something")
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "nobody was told of c", func() bool { return seen.has("leave c") })
+	eventually(t, "no leave event for c", func() bool { return seen.has("leave c") })
 	close(release)
 	eventually(t, "the slow follower lost events", func() bool {
 		return slow.has("join a") && slow.has("join b") && slow.has("fail b") && slow.has("leave c")
@@ -154,17 +154,17 @@ func TestOwnershipSpreads(t *testing.T) {
 	eventually(t, "b does not know of a", owner(b, "large", 4094, "a"))
 	eventually(t, "b does not know of a", owner(b, "small", 1, "a"))
 	if !owner(b, "large", 4095, "")() || !owner(b, "small", 2, "")() || !owner(b, "small", -1, "")() || !owner(b, "other", 0, "")() {
-		t.Error("a partition that nobody owns has an owner")
+		t.Error("an unannounced partition has an owner")
 	}
-	// b takes one over before a gives it up: the later word counts.
+	// b takes over a partition before a releases it. The later announcement wins.
 	b.own.set(map[string][]int32{"small": {1}}, time.Now().Add(time.Minute).UnixMilli())
 	eventually(t, "a does not know of b", owner(a, "small", 1, "b"))
 	a.own.set(map[string][]int32{"small": {0}}, time.Now().Add(2*time.Minute).UnixMilli())
 	eventually(t, "a still owns what it gave up", owner(b, "large", 0, ""))
 	if !owner(b, "small", 0, "a")() && !owner(b, "small", 1, "b")() {
-		t.Error("what was kept is lost")
+		t.Error("partitions that were not released have no owner")
 	}
-	// One that comes later is told of all.
+	// A node that joins later learns the existing announcements.
 	c := mustOpen(t, Config{ID: "c", Join: []string{b.Self().Addr}})
 	eventually(t, "c does not know of a", owner(c, "small", 0, "a"))
 }
@@ -189,21 +189,21 @@ func TestForgedNodeIsRefused(t *testing.T) {
 			t.Errorf("%s: there are %d nodes", name, n)
 		}
 	}
-	// One with the key, the label, and nothing honest to say.
+	// A node with the right key and label but invalid metadata.
 	for _, said := range []string{"", "{", `{"r":""}`, `{"r":"edge","t":"nowhere"}`, `{"r":"` + strings.Repeat("x", 100) + `"}`} {
 		liar := forge(t, keys, []byte(said))
-		_, _ = liar.Join(join) // it is told of a, which does not take it in
+		_, _ = liar.Join(join) // the liar learns about a, but a does not admit it
 		mustOpen(t, Config{ID: "witness" + said, Keys: keys, Join: join})
-		eventually(t, "an honest node is not let in", func() bool { _, ok := a.Find("witness" + said); return ok })
+		eventually(t, "a valid node was not admitted", func() bool { _, ok := a.Find("witness" + said); return ok })
 		if _, ok := a.Find("liar"); ok {
-			t.Errorf("%q was taken in", said)
+			t.Errorf("a node with metadata %q was admitted", said)
 		}
 	}
 	mustOpen(t, Config{ID: "b", Keys: keys, Join: join})
-	eventually(t, "one with the key is not let in", func() bool { _, ok := a.Find("b"); return ok })
+	eventually(t, "a node with the key was not admitted", func() bool { _, ok := a.Find("b"); return ok })
 }
 
-// forge returns a member of the library's own that says a given thing of itself.
+// forge returns a plain memberlist node that announces the given metadata.
 func forge(t *testing.T, keys [][]byte, said []byte) *memberlist.Memberlist {
 	t.Helper()
 	m := memberlist.DefaultLocalConfig()
@@ -230,7 +230,7 @@ func (says) GetBroadcasts(int, int) [][]byte   { return nil }
 func (says) LocalState(bool) []byte            { return []byte("[]") }
 func (says) MergeRemoteState(_ []byte, _ bool) {}
 
-// What a node serves to clients is told after it has begun to.
+// Client addresses set after joining reach the other nodes.
 func TestServe(t *testing.T) {
 	a := mustOpen(t, Config{ID: "a"})
 	b := mustOpen(t, Config{ID: "b"})
@@ -306,7 +306,7 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// memberlist has timers that go on after its end.
+// Memberlist's timers can fire after shutdown, which must not produce log output.
 func TestClosedClusterIsSilent(t *testing.T) {
 	var said strings.Builder
 	c, err := open(t, Config{Logger: slog.New(slog.NewTextHandler(&said, nil))})
@@ -319,6 +319,6 @@ func TestClosedClusterIsSilent(t *testing.T) {
 	before := said.String()
 	events{c}.NotifyLeave(&memberlist.Node{Name: "other"})
 	if said.String() != before {
-		t.Errorf("it said %s", said.String()[len(before):])
+		t.Errorf("logged after Close: %s", said.String()[len(before):])
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// FuzzGossip reads what any node may say of itself and of its partitions: what
-// cannot be is refused, and no number of a partition is too large to ask for.
+// FuzzGossip checks that invalid node metadata is rejected and that looking up any partition number
+// in any announcement is safe.
 func FuzzGossip(f *testing.F) {
 	f.Add([]byte(`{}`), int32(0))
 	f.Add([]byte(`{"node":"a","topic":"t","epoch":1,"bits":"AQ=="}`), int32(7))

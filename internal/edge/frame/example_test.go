@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
-// A batch in JSON. The body stays as it was written: its type is not known here.
+// Decode a JSON batch. The body is kept verbatim because its type is not known yet.
 func ExampleCodec_Batch() {
 	batch, err := frame.JSON.Batch([]byte(`{"mode": "ORDERED", "items": [
 		{"method": "rpg.v1.RpgService/FundCharacter", "idempotency_key": "rent-may", "body": {"id": "c1", "currency": {"gold": 9007199254740993}}}

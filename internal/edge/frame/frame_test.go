@@ -16,7 +16,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// What is written is read back, in both encodings.
+// Frames round-trip in both encodings.
 func TestRoundTrip(t *testing.T) {
 	e := &edgev1.Envelope{
 		Method: "a.B/C", RequestId: "\"\u2028", IdempotencyKey: "k", Headers: map[string]string{"traceparent": "00-1"}, Timeout: durationpb.New(time.Second),
@@ -55,14 +55,14 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A body that is no JSON cannot be put into a frame that is.
+// A JSON frame cannot carry a protobuf body.
 func TestBodyOfTheOtherEncoding(t *testing.T) {
 	if data, err := frame.JSON.Marshal(&edgev1.Answer{Outcome: &edgev1.Answer_Body{Body: []byte{0x0a, 1}}}); err == nil {
 		t.Errorf("%s", data)
 	}
 }
 
-// Half of a surrogate pair is found where it stands, and nothing else is taken for one.
+// Unpaired surrogates are reported at the right position, with no false positives.
 func TestCheckEscapes(t *testing.T) {
 	for text, want := range map[string]string{
 		`"\ud83d\ude00"`: "", `"\\ud800"`: "", `"\\\\\u00e9\n"`: "", `"a"`: "",
@@ -76,8 +76,7 @@ func TestCheckEscapes(t *testing.T) {
 	}
 }
 
-// FuzzClientFrame reads anything. What is taken is written and read back as the
-// same; what is not has an error in valid text.
+// FuzzClientFrame checks that accepted frames round-trip and that errors are valid UTF-8.
 func FuzzClientFrame(f *testing.F) {
 	for _, s := range []string{
 		``, `{}`, `null`, `{"request":null}`, `{"request":{"method":"m","request_id":"1","body":{"a":1}}}`, `{"request":{"requestId":"1","request_id":"2"}}`,
@@ -100,15 +99,15 @@ func FuzzClientFrame(f *testing.F) {
 			return
 		}
 		if isJSON && !json.Valid(data) {
-			t.Errorf("took %q", data)
+			t.Errorf("accepted invalid JSON %q", data)
 		}
 		again, err := codec.Marshal(got)
 		if err != nil {
-			t.Fatalf("%q was taken, but cannot be written: %v", data, err)
+			t.Fatalf("%q was accepted but cannot be encoded: %v", data, err)
 		}
 		back, err := codec.Client(again)
 		if err != nil {
-			t.Fatalf("%q was written as %q, which is not taken: %v", data, again, err)
+			t.Fatalf("%q was encoded as %q, which is rejected: %v", data, again, err)
 		}
 		if !isJSON && !proto.Equal(got, back) {
 			t.Errorf("%v became %v", got, back)

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// An edge whose clients can watch transactions and instances. Who makes the log is
-// the node; see internal/node.
+// Serve an edge whose clients can watch transactions and instances. Package internal/node provides
+// the Log.
 func Example() {
 	_ = func(ctx context.Context, log push.Log, own edge.Service) error {
 		service := push.New(push.Config{
@@ -26,7 +26,7 @@ func Example() {
 		if err != nil {
 			return err
 		}
-		service.Start(log) // reads when somebody wants to know
+		service.Start(log) // the log is read on demand
 		defer service.Close()
 		return server.Run(ctx)
 	}

@@ -24,21 +24,22 @@ var (
 	changes = push.Partition{Topic: "a.storage"}
 )
 
-// fakeLog is a log in memory.
+// fakeLog is an in-memory log.
 type fakeLog struct {
 	mu      sync.Mutex
 	records map[push.Partition][]push.Record
 	first   map[push.Partition]int64
-	// storage is where changes are now, and asked what happens once somebody was told.
+	// storage is the current partition for changes.
 	storage push.Partition
+	// asked, if set, runs once at the end of the next call to Changes.
 	asked   func()
-	more    chan struct{} // closed with every record
-	moved   chan struct{} // closed when partitions move
+	more    chan struct{} // closed and replaced on every append
+	moved   chan struct{} // closed when the layout changes
 	away    error
 	follows int
 	reads   int
-	// endless is how many reads more do not come to an end; reading counts those that
-	// run, and most is how many did at once.
+	// endless is the number of upcoming reads that block until canceled. reading counts the reads
+	// in progress, and most is its maximum.
 	endless, reading, most int
 }
 
@@ -49,7 +50,7 @@ func newLog() *fakeLog {
 	}
 }
 
-// age makes all that is in the log as old as that.
+// age sets the timestamp of every record to at.
 func (l *fakeLog) age(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,8 +111,8 @@ func (l *fakeLog) Transactions() ([]push.Partition, []push.Partition) {
 	return process, []push.Partition{answers}
 }
 
-// move gives Concern a another partition for its changes. Whoever follows the log notices
-// when it looks.
+// move moves the changes of Concern "a" to another partition. A running Follow does not return
+// until notice is called.
 func (l *fakeLog) move() (notice func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -236,4 +237,4 @@ func (l *fakeLog) count(of *int) int {
 	return *of
 }
 
-var errAway = errors.New("the brokers are away")
+var errAway = errors.New("the brokers are unavailable")

@@ -43,11 +43,11 @@ func (w *subscription) next() *edgev1.InstanceEvent {
 	select {
 	case e := <-w.events:
 		if w.last = e; e == nil {
-			w.t.Fatalf("it has ended: %v", <-w.done)
+			w.t.Fatalf("the subscription has ended: %v", <-w.done)
 		}
 		return e
 	case <-time.After(20 * time.Second):
-		w.t.Fatal("nothing came")
+		w.t.Fatal("timed out waiting for an event")
 		return nil
 	}
 }
@@ -81,19 +81,19 @@ func (w *subscription) ends(code codes.Code, reason string) {
 		}
 	case e := <-w.events:
 		if e != nil {
-			w.t.Fatalf("told %v", e)
+			w.t.Fatalf("unexpected event %v", e)
 		}
 		w.ends(code, reason)
 	case <-time.After(20 * time.Second):
-		w.t.Fatal("it does not end")
+		w.t.Fatal("the subscription did not end")
 	}
 }
 
-// state is the instance as a read through the log sees it.
+// state is the instance that Config.Current returns.
 type state struct {
 	mu      sync.Mutex
 	version uint64
-	// before is called before the read, where set.
+	// before, if set, is called before each read.
 	before func()
 }
 
@@ -110,7 +110,7 @@ func TestSubscribe(t *testing.T) {
 	log, now := newLog(), &state{version: 2}
 	log.change(t, "k", 1)
 	log.change(t, "k", 2)
-	// What changes between the beginning and the read is told once.
+	// A change between subscribing and the initial read is delivered only once.
 	now.before = func() {
 		log.change(t, "k", 3)
 		now.mu.Lock()
@@ -135,7 +135,7 @@ func TestSubscribe(t *testing.T) {
 	if w.last.GetInstance() != nil {
 		t.Errorf("%v", w.last)
 	}
-	log.change(t, "k", 1) // and made anew
+	log.change(t, "k", 1) // recreated
 	w.want("CHANGED 1")
 	position := w.last.GetPosition()
 	brief := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", Content: edgev1.SubscribeRequest_VERSION, After: position})
@@ -150,8 +150,7 @@ func TestSubscribe(t *testing.T) {
 	w.stop()
 	w.ends(codes.Canceled, "CANCELLED")
 
-	// Whoever comes back is told what was missed: the last change, and how many
-	// others.
+	// A client that resumes gets the last change and the number of changes skipped.
 	log.change(t, "k", 3)
 	log.change(t, "k", 4)
 	log.change(t, "k", 5)
@@ -164,11 +163,11 @@ func TestSubscribe(t *testing.T) {
 	end.want("CHANGED 7")
 }
 
-// Changes that the first read has are not told, nor counted as missed, also if others came
-// before the subscriber could be told of any.
+// Changes included in the initial read are neither delivered nor counted as missed, even if they
+// were coalesced with later changes.
 func TestSubscribeReadsWhileItChanges(t *testing.T) {
 	for name, test := range map[string]struct {
-		changes []uint64 // the version, 0 for a deletion, of what happens during the read
+		changes []uint64 // versions written during the read; 0 is a deletion
 		read    uint64
 		want    []string
 	}{
@@ -183,7 +182,7 @@ func TestSubscribeReadsWhileItChanges(t *testing.T) {
 				now.before = func() {
 					for _, version := range test.changes {
 						log.change(t, "k", version)
-						time.Sleep(2 * time.Second) // so that each is told
+						time.Sleep(2 * time.Second) // publish each change separately
 					}
 				}
 				s := newService(t, log, func(c *push.Config) { c.Current = now.read })
@@ -201,7 +200,7 @@ func TestSubscribeReadsWhileItChanges(t *testing.T) {
 	}
 }
 
-// A change that comes again, or late, is not what the instance is now.
+// A duplicate or late change does not replace a newer one.
 func TestSubscribeAgain(t *testing.T) {
 	log, now := newLog(), &state{version: 1}
 	s := newService(t, log, func(c *push.Config) { c.Current = now.read })
@@ -217,8 +216,8 @@ func TestSubscribeAgain(t *testing.T) {
 	w.want("GAP 0 missed 2", "CHANGED 4")
 }
 
-// A client that is slower than the others gets the latest, and is told what it was
-// not; the others get all.
+// A slow client gets the latest change and a count of the skipped ones, without holding up other
+// clients.
 func TestSubscribeSlowReader(t *testing.T) {
 	log, now := newLog(), &state{}
 	s := newService(t, log, func(c *push.Config) {
@@ -246,11 +245,11 @@ func TestSubscribeSlowReader(t *testing.T) {
 	}
 	missed += int(slow.last.GetMissed()) //nolint:gosec // few
 	if seen++; missed == 0 || seen+missed != 20 {
-		t.Errorf("%d changes were told, and %d said to be left out, of 20", seen, missed)
+		t.Errorf("%d changes delivered and %d reported as missed, want a total of 20", seen, missed)
 	}
 }
 
-// With many subscribers each is told less often, and what is left out is said.
+// With many subscribers, changes are coalesced and events report the number skipped.
 func TestSubscribePace(t *testing.T) {
 	log, now := newLog(), &state{}
 	s := newService(t, log, func(c *push.Config) {
@@ -258,21 +257,21 @@ func TestSubscribePace(t *testing.T) {
 		c.MessagesPerSecond = 20
 	})
 	var all []*subscription
-	for range 10 { // so each gets two a second
+	for range 10 { // two messages per second each
 		w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
 		w.want("CURRENT 0")
 		all = append(all, w)
 	}
-	log.change(t, "k", 1) // at once
+	log.change(t, "k", 1) // delivered immediately
 	for _, w := range all {
 		w.want("CHANGED 1")
 	}
-	// Changes that are further apart than two a second are told one by one, which
-	// happens where the machine stands still.
+	// If the machine stalls, the changes are far enough apart to be delivered one by one, so repeat
+	// until some are coalesced.
 	last, left := uint64(1), uint64(0)
 	for round := 0; left == 0; round++ {
 		if round == 20 {
-			t.Fatal("every change is told at once")
+			t.Fatal("changes were never coalesced")
 		}
 		for range 5 {
 			last++
@@ -284,11 +283,11 @@ func TestSubscribePace(t *testing.T) {
 				e := w.next()
 				if missed += e.GetMissed(); e.GetKind() == edgev1.InstanceEvent_CHANGED {
 					told++
-					left += e.GetMissed() // else this reader was slow
+					left += e.GetMissed() // a GAP event would only mean that this reader was slow
 				}
 			}
 			if told+missed != 5 {
-				t.Errorf("%d changes were told, and %d said to be left out, of 5", told, missed)
+				t.Errorf("%d changes delivered and %d reported as missed, want a total of 5", told, missed)
 			}
 		}
 	}
@@ -326,7 +325,7 @@ func TestSubscribeRefused(t *testing.T) {
 	log.mu.Unlock()
 	ask(&edgev1.SubscribeRequest{Concern: "a", Key: "k", After: position}).ends(codes.OutOfRange, push.ReasonPositionExpired)
 
-	// The Concern gets other partitions.
+	// Repartition the Concern.
 	log.mu.Lock()
 	log.storage = push.Partition{Topic: "a.storage.2"}
 	close(log.moved)
@@ -340,8 +339,8 @@ func TestSubscribeRefused(t *testing.T) {
 	w.want("CHANGED 3")
 }
 
-// A subscription hears that its instance has moved, also where others came or went
-// before that was noticed, or where it was about to begin.
+// A subscription ends when its instance moves, even if other subscriptions start before the feed
+// notices, or if the move happens while it is starting.
 func TestSubscribeMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
@@ -358,7 +357,7 @@ func TestSubscribeMoved(t *testing.T) {
 		first.ends(codes.Unavailable, errreason.Reconnect)
 		notice()
 
-		// Its client takes nothing, so the partition is read on.
+		// This client is not receiving, so its subscription keeps the feed running.
 		log.change(t, "l", 1)
 		synctest.Wait()
 		log.asked = func() {
@@ -372,8 +371,8 @@ func TestSubscribeMoved(t *testing.T) {
 	})
 }
 
-// What is read for those that come back is bounded, for one and for all. Behind whom
-// there is too much begins anew; others are told what they missed.
+// Catch-up reads are limited in duration and concurrency. A client that is too far behind must
+// start over; the others get the changes they missed.
 func TestSubscribeFarBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, now := newLog(), &state{}
@@ -385,7 +384,7 @@ func TestSubscribeFarBehind(t *testing.T) {
 		first := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
 		first.want("CURRENT 0")
 		last := first.last.GetPosition()
-		beginning := last[:len(last)-1] + "0" // anybody can write that
+		beginning := last[:len(last)-1] + "0" // positions are easy to forge
 		const clients = 20
 		log.endless = clients
 		var all []*subscription
@@ -393,7 +392,7 @@ func TestSubscribeFarBehind(t *testing.T) {
 			all = append(all, subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: beginning}))
 		}
 		synctest.Wait()
-		// Who has all is not held up by them.
+		// A client that is up to date does not wait for them.
 		back := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k", After: last})
 		synctest.Wait()
 		log.change(t, "k", 4)

@@ -22,7 +22,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// told is a stream that keeps what is sent.
+// told is a server stream that passes sent events to a channel.
 type told[E any] struct {
 	grpc.ServerStream
 	ctx    context.Context //nolint:containedctx // what Context returns
@@ -65,7 +65,7 @@ func newService(t testing.TB, log *fakeLog, change func(*push.Config)) *push.Ser
 	return s
 }
 
-// watching is a watch that runs.
+// watching is a running Watch call.
 type watching struct {
 	t      *testing.T
 	events chan *edgev1.TransactionEvent
@@ -85,7 +85,7 @@ func watch(t *testing.T, s *push.Service, in *edgev1.WatchRequest) *watching {
 	return w
 }
 
-// want takes events and compares them in short.
+// want receives events and compares their short forms with list.
 func (w *watching) want(list ...string) {
 	w.t.Helper()
 	for _, want := range list {
@@ -95,21 +95,22 @@ func (w *watching) want(list ...string) {
 				w.t.Fatalf("got %q, want %q", got, want)
 			}
 		case <-time.After(10 * time.Second):
-			w.t.Fatalf("nothing came, want %q", want)
+			w.t.Fatalf("timed out, want %q", want)
 		}
 	}
 }
 
-// ends is nil for a watch that ends with the outcome.
+// ends checks that the watch ends with code and reason. A watch that delivered the outcome ends
+// with codes.OK.
 func (w *watching) ends(code codes.Code, reason string) {
 	w.t.Helper()
 	select {
 	case e := <-w.events:
 		if e != nil {
-			w.t.Errorf("told %v", e)
+			w.t.Errorf("unexpected event %v", e)
 		}
 	case <-time.After(time.Minute):
-		w.t.Fatal("it does not end")
+		w.t.Fatal("the watch did not end")
 	}
 	err := <-w.done
 	st := edge.StatusOf(err)
@@ -184,7 +185,7 @@ func TestWatchInOrder(t *testing.T) {
 	log.visit(t, 0, x.visit(1, 0, 0))
 	w := watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()})
 	w.want("ACCEPTED 1.1 x y z")
-	log.visit(t, 1, newTour(rkcyv1.Mode_MODE_ISOLATED).visit(1, 0, 0)) // another's
+	log.visit(t, 1, newTour(rkcyv1.Mode_MODE_ISOLATED).visit(1, 0, 0)) // another transaction
 	log.visit(t, 1, x.visit(1, 1, 1))
 	w.want("STEP_DONE 1.2 x@1")
 	log.visit(t, 0, x.visit(1, 2, 2))
@@ -192,7 +193,7 @@ func TestWatchInOrder(t *testing.T) {
 	log.answer(t, x.answer(1, nil))
 	w.want("STEP_DONE 1.4 z@3", "COMMITTED 1.65535 x@1 y@2 z@3")
 	w.ends(codes.OK, "")
-	// It is remembered for the next who asks.
+	// A second watch is served from memory.
 	before := log.count(&log.reads)
 	w = watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String(), After: 1<<16 + 3})
 	w.want("STEP_DONE 1.4 z@3", "COMMITTED 1.65535 x@1 y@2 z@3")
@@ -202,8 +203,8 @@ func TestWatchInOrder(t *testing.T) {
 	}
 }
 
-// Partitions are not read in step: what follows may be read first, and is told in
-// its order all the same.
+// Partitions are read independently, so records may arrive in any order. Events are still delivered
+// in order.
 func TestWatchOutOfOrder(t *testing.T) {
 	x := newTour(rkcyv1.Mode_MODE_ISOLATED)
 	records := []func(*fakeLog){
@@ -230,8 +231,8 @@ func TestWatchOutOfOrder(t *testing.T) {
 	}
 }
 
-// After a conflict the steps run again, in another attempt, whose positions are
-// behind those of the first.
+// After a conflict, the steps run again in a new attempt, whose positions follow the first
+// attempt's.
 func TestWatchAttempts(t *testing.T) {
 	log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
 	s := newService(t, log, nil)
@@ -258,7 +259,7 @@ func TestWatchSaga(t *testing.T) {
 	log.visit(t, 1, x.visit(1, 1, 1))
 	w := watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()})
 	w.want("ACCEPTED 1.1 x y z", "STEP_DONE 1.2 x@1")
-	undo := x.visit(1, 4, 2) // of y
+	undo := x.visit(1, 4, 2) // compensation of y
 	undo.Undo = &rkcyv1.Error{Code: errcode.FailedPrecondition}
 	log.visit(t, 0, undo)
 	w.want("STEP_DONE 1.3 y@2")
@@ -273,7 +274,7 @@ func TestWatchSaga(t *testing.T) {
 	w.ends(codes.OK, "")
 }
 
-// What was long ago is read from the log.
+// A transaction that is no longer in memory is read from the log.
 func TestWatchFromTheLog(t *testing.T) {
 	for name, ended := range map[string]bool{"ended": true, "running": false} {
 		t.Run(name, func(t *testing.T) {
@@ -315,7 +316,7 @@ func idAt(at time.Time) []byte {
 	return out
 }
 
-// A caller can know of a transaction before the log does.
+// A caller may learn a transaction's ID before its records reach the log.
 func TestWatchWaitsForCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
@@ -348,13 +349,13 @@ func TestWatchRefused(t *testing.T) {
 	copy(expired[:6], idAt(time.Now().Add(-2*time.Hour)))
 	ask(expired.String()).ends(codes.NotFound, push.ReasonExpired)
 
-	// In the log still, but its outcome is not.
+	// The first visit is still in the log, but the outcome has expired.
 	x := newTour(rkcyv1.Mode_MODE_ISOLATED)
 	x.id, x.t.Id, x.t.DeadlineMs = expired, expired[:], expired.Time().UnixMilli()
 	log.visit(t, 0, x.visit(1, 0, 0))
 	ask(expired.String()).ends(codes.NotFound, push.ReasonExpired)
 
-	// Nobody is told of its end.
+	// The transaction has no reply address.
 	y := newTour(rkcyv1.Mode_MODE_ISOLATED)
 	y.t.ReplyTo = nil
 	log.visit(t, 0, y.visit(1, 0, 0))
@@ -363,8 +364,7 @@ func TestWatchRefused(t *testing.T) {
 	w.ends(codes.FailedPrecondition, push.ReasonNoOutcome)
 }
 
-// Ids that somebody made up do not keep others from asking the log: what is read for
-// one watch has an end.
+// Watches of fabricated IDs cannot starve other watches, because each scan of the log times out.
 func TestWatchMadeUpIDs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
@@ -394,7 +394,7 @@ func TestWatchMadeUpIDs(t *testing.T) {
 	})
 }
 
-// Without brokers it is said so; a log that comes back is read on.
+// A watch fails if the brokers are unavailable at the start, but survives a later outage.
 func TestWatchWithoutLog(t *testing.T) {
 	log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
 	log.away = errAway
@@ -408,7 +408,7 @@ func TestWatchWithoutLog(t *testing.T) {
 	w.want("ACCEPTED 1.1 x y z")
 	log.mu.Lock()
 	log.away = errAway
-	close(log.moved) // ends what reads
+	close(log.moved) // make Follow return
 	log.moved = make(chan struct{})
 	log.mu.Unlock()
 	for log.count(&log.follows) < 2 {
@@ -426,8 +426,7 @@ func TestWatchWithoutLog(t *testing.T) {
 	}
 }
 
-// Of the steps that a processor adds nothing is told, and a client that has enough
-// is let go.
+// Steps added by a processor are not reported, and a client can cancel its watch.
 func TestWatchHidesAddedSteps(t *testing.T) {
 	log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
 	s := newService(t, log, nil)

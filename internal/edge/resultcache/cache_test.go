@@ -11,19 +11,18 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// end is the response of a transaction of two steps.
+// end returns the response of a two-step transaction.
 func end(id txn.ID) *rkcyv1.Response {
 	return &rkcyv1.Response{TxnId: id[:], Edge: 7, Attempts: 1, Results: []*rkcyv1.StepResult{{Version: 3}, {Version: 4}}}
 }
 
-// What an edge keeps of results takes the memory that it may, and not more, however
-// many there are; the newest are there.
+// The cache stays within its memory limit and keeps the newest responses.
 func TestResultsAreBounded(t *testing.T) {
 	const most, many = 4 << 20, 200_000
 	r := New(time.Now, most)
 	live := func() int64 {
 		runtime.GC()
-		runtime.GC() // sweeps what the first one has found
+		runtime.GC() // sweep the garbage that the first cycle found
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc) //nolint:gosec // far below 2^63
@@ -38,7 +37,7 @@ func TestResultsAreBounded(t *testing.T) {
 		r.Submitted(last)
 		r.Answered(end(last))
 	}
-	// Beside them: the ids that were submitted.
+	// Allow for the ring of submitted IDs.
 	const ids = 16 * resultsRunning * 5 / 4
 	if grew, may := live()-before, int64(most+most/4+ids); grew > may {
 		t.Errorf("%d results of %d bytes take %d bytes, at most %d are allowed", len(r.ended), r.bytes, grew, may)
@@ -50,23 +49,23 @@ func TestResultsAreBounded(t *testing.T) {
 		t.Errorf("the newest is %v", got)
 	}
 	if got := r.Find(first); got != nil {
-		t.Errorf("the oldest is still there: %v", got)
+		t.Errorf("the oldest response was not evicted: %v", got)
 	}
 	if len(r.running.m) != 0 {
-		t.Errorf("%d go on", len(r.running.m))
+		t.Errorf("%d transactions are still marked as running", len(r.running.m))
 	}
 	runtime.KeepAlive(r)
 }
 
-// Results go when they are too old, when the next one comes.
+// An expired response is evicted when the next one is added.
 func TestResultsAge(t *testing.T) {
 	now := time.Unix(1000, 0)
 	r := New(func() time.Time { return now }, 1<<20)
 	old, next := txn.NewID(), txn.NewID()
 	r.Answered(end(old))
-	r.Answered(end(old)) // it is read again
+	r.Answered(end(old)) // duplicate
 	if now = now.Add(resultAge); r.Find(old) == nil {
-		t.Error("it has gone too early")
+		t.Error("the response was evicted too early")
 	}
 	now = now.Add(time.Second)
 	r.Answered(end(next))

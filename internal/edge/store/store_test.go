@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// envChild makes this program write into a store until it is killed.
+// envChild makes the test binary write to a store until it is killed.
 const envChild = "RKCY_STORE_CHILD"
 
 func TestMain(m *testing.M) {
@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 		}
 		for i := 0; ; i++ {
 			s.Put(key(i), value(i))
-			for i%100 == 99 && s.Stats().Written < uint64(i) { // the queue does not overflow
+			for i%100 == 99 && s.Stats().Written < uint64(i) { // keep the queue from overflowing
 				time.Sleep(time.Millisecond)
 			}
 			if i == 5000 {
@@ -60,7 +60,7 @@ func open(t *testing.T, cfg Config) *Store {
 	return s
 }
 
-// await waits until something is so.
+// await waits until ok returns true.
 func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -74,7 +74,7 @@ func await(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// fill writes n values from begin on, all of them.
+// fill puts n values, starting at index begin, and waits for the writer to keep up.
 func fill(t *testing.T, s *Store, begin, n int) {
 	t.Helper()
 	for i := begin; i < begin+n; i++ {
@@ -99,12 +99,12 @@ func TestKeepsOverRestart(t *testing.T) {
 	await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 	s.Put([]byte("k"), []byte("new"))
 	s.Put([]byte("long"), make([]byte, MaxValueBytes))
-	if err := s.Close(); err != nil { // writes what waits
+	if err := s.Close(); err != nil { // flushes queued writes
 		t.Fatal(err)
 	}
 	s.Put([]byte("late"), nil)
 	if _, ok := s.Get([]byte("k")); ok {
-		t.Error("a closed store answers")
+		t.Error("Get succeeded on a closed store")
 	}
 	if err := s.Each(nil); txn.CodeOf(err) != errcode.Unavailable {
 		t.Error(err)
@@ -145,17 +145,17 @@ func TestBoundedByBytes(t *testing.T) {
 		t.Errorf("%+v", st)
 	}
 	if v, ok := s.Get(key(n - 1)); !ok || !bytes.Equal(v, value(n-1)) {
-		t.Error("the newest is gone")
+		t.Error("the newest value was evicted")
 	}
 	if _, ok := s.Get(key(0)); ok {
-		t.Error("the oldest is there")
+		t.Error("the oldest value was not evicted")
 	}
 	var disk int64
 	if err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
 		}
-		var st syscall.Stat_t // files have holes
+		var st syscall.Stat_t // the files are sparse
 		if err := syscall.Stat(path, &st); err != nil && !os.IsNotExist(err) {
 			return err
 		}
@@ -178,14 +178,14 @@ func TestBoundedByAge(t *testing.T) {
 	s.mu.Unlock()
 	now = now.Add(2 * time.Hour)
 	s.Put([]byte("new"), []byte("v"))
-	await(t, "what is too old stays", func() bool { return s.Stats().Evicted > 0 })
+	await(t, "expired values were not evicted", func() bool { return s.Stats().Evicted > 0 })
 	if _, ok := s.Get(key(1)); ok {
-		t.Error("what is too old is there")
+		t.Error("Get returned an expired value")
 	}
 	if _, ok := s.Get([]byte("new")); !ok {
-		t.Error("what is new is not there")
+		t.Error("the new value is missing")
 	}
-	// And it does not outlive a restart.
+	// Values also expire across a restart.
 	short := Config{Dir: t.TempDir(), MaxAge: time.Second}
 	aged, err := Open(short)
 	if err != nil {
@@ -196,7 +196,7 @@ func TestBoundedByAge(t *testing.T) {
 		t.Fatal(err)
 	}
 	again := open(t, short)
-	await(t, "what is too old stays", func() bool { _, ok := again.Get([]byte("k")); return !ok })
+	await(t, "expired values were not evicted", func() bool { _, ok := again.Get([]byte("k")); return !ok })
 }
 
 func TestOneProcess(t *testing.T) {
@@ -224,7 +224,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// A process that is killed while it writes leaves a store that can be used.
+// The store is usable after a process is killed while writing to it.
 func TestKilled(t *testing.T) {
 	dir := t.TempDir()
 	program, err := os.Executable()
@@ -243,7 +243,7 @@ func TestKilled(t *testing.T) {
 	line := make([]byte, 8)
 	_, err = out.Read(line)
 	if _, busy := Open(Config{Dir: dir}); txn.CodeOf(busy) != errcode.FailedPrecondition {
-		t.Errorf("what a process uses was opened: %v", busy)
+		t.Errorf("opened a store that another process has locked: %v", busy)
 	}
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
@@ -257,22 +257,21 @@ func TestKilled(t *testing.T) {
 		}
 	}
 	if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) != 0 {
-		t.Error("it was put aside")
+		t.Error("the database was moved aside as damaged")
 	}
 }
 
-// Whatever is done to the files, the store opens, tells no wrong value, and takes
-// new ones.
+// However its files are damaged, the store opens, returns no wrong values and accepts writes.
 func TestDamaged(t *testing.T) {
 	made := t.TempDir()
 	s, err := Open(Config{Dir: made})
 	if err != nil {
 		t.Fatal(err)
 	}
-	fill(t, s, 0, 40_000) // more than stays in memory
-	// As a process leaves it that is killed.
+	fill(t, s, 0, 40_000) // more than fits in the memtables
+	// Copy the files of the open store, to get the state that a killed process leaves.
 	var left string
-	await(t, "the files cannot be copied", func() bool { // one may go away meanwhile
+	await(t, "the files cannot be copied", func() bool { // a file may be deleted during the copy
 		left = t.TempDir()
 		return os.CopyFS(left, os.DirFS(made)) == nil
 	})
@@ -330,17 +329,16 @@ func TestDamaged(t *testing.T) {
 				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
 					begunAnew++
 					if !strings.Contains(log.String(), "was damaged and has been reset") || !strings.Contains(log.String(), "reason=") {
-						t.Errorf("nothing was said: %s", log.String())
+						t.Errorf("the reset was not logged: %s", log.String())
 					}
 				}
 			})
 		}
 	}
 	if begunAnew == 0 {
-		t.Error("nothing that was done was a damage")
+		t.Error("no damage was detected in any case")
 	}
-	// One that ended the process which opened it, or could not be read, is not
-	// opened again; of those put aside one is kept.
+	// A database flagged as suspect is not opened again, and only one damaged database is kept.
 	for range 2 {
 		if err := os.WriteFile(filepath.Join(made, "suspect"), []byte("it could not be read"), 0o600); err != nil {
 			t.Fatal(err)
@@ -350,7 +348,7 @@ func TestDamaged(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, ok := s.Get(key(39_999)); ok {
-			t.Error("it was opened again")
+			t.Error("the suspect database was opened again")
 		}
 		if err := s.Close(); err != nil {
 			t.Error(err)

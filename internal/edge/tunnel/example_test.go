@@ -33,7 +33,7 @@ func (owner) Result(context.Context, txn.ID, bool, func() error) (*rkcyv1.Respon
 	return nil, nil //nolint:nilnil // not known here
 }
 
-// A node reads an instance from the cache of another one.
+// A node reads an instance from another node's cache.
 func Example() {
 	server, err := tunnel.Listen(tunnel.Config{Name: "rpg.dev"}, owner{"brock": {Version: 4}})
 	if err != nil {
@@ -43,7 +43,7 @@ func Example() {
 	done := make(chan error, 1)
 	go func() { done <- server.Run(ctx) }()
 
-	find := func(id string) (string, bool) { return server.Addr(), id == "node-1" } // as the cluster would tell
+	find := func(id string) (string, bool) { return server.Addr(), id == "node-1" } // normally backed by package cluster
 	client, err := tunnel.NewClient(tunnel.Config{Name: "rpg.dev"}, find)
 	if err != nil {
 		log.Fatal(err)

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// authority signs certificates of nodes.
+// authority is a CA that issues node certificates.
 type authority struct {
 	*devtls.Authority
 	t *testing.T
@@ -35,9 +35,9 @@ func (a *authority) node(file, name string) Config {
 	return Config{Name: name, CertFile: files.Cert, KeyFile: files.Key, CAFile: a.CertFile}
 }
 
-// Nodes of one platform, certified by one authority, call each other. Nobody else
-// does: neither without a certificate, nor with one of another platform or
-// another authority; and nobody else is called.
+// Nodes with certificates for the same platform from the same CA can call each other. Both client
+// and server reject a peer with no certificate, or with one for another platform or from another
+// CA.
 func TestOnlyNodesCall(t *testing.T) {
 	ours, theirs := newAuthority(t), newAuthority(t)
 	asked := 0
@@ -53,7 +53,7 @@ func TestOnlyNodesCall(t *testing.T) {
 		t.Fatal(err)
 	}
 	stranger := theirs.node("client", "rpg.test")
-	mixed := stranger // knows whom to trust, but nobody trusts it
+	mixed := stranger // trusts our CA, but its own certificate is untrusted
 	mixed.CAFile = ours.CertFile
 	other := ours.node("other", "rpg.prod")
 	for name, cfg := range map[string]Config{
@@ -69,12 +69,12 @@ func TestOnlyNodesCall(t *testing.T) {
 	if asked != 1 {
 		t.Errorf("%d calls were let in", asked)
 	}
-	// The certificate alone is not enough: its caller must look at the platform, too.
+	// A certificate from the right CA is not enough: the server must also check the platform name.
 	id, err := other.WithDefaults().identity()
 	if err != nil {
 		t.Fatal(err)
 	}
-	id.name = "rpg.test" // trusts the server, and shows one of rpg.prod
+	id.name = "rpg.test" // trusts the server, but presents a certificate for rpg.prod
 	impostor := dial(t, ours.node("again", "rpg.test"), d)
 	impostor.creds = newTLS(id)
 	if _, err := impostor.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.Unavailable || asked != 1 {

@@ -23,7 +23,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake answers what a test wants.
+// fake is a Handler whose methods the test supplies.
 type fake struct {
 	read   func(context.Context, Read) ([]Answer, error)
 	result func(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error)
@@ -40,7 +40,7 @@ func (f fake) Submit(_ context.Context, in *edgev1.TunnelSubmitRequest) ([][]byt
 	return f.submit(in)
 }
 
-// directory is what gossip would tell.
+// directory maps node IDs to addresses, in place of gossip.
 type directory struct{ sync.Map }
 
 func (d *directory) find(id string) (string, bool) {
@@ -88,7 +88,7 @@ func dial(t *testing.T, cfg Config, d *directory) *Client {
 	return c
 }
 
-// within bounds a call that has to end.
+// within returns a context with a timeout for a call that must not hang.
 func within(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
@@ -103,8 +103,7 @@ func found(keys []string) []Answer {
 	return out
 }
 
-// What is asked arrives, and so does each answer, however large they are together:
-// more than the 4 MiB that the library takes by default.
+// The request and all results arrive intact, even if they exceed gRPC's default limit of 4 MiB.
 func TestRead(t *testing.T) {
 	large := bytes.Repeat([]byte{7}, 1<<20)
 	after := []txn.ID{txn.NewID(), txn.NewID()}
@@ -148,11 +147,11 @@ func TestRead(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := c.Read(within(t), "b", Read{Keys: keys}); txn.CodeOf(err) != errcode.Unavailable {
-		t.Errorf("a node that there is not: %v", err)
+		t.Errorf("unknown node: %v", err)
 	}
 	small := dial(t, Config{MaxAnswerBytes: 2 << 20}, d)
 	if _, err := small.Read(within(t), "a", Read{Concern: "character", Keys: keys}); txn.CodeOf(err) != errcode.ResourceExhausted {
-		t.Errorf("more than is taken in: %v", err)
+		t.Errorf("response above MaxAnswerBytes: %v", err)
 	}
 	if _, err := c.Read(within(t), "a", Read{Keys: []string{strings.Repeat("k", maxRequestBytes)}}); txn.CodeOf(err) != errcode.ResourceExhausted {
 		t.Errorf("a request that is too large: %v", err)
@@ -183,7 +182,7 @@ func TestResult(t *testing.T) {
 	d := &directory{}
 	d.Store("a", addr)
 	c := dial(t, Config{}, d)
-	never := func() { t.Error("it is said to be known") }
+	never := func() { t.Error("known was called unexpectedly") }
 	if r, err := c.Result(within(t), "a", txn.NewID(), true, never); r != nil || err != nil {
 		t.Errorf("%v, %v", r, err)
 	}
@@ -192,18 +191,18 @@ func TestResult(t *testing.T) {
 	}
 	told := 0
 	if r, err := c.Result(within(t), "a", running, false, func() { told++ }); r != nil || err != nil || told != 1 {
-		t.Errorf("%v, %v, told %d times", r, err, told)
+		t.Errorf("%v, %v, known called %d times", r, err, told)
 	}
 	go func() {
 		<-asked
 		close(release)
 	}()
 	if r, err := c.Result(within(t), "a", running, true, func() { told++ }); r.GetAttempts() != 4 || err != nil || told != 2 {
-		t.Errorf("%v, %v, told %d times", r, err, told)
+		t.Errorf("%v, %v, known called %d times", r, err, told)
 	}
 }
 
-// A record is taken, refused, or neither is known.
+// A record is accepted, rejected, or has an unknown outcome.
 func TestSubmit(t *testing.T) {
 	large := bytes.Repeat([]byte{7}, chunkBytes)
 	addr, _ := serve(t, Config{}, fake{submit: func(in *edgev1.TunnelSubmitRequest) ([][]byte, []bool, error) {
@@ -226,9 +225,9 @@ func TestSubmit(t *testing.T) {
 		bytes          int
 	}{
 		{"a", "mine", false, false, 2*chunkBytes + 1}, {"a", "yours", true, false, 0},
-		{"a", "slow", false, true, 0}, // it may have been taken
+		{"a", "slow", false, true, 0}, // may have been accepted
 		{"a", "mute", false, true, 0},
-		{"b", "mine", true, false, 0}, // nobody was asked
+		{"b", "mine", true, false, 0}, // never sent
 	} {
 		got := 0
 		s := &Submitter{Client: c, Wait: time.Minute, Deliver: func(answer []byte) { got += len(answer) }}
@@ -239,7 +238,7 @@ func TestSubmit(t *testing.T) {
 	}
 }
 
-// Records that come while calls are under way share the next, and each learns its own fate.
+// Records submitted while calls are in flight share the next call, and each gets its own result.
 func TestSubmitSharesCalls(t *testing.T) {
 	const records = 40
 	var calls, arrived atomic.Int64
@@ -281,14 +280,13 @@ func TestSubmitSharesCalls(t *testing.T) {
 	}
 }
 
-// A node that does not answer is left alone for a while, and then asked again; one
-// that is busy is not one that is silent.
+// After a timeout, the client backs off from a node and then calls it again.
 func TestSilentNode(t *testing.T) {
 	var silent atomic.Bool
 	silent.Store(true)
 	addr, _ := serve(t, Config{}, fake{read: func(ctx context.Context, r Read) ([]Answer, error) {
 		if silent.Load() {
-			<-t.Context().Done() // not even the end of the call makes it answer
+			<-t.Context().Done() // ignore the call's deadline
 		}
 		return found(r.Keys), nil
 	}})
@@ -306,18 +304,18 @@ func TestSilentNode(t *testing.T) {
 	}
 	silent.Store(false)
 	if err := ask(time.Minute); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "backing off") {
-		t.Errorf("it was asked again at once: %v", err)
+		t.Errorf("no backoff after a timeout: %v", err)
 	}
 	for ctx := within(t); ask(time.Minute) != nil; {
 		select {
 		case <-ctx.Done():
-			t.Fatal("it is left alone for ever")
+			t.Fatal("the backoff never ended")
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
 
-// heard is a stream whose caller is this test.
+// heard is a server stream that records the results sent.
 type heard struct {
 	grpc.ServerStream
 	ctx context.Context //nolint:containedctx // as streams have
@@ -331,14 +329,14 @@ func (h *heard) Send(out *edgev1.TunnelReadResponse) error {
 	return nil
 }
 
-// A wait ends at the owner before it does for the caller, who is told by the owner.
+// The handler's deadline is earlier than the caller's, so the caller gets the handler's error.
 func TestWaitEndsInTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	last, _ := ctx.Deadline()
 	s := &Server{handler: fake{read: func(ctx context.Context, _ Read) ([]Answer, error) {
 		if at, ok := ctx.Deadline(); !ok || !at.Before(last) {
-			t.Errorf("it may wait until %v, and the caller waits until %v", at, last)
+			t.Errorf("handler deadline %v is not before caller deadline %v", at, last)
 		}
 		return []Answer{{Err: txn.Errorf(errcode.DeadlineExceeded, "not applied in time")}}, nil
 	}}}
@@ -349,7 +347,7 @@ func TestWaitEndsInTime(t *testing.T) {
 	}
 }
 
-// A node that comes back, at the same address or another, is reached again.
+// The client reconnects to a node that has restarted, even at a new address.
 func TestReconnect(t *testing.T) {
 	h := fake{read: func(_ context.Context, r Read) ([]Answer, error) { return found(r.Keys), nil }}
 	addr, stop := serve(t, Config{}, h)
@@ -372,7 +370,7 @@ func TestReconnect(t *testing.T) {
 	for ctx := within(t); ask() != nil; {
 		select {
 		case <-ctx.Done():
-			t.Fatal("it is not reached again")
+			t.Fatal("the client did not reconnect")
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -410,7 +408,7 @@ func TestServerIsBounded(t *testing.T) {
 	}()
 	<-entered
 	if _, err := two.Read(within(t), "a", Read{Keys: []string{"k"}}); txn.CodeOf(err) != errcode.ResourceExhausted {
-		t.Errorf("one more than may be: %v", err)
+		t.Errorf("call above MaxInFlight: %v", err)
 	}
 	close(release)
 	if err := <-done; err != nil {
@@ -423,7 +421,7 @@ func TestServerIsBounded(t *testing.T) {
 	}
 }
 
-// liar is a node that answers what it was not asked.
+// liar is a node that returns results that do not match the request.
 type liar struct {
 	edgev1.UnimplementedTunnelServiceServer
 	answers []*edgev1.TunnelReadAnswer
@@ -494,7 +492,7 @@ func TestConfig(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Close()
-	if err := s.Run(t.Context()); err != nil { // and ends at once
+	if err := s.Run(t.Context()); err != nil { // returns immediately
 		t.Error(err)
 	}
 }

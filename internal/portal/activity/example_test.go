@@ -14,7 +14,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// Serves what there was lately on a platform that runs on local brokers.
+// Serve the recent activity of a platform that runs on local brokers.
 func Example() {
 	_ = func(ctx context.Context, cfg platformfile.Config, types admin.Types, server grpc.ServiceRegistrar) error {
 		log := kafka.Config{Bootstrap: "127.0.0.1:9092"}
@@ -32,6 +32,6 @@ func Example() {
 			Journal: journal, Types: types,
 			About: func(context.Context) *adminv1.Portal { return &adminv1.Portal{} },
 		})
-		return journal.Run(ctx) // reads while somebody asks
+		return journal.Run(ctx) // reads the log on demand
 	}
 }

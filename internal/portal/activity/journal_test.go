@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// newJournal runs one on a platform of its own, until the test ends.
+// newJournal runs a journal on a new platform until the test ends.
 func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *topology.Router) {
 	t.Helper()
 	log := kafkatest.Config(t)
@@ -59,8 +59,7 @@ func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *to
 	return j, s, log, cfg.Router
 }
 
-// A journal reads while somebody asks, lets go of everything when nobody does, and
-// begins anew when somebody asks again.
+// A journal reads only on demand, frees its memory when idle, and starts over on the next request.
 func TestIdle(t *testing.T) {
 	j, s, log, router := newJournal(t, Config{Idle: 300 * time.Millisecond})
 	producer, err := kafka.NewProducer(log)
@@ -103,17 +102,16 @@ func TestIdle(t *testing.T) {
 	answer()
 	for round := range 2 {
 		if round == 0 && knows() {
-			t.Error("it reads although nobody asked")
+			t.Error("the journal is reading before the first request")
 		}
-		eventually("what is in the log is listed", lists)
+		eventually("existing transactions are listed", lists)
 		answer()
-		eventually("what is written meanwhile is listed", lists)
-		eventually("it forgets", func() bool { return !knows() })
+		eventually("new transactions are listed", lists)
+		eventually("the idle journal frees its memory", func() bool { return !knows() })
 	}
 }
 
-// Without brokers an answer says that there is more to come, and does not wait for
-// long; nothing is left running.
+// Without brokers, a request returns promptly with Loading set, and no goroutines leak.
 func TestNoBroker(t *testing.T) {
 	ignore := goleak.IgnoreCurrent()
 	router := topology.NewRouter(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", EdgeSlots: 1, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 1, Generation: 1}}})
@@ -132,7 +130,7 @@ func TestNoBroker(t *testing.T) {
 	}
 	cancel()
 	if err := <-done; err == nil {
-		t.Error("it read without a broker")
+		t.Error("Run succeeded without a broker")
 	}
 	goleak.VerifyNone(t, ignore)
 }

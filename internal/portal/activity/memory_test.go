@@ -24,7 +24,7 @@ import (
 
 var start = time.UnixMilli(1_700_000_000_000)
 
-// logbook writes records, each partition with offsets of its own.
+// logbook generates log records with per-partition offsets.
 type logbook struct {
 	names   topology.Names
 	next    map[kafka.TopicPartition]int64
@@ -77,7 +77,7 @@ func visitRecord(t *rkcyv1.Transaction, attempt uint32) *rkcyv1.ProcessRecord {
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: t, Attempt: attempt}}}
 }
 
-// id returns one with a time in it; n orders those of the same time.
+// id returns a transaction ID with the timestamp at. n orders IDs with the same timestamp.
 func id(at time.Time, n int) txn.ID {
 	var out txn.ID
 	ms := at.UnixMilli()
@@ -123,8 +123,7 @@ func states(l *adminv1.ListActivityResponse) map[string]string {
 	return out
 }
 
-// What is known at the end does not depend on how the partitions were mixed, nor on
-// what is read twice.
+// The final states do not depend on how partitions are interleaved, or on duplicate records.
 func TestStatesInAnyOrder(t *testing.T) {
 	l := newLogbook()
 	refused := &rkcyv1.Error{Code: rkcyv1.Code_CODE_FAILED_PRECONDITION, Message: "too poor"}
@@ -185,8 +184,7 @@ func sum(list []uint32) (n uint32) {
 	return n
 }
 
-// mixed returns the records with each partition in order, and the partitions in
-// any.
+// mixed interleaves the partitions randomly, keeping the order within each.
 func mixed(records []kafka.Record, random *rand.Rand) []kafka.Record {
 	by := map[kafka.TopicPartition][]kafka.Record{}
 	var tps []kafka.TopicPartition
@@ -208,7 +206,7 @@ func mixed(records []kafka.Record, random *rand.Rand) []kafka.Record {
 	return out
 }
 
-// A snapshot of a state topic repeats what is live; what it does not repeat is not.
+// A snapshot of a state topic rewrites all live records, so a wait that it omits has ended.
 func TestSnapshotEndsWaits(t *testing.T) {
 	l := newLogbook()
 	a, b := transaction(start, 1, "a"), transaction(start, 2, "b")
@@ -225,7 +223,7 @@ func TestSnapshotEndsWaits(t *testing.T) {
 	}
 }
 
-// A state record that comes late does not bring back what has ended.
+// A late state record does not revive a wait that has ended.
 func TestLateState(t *testing.T) {
 	l := newLogbook()
 	a := transaction(start, 1, "a")
@@ -252,12 +250,12 @@ func TestLateState(t *testing.T) {
 	}
 }
 
-// Where the answers before some point were left out, transactions from before it
-// are not said to run, except those that are seen to wait.
+// If older responses were skipped, transactions from that period are not listed as running. They
+// are listed only if they have a live state record.
 func TestBeforeTheMemory(t *testing.T) {
 	l := newLogbook()
 	old, waiting, young := transaction(start, 1, "old"), transaction(start, 2, "waiting"), transaction(start.Add(time.Minute), 3, "young")
-	l.visit(old, 0, 1) // its answer was left out
+	l.visit(old, 0, 1) // its response was skipped
 	l.state(0, "p", parked(waiting, nil))
 	l.now = start.Add(time.Minute)
 	l.answer(young, nil)
@@ -276,8 +274,8 @@ func TestBeforeTheMemory(t *testing.T) {
 	}
 }
 
-// Steady load: processes reach further back than the answers that are read. What has no
-// answer for that reason makes room for what has one.
+// Under steady load, the process topics are read from further back than the responses. Transactions
+// whose responses were skipped are evicted before those with a response.
 func TestForgetWithoutAnswers(t *testing.T) {
 	const most = 100
 	l := newLogbook()
@@ -303,7 +301,7 @@ func TestForgetWithoutAnswers(t *testing.T) {
 	}
 }
 
-// What went on after a long wait runs until its answer is there.
+// A transaction that resumes after a long wait counts as running until its response is read.
 func TestWaitEndsBeforeTheAnswer(t *testing.T) {
 	l := newLogbook()
 	waits := transaction(start.Add(-2*time.Hour), 1, "waits")
@@ -318,14 +316,14 @@ func TestWaitEndsBeforeTheAnswer(t *testing.T) {
 	}
 }
 
-// The memory is bounded: what has ended goes first, then the oldest.
+// The memory is bounded. Finished transactions are evicted first, oldest first.
 func TestForget(t *testing.T) {
 	const most = 100
 	l := newLogbook()
 	for n := range 10 * most {
 		own := transaction(start.Add(time.Duration(n)*time.Millisecond), n, fmt.Sprint("k", n))
 		l.visit(own, 0, 1)
-		if n >= 5 { // the first ones still run
+		if n >= 5 { // the first five are still running
 			l.answer(own, nil)
 		}
 	}
@@ -374,26 +372,26 @@ func TestFilter(t *testing.T) {
 		m.take(r)
 	}
 	idOf := func(n int) string { id, _ := protocol.IDFromBytes(all[n].GetId()); return id.String() }
-	// Now is an hour after the first.
+	// The current time is an hour after the first transaction.
 	for name, c := range map[string]struct {
 		in    *adminv1.ListActivityRequest
 		total int64
 		first string
 	}{
-		"all":            {&adminv1.ListActivityRequest{}, 25, idOf(24)},
-		"states":         {&adminv1.ListActivityRequest{States: []string{admin.StateRefused}}, 5, idOf(20)},
-		"two states":     {&adminv1.ListActivityRequest{States: []string{admin.StateRefused, admin.StateRunning}}, 10, idOf(21)},
-		"key":            {&adminv1.ListActivityRequest{Key: "k7"}, 1, idOf(7)},
-		"shared key":     {&adminv1.ListActivityRequest{Key: "shared", Concern: "account"}, 25, idOf(24)},
-		"other Concern":  {&adminv1.ListActivityRequest{Key: "shared", Concern: "other"}, 0, ""},
-		"id":             {&adminv1.ListActivityRequest{Key: idOf(3)}, 1, idOf(3)},
-		"error":          {&adminv1.ListActivityRequest{Error: "no such"}, 5, idOf(20)},
-		"code":           {&adminv1.ListActivityRequest{Error: "not_found"}, 5, idOf(20)},
-		"older":          {&adminv1.ListActivityRequest{OlderThanMs: 50 * 60_000}, 10, idOf(9)},
-		"newer":          {&adminv1.ListActivityRequest{NewerThanMs: 40 * 60_000}, 5, idOf(24)},
-		"not after":      {&adminv1.ListActivityRequest{NotAfter: idOf(9)}, 10, idOf(9)},
-		"page":           {&adminv1.ListActivityRequest{PageSize: 3, Skip: 4}, 25, idOf(20)},
-		"behind the end": {&adminv1.ListActivityRequest{Skip: 30}, 25, ""},
+		"all":           {&adminv1.ListActivityRequest{}, 25, idOf(24)},
+		"states":        {&adminv1.ListActivityRequest{States: []string{admin.StateRefused}}, 5, idOf(20)},
+		"two states":    {&adminv1.ListActivityRequest{States: []string{admin.StateRefused, admin.StateRunning}}, 10, idOf(21)},
+		"key":           {&adminv1.ListActivityRequest{Key: "k7"}, 1, idOf(7)},
+		"shared key":    {&adminv1.ListActivityRequest{Key: "shared", Concern: "account"}, 25, idOf(24)},
+		"other Concern": {&adminv1.ListActivityRequest{Key: "shared", Concern: "other"}, 0, ""},
+		"id":            {&adminv1.ListActivityRequest{Key: idOf(3)}, 1, idOf(3)},
+		"error":         {&adminv1.ListActivityRequest{Error: "no such"}, 5, idOf(20)},
+		"code":          {&adminv1.ListActivityRequest{Error: "not_found"}, 5, idOf(20)},
+		"older":         {&adminv1.ListActivityRequest{OlderThanMs: 50 * 60_000}, 10, idOf(9)},
+		"newer":         {&adminv1.ListActivityRequest{NewerThanMs: 40 * 60_000}, 5, idOf(24)},
+		"not after":     {&adminv1.ListActivityRequest{NotAfter: idOf(9)}, 10, idOf(9)},
+		"page":          {&adminv1.ListActivityRequest{PageSize: 3, Skip: 4}, 25, idOf(20)},
+		"past the end":  {&adminv1.ListActivityRequest{Skip: 30}, 25, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got := list(t, m, c.in)
@@ -418,7 +416,7 @@ func TestFilter(t *testing.T) {
 	}
 }
 
-// Records that cannot be read are passed over.
+// FuzzTake checks that malformed records are skipped.
 func FuzzTake(f *testing.F) {
 	l := newLogbook()
 	f.Add(0, []byte("k"), marshal(visitRecord(transaction(start, 1, "a"), 1)))

@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Records of several transactions can share an offset: each is shown its own.
+// When records of several transactions share an offset, each trace shows only its own.
 func TestTraceOfPacked(t *testing.T) {
 	_, s, log, router := newJournal(t, Config{})
 	producer, err := kafka.NewProducer(log)
@@ -60,8 +60,8 @@ func TestTraceOfPacked(t *testing.T) {
 	}
 }
 
-// A transaction whose answer was left out does not run for ever; while the log is still
-// being read nobody says that nothing is known of one.
+// A transaction whose response was skipped is reported as unknown, not running. While the journal
+// is loading, a trace fails instead of reporting an unknown state.
 func TestTraceWithoutAnswer(t *testing.T) {
 	j, s, log, router := newJournal(t, Config{MaxRecords: 5})
 	producer, err := kafka.NewProducer(log)
@@ -92,7 +92,7 @@ func TestTraceWithoutAnswer(t *testing.T) {
 	if got.GetState() != admin.StateUnknown || len(got.GetSteps()) != 1 {
 		t.Errorf("%v", got)
 	}
-	// One that waits for another service says so.
+	// The summary describes a pending external call.
 	calls := transaction(time.Now(), 20, "calls")
 	waits := parked(calls, func(p *rkcyv1.Parked) { p.DueMs, p.Calling = 1, &rkcyv1.Calling{SinceMs: 1, Failed: 2, Error: "busy"} })
 	send(router.Names().StateTopic("account"), []byte("t-calls"), marshal(waits))
@@ -105,7 +105,7 @@ func TestTraceWithoutAnswer(t *testing.T) {
 	if !strings.HasSuffix(got.GetSummary(), "since 1970-01-01T00:00:00Z, 2 calls have failed, the last one: busy.") {
 		t.Errorf("%q", got.GetSummary())
 	}
-	idle, err := NewJournal(j.cfg) // which nobody runs
+	idle, err := NewJournal(j.cfg) // never run
 	if err != nil {
 		t.Fatal(err)
 	}

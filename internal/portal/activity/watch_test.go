@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// follower returns what is told to somebody who follows some states, as "KEY STATE", and
-// how many were left out.
+// follower returns a function that polls a watcher of the given states. The function returns the
+// events as "KEY STATE" and the number missed.
 func follower(t *testing.T, m *memory, states ...string) func() (words []string, missed int32) {
 	t.Helper()
 	w, err := newWatcher(&adminv1.WatchActivityRequest{States: states, SinceMs: 1}, start.Add(time.Hour))
@@ -30,8 +30,8 @@ func follower(t *testing.T, m *memory, states ...string) func() (words []string,
 	}
 }
 
-// Whoever asks again and again is told each state once, of all transactions, however
-// many there are in between, and also of those that are forgotten by then.
+// A watcher gets each state of each transaction once, even for transactions evicted between two
+// polls.
 func TestWatch(t *testing.T) {
 	const most = 100
 	l, m := newLogbook(), newMemory(most, start.Add(-time.Hour), nil)
@@ -67,7 +67,7 @@ func TestWatch(t *testing.T) {
 		t.Errorf("then: missed %d, %d: %q", missed, len(words), words)
 	}
 	if words, _ := other(); len(words) == 0 || words[0] == "first running" {
-		t.Errorf("another, who has his own memory: %q", words)
+		t.Errorf("second watcher: %q", words)
 	}
 
 	l.state(0, "w", nil)
@@ -80,7 +80,7 @@ func TestWatch(t *testing.T) {
 		t.Errorf("nothing has happened: %q", words)
 	}
 
-	// More than is kept for somebody who does not come.
+	// Overflow the watcher's buffer.
 	for n := range 11 * most {
 		own := transaction(l.now, 1000+n, "late")
 		l.visit(own, 0, 1)
@@ -88,11 +88,11 @@ func TestWatch(t *testing.T) {
 	}
 	take()
 	if words, missed := next(); missed != 10*most || len(words) < most {
-		t.Errorf("missed %d, told %d", missed, len(words))
+		t.Errorf("missed %d, delivered %d", missed, len(words))
 	}
 }
 
-// An end that is read before the beginning waits for it.
+// A response that is read before the first visit is held back until the steps are known.
 func TestWatchWaitsForSteps(t *testing.T) {
 	l, m := newLogbook(), newMemory(100, start.Add(-time.Hour), nil)
 	next := follower(t, m, admin.StateCommitted)

@@ -37,7 +37,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// A page whose name its owner lets point to this machine cannot read what is served here.
+// A loopback listener rejects foreign host names, which prevents DNS rebinding.
 func TestOnlyNamesOfThisMachine(t *testing.T) {
 	p, err := Start(t.Context(), Config{MetricsListen: "127.0.0.1:0"})
 	if err != nil {
@@ -64,7 +64,7 @@ func TestOnlyNamesOfThisMachine(t *testing.T) {
 	}
 }
 
-// Latencies of traced requests have exemplars, where they are asked for.
+// Latency histograms carry exemplars of traced requests if the scraper asks for OpenMetrics.
 func TestExemplars(t *testing.T) {
 	p, err := Start(t.Context(), Config{MetricsListen: "127.0.0.1:0"})
 	if err != nil {
