@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/topology"
@@ -104,7 +105,11 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 		d.state(e, r)
 	case topology.KindStorage:
 		m := &rkcyv1.Change{}
-		if d.unmarshal(e, r.Value, m) {
+		switch {
+		case !d.unmarshal(e, r.Value, m):
+		case m.GetIdempotency() != nil: // not expanded: the responses may contain sensitive fields
+			e.What, e.Text = "keys", fmt.Sprintf("%d idempotency records", idempotency.Count(m.GetIdempotency()))
+		default:
 			e.What, e.TxnId, e.Key = "change", idText(m.GetTxnId()), m.GetKey()
 			e.Text = fmt.Sprintf("version %d", m.GetAfter().GetVersion())
 			if m.GetAfter().GetVersion() == 0 {
@@ -332,6 +337,8 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		if e.Text = "running"; k.Entry.GetOutcome() != nil {
 			e.Text = outcomeText(k.Entry.GetOutcome())
 		}
+	case *rkcyv1.StateRecord_IdempotencyBounds:
+		e.What, e.Text = "keys", "bounds of the completed idempotency records"
 	case *rkcyv1.StateRecord_Cancel:
 		e.What, e.TxnId = "cancel", idText(k.Cancel.GetTxnId())
 	case *rkcyv1.StateRecord_Received:

@@ -105,7 +105,7 @@ func (p *partition) take(r kafka.Record) {
 	if c.Change, c.fault = wire.Change(bytes.Clone(r.Value)); c.fault != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {
-		return // what a parent knows of its children
+		return // idempotency records, or a parent's copy of its children
 	}
 	p.open, p.bytes = append(p.open, c), p.bytes+c.size
 	key := c.GetKey()

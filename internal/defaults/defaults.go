@@ -33,3 +33,10 @@ const (
 
 // SessionTimeout is the time after which the partitions of a silent group member are reassigned.
 const SessionTimeout = 6 * time.Second
+
+// IdempotencyWindow is how long idempotency records are kept, and IdempotencyFilterBytes
+// is the size of a partition's filter of idempotency keys.
+const (
+	IdempotencyWindow      = 24 * time.Hour
+	IdempotencyFilterBytes = 4 << 20
+)

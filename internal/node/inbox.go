@@ -30,8 +30,6 @@ const (
 	// inboxWait how long one round waits for answers. The next one waits again.
 	inboxInterval = 250 * time.Millisecond
 	inboxWait     = time.Second
-	// inboxWindow is less than what the home of an idempotency key remembers.
-	inboxWindow = 23 * time.Hour
 	// inboxAtOnce is how many transactions of the inbox run at once.
 	inboxAtOnce = 100
 )
@@ -209,7 +207,9 @@ func (in *inbox) transaction(ctx context.Context, group []storage.Request) []sto
 		}
 		return out
 	}
-	if begun := group[0].Begun; !begun.IsZero() && time.Since(begun) > inboxWindow {
+	// The margin covers the time until the command reaches its idempotency record.
+	window := topology.IdempotencyWindow(in.router.Config())
+	if begun := group[0].Begun; !begun.IsZero() && time.Since(begun) > window-window/24 {
 		return all(txn.Errorf(errcode.DeadlineExceeded, "the command was begun at %s, and nobody can say any more whether it took effect", begun.UTC().Format(time.RFC3339)).
 			With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	}

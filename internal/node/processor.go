@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -72,14 +73,22 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 			current, err := registry.Current(ctx, r.cfg.log(), names)
 			return current.GetVersion() > v.GetVersion(), err
 		},
-		Pauses:         r.presence.orders.Load,
-		Logger:         r.cfg.Logger,
-		TracerProvider: r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
+		IdempotencyWindow: func() time.Duration {
+			if s := r.presence.state.Load(); s != nil && s.Current != nil {
+				return topology.IdempotencyWindow(s.Current.GetConfig())
+			}
+			return topology.IdempotencyWindow(v.GetConfig())
+		},
+		IdempotencyFilterBytes: quantity.Size(limits.GetIdempotencyFilterBytes()),
+		Pauses:                 r.presence.orders.Load,
+		Logger:                 r.cfg.Logger,
+		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 	}
 	for _, c := range r.cfg.usedConcerns() {
 		name := c.Definition.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c.Definition,
+			Generation: names.Generation(name),
 			Topics: processor.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
 				Storage: names.StorageTopic(name), Error: names.ErrorTopic(name), Journal: names.JournalTopic(name),

@@ -118,6 +118,7 @@ func (g *gauges) observeProcessor(i *telemetry.Instruments) {
 	stats("rkcy.markers", func(s *processor.Stats) uint64 { return s.Markers })
 	stats("rkcy.changes", func(s *processor.Stats) uint64 { return s.Changes })
 	stats("rkcy.duplicates", func(s *processor.Stats) uint64 { return s.Duplicates })
+	stats("rkcy.idempotency.lookups", func(s *processor.Stats) uint64 { return s.KeyLookups })
 	stats("rkcy.repeats", func(s *processor.Stats) uint64 { return s.Repeats })
 	stats("rkcy.parks", func(s *processor.Stats) uint64 { return s.Parked })
 	stats("rkcy.deaths", func(s *processor.Stats) uint64 { return s.Deaths })

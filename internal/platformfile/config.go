@@ -231,7 +231,7 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 	p := &rkcyv1.PlatformConfig{
 		Name: c.GetName(), Environment: c.GetEnvironment(), EdgeSlots: c.GetEdge().GetSlots(),
 		ReplicationFactor: c.GetReplicationFactor(), MinInsyncReplicas: c.GetMinInsyncReplicas(), Development: c.GetDevelopment(), Schedules: c.GetSchedules(), Sources: c.GetSources(),
-		Callers: c.GetEdge().GetCallers(),
+		Callers: c.GetEdge().GetCallers(), IdempotencyWindowMs: quantity.RetentionMs(c.GetIdempotencyWindow()),
 	}
 	for _, k := range c.GetConcerns() {
 		r := k.GetRetention()

@@ -274,6 +274,7 @@ func TestMirrorShowsWhatHasLanded(t *testing.T) {
 
 // sharedDatabase is one that another program writes to.
 type sharedDatabase struct {
+	emptyDatabase
 	mu   sync.Mutex
 	rows map[string]*rkcyv1.Instance
 }

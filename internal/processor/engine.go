@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
@@ -30,6 +31,7 @@ type servedConcern struct {
 	topics       Topics
 	storageGroup string
 	applied      func(ctx context.Context, partition int32) (kafka.Watermark, error) // see Served.Applied
+	generation   uint32
 	// retired is set for a process topic of a former generation.
 	retired *retired
 	// parent says that instances of a Concern that is not served here refer to this one.
@@ -54,10 +56,15 @@ type engineConfig struct {
 	sizesOff bool
 	// parkedBytes bounds what may wait behind the holds of a partition.
 	parkedBytes int64
-	// claimBytes bounds the idempotency entries of a partition, each of which is
-	// kept for claimWindowMs.
-	claimBytes, claimWindowMs int64
-	logger                    *slog.Logger
+	// claimBytes bounds the idempotency records that a partition has in memory.
+	claimBytes int64
+	// claimWindow returns how long the database keeps idempotency records.
+	claimWindow func() time.Duration
+	// keyFilterBytes is the size of a partition's filter of idempotency keys.
+	keyFilterBytes int64
+	// These break the handling of idempotency keys, to show that a test would notice.
+	keyLookupsOff, keyBoundsOff, evictUnflushedKeys bool
+	logger                                          *slog.Logger
 	// watchdog is told of handlers; nil: nobody is.
 	watchdog *watchdog
 	// observer is told of steps; nil: nobody is.
@@ -150,14 +157,18 @@ type instanceRef struct {
 const (
 	defaultParkedBytes = 64 << 20
 	defaultClaimBytes  = 64 << 20
-	defaultClaimWindow = 24 * time.Hour
 )
+
+func defaultClaimWindow() time.Duration { return defaults.IdempotencyWindow }
 
 func newEngine(cfg engineConfig) *engine {
 	cfg.limits.record = cmp.Or(cfg.limits.record, defaultRecordBytes)
 	cfg.parkedBytes = cmp.Or(cfg.parkedBytes, defaultParkedBytes)
 	cfg.claimBytes = cmp.Or(cfg.claimBytes, defaultClaimBytes)
-	cfg.claimWindowMs = cmp.Or(cfg.claimWindowMs, defaultClaimWindow.Milliseconds())
+	cfg.keyFilterBytes = cmp.Or(cfg.keyFilterBytes, defaults.IdempotencyFilterBytes)
+	if cfg.claimWindow == nil {
+		cfg.claimWindow = defaultClaimWindow
+	}
 	return &engine{
 		cfg: cfg, parts: map[kafka.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
 		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), noResult: &rkcyv1.StepResult{},
@@ -209,6 +220,8 @@ type input struct {
 	// related.
 	other *rkcyv1.ProcessRecord
 	fault error
+	// lookup is set if the idempotency key of visit was looked up in the database.
+	lookup *keyLookup
 	// repeated is set if the partition has accepted the record before.
 	repeated bool
 	// declined is set if the record came directly and has to go through the log instead.
@@ -456,7 +469,6 @@ func (e *engine) expire() {
 	e.cause, e.from = noCause(), nil
 	for _, p := range e.order {
 		e.fire(p)
-		e.forgetClaims(p)
 		e.forgetCancels(p)
 		if p.expiry < e.nowMs && !e.isFull() {
 			e.expireWaiters(p)

@@ -79,6 +79,9 @@ type flightPart struct {
 // finish ends the batch being built. Another one may be built meanwhile, which counts on
 // this one. A checkpoint also has what the state topics lack, so that nobody needs the journal up to here.
 func (e *engine) finish(checkpoint bool) *batch {
+	for _, p := range e.order {
+		e.saveClaims(p)
+	}
 	b := &batch{number: e.building, effects: e.out}
 	b.answers = slices.Clone(kafka.Pack(e.out.answers))
 	clear(e.out.answers)

@@ -2,96 +2,177 @@ package processor
 
 import (
 	"bytes"
+	"encoding/binary"
+	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const stateEntry = 'i'
+// Keys of the state records for idempotency.
+const (
+	stateEntry  = 'i'
+	stateBounds = "b"
+)
 
 func entryKey(key string) string { return string(rune(stateEntry)) + key }
 
-// entryOverheadBytes is what an entry costs besides its record, bytes.
-const entryOverheadBytes = 200
+const (
+	// entryOverheadBytes is the memory that a running record needs besides its key.
+	entryOverheadBytes = 400
+	// maxOutcomeBytes is the size of the largest response that is stored for retries.
+	maxOutcomeBytes = 256 << 10
+	// maxWaiters is the number of retries that may wait for one transaction.
+	maxWaiters = 100
 
-// maxOutcomeBytes is the largest outcome that is kept for repeats.
-const maxOutcomeBytes = 256 << 10
+	// Records that the database already has stay in memory for recentTime, as long as they
+	// fill less than 1/recentShare of the partition's limit. That saves lookups for quick
+	// retries, and for new keys that were delayed or come from a slow clock.
+	recentTime  = 30 * time.Second
+	recentShare = 8
+)
 
-// maxWaiters is how many repeats may wait for one outcome; each makes the record
-// of the entry longer.
-const maxWaiters = 100
-
-// claims are the idempotency keys whose home is a partition.
+// claims holds the idempotency records of the keys that a partition coordinates.
+//
+// The record of a running transaction is a state record. When the transaction
+// ends, the record moves to completed, and from there to the database.
 type claims struct {
-	entries map[string]*rkcyv1.Entry
-	order   []expiry // in order of time; those of entries that went before stay
-	bytes   int64
+	running map[string]*runningEntry
+	// bytes is the memory used by running.
+	bytes int64
+	// fresh lists the records created in the current batch. Most of them complete
+	// in it too, and never become state records.
+	fresh     []*runningEntry
+	completed *idempotency.Store
+	// scannedMs is when the filter of completed was last rebuilt, Unix time in ms.
+	scannedMs int64
 }
 
-type expiry struct {
-	key string
-	ms  int64
+type runningEntry struct {
+	*rkcyv1.Entry
+	digest idempotency.Digest
+	// saved is set once the record is in the state log, which shares Entry: do not modify it.
+	saved bool
+	ended bool
 }
 
-func newClaims() claims { return claims{entries: map[string]*rkcyv1.Entry{}} }
+func newClaims() claims {
+	return claims{running: map[string]*runningEntry{}, completed: idempotency.NewStore()}
+}
 
-func entryBytes(en *rkcyv1.Entry) int64 { return int64(proto.Size(en)) + entryOverheadBytes }
+func (c *claims) add(en *runningEntry) {
+	c.running[en.GetKey()] = en
+	c.bytes += int64(len(en.GetKey()) + entryOverheadBytes)
+}
 
-func (c *claims) put(en *rkcyv1.Entry) {
-	if old := c.entries[en.GetKey()]; old != nil {
-		c.bytes -= entryBytes(old)
-	} else {
-		c.order = append(c.order, expiry{en.GetKey(), en.GetExpiresMs()})
+// restore adds a state record of a previous owner.
+func (c *claims) restore(en *rkcyv1.Entry) {
+	c.add(&runningEntry{Entry: en, digest: idempotency.DigestOf(en.GetKey()), saved: true})
+}
+
+// saveEntry writes a running record to the state log.
+func (e *engine) saveEntry(p *partition, en *runningEntry) {
+	en.saved, p.touched = true, true
+	p.state.set(entryKey(en.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: en.Entry}})
+}
+
+// removeEntry removes a running record.
+func (e *engine) removeEntry(p *partition, en *runningEntry) {
+	delete(p.claims.running, en.GetKey())
+	p.claims.bytes -= int64(len(en.GetKey()) + entryOverheadBytes)
+	en.ended, p.touched = true, true
+	if en.saved {
+		p.state.set(entryKey(en.GetKey()), nil)
 	}
-	c.entries[en.GetKey()] = en
-	c.bytes += entryBytes(en)
-	c.compact()
 }
 
-// compact drops what is left in the order of entries that have gone, once that
-// is most of it.
-func (c *claims) compact() {
-	if len(c.order) < 100 || len(c.order) < 2*len(c.entries) {
-		return
+// keyLookup is the result of looking up idempotency keys in the database.
+type keyLookup struct {
+	found map[string]*rkcyv1.Entry
+	// since is the start of the window by the database's clock. Older records have expired.
+	since time.Time
+	err   error
+}
+
+// lookUpKeys evicts completed records, and then calls load once for the idempotency keys
+// among inputs that may be in the database. Call it between begin and process. Records are
+// evicted nowhere else, so the result holds until the next call.
+func (e *engine) lookUpKeys(inputs []*input, load func(keys []string) keyLookup) {
+	for _, p := range e.order {
+		applied := p.watermark
+		if e.cfg.evictUnflushedKeys {
+			applied = p.changes
+		}
+		p.claims.completed.Evict(applied, e.nowMs-recentTime.Milliseconds(), e.cfg.claimBytes/recentShare)
 	}
-	c.order = slices.DeleteFunc(c.order, func(x expiry) bool {
-		en := c.entries[x.key]
-		return en == nil || en.GetExpiresMs() != x.ms
-	})
-}
-
-func (c *claims) remove(key string) {
-	if en := c.entries[key]; en != nil {
-		c.bytes -= entryBytes(en)
-		delete(c.entries, key)
+	var keys []string
+	var result *keyLookup
+	for _, in := range inputs {
+		in.lookup = nil
+		if in.fault != nil || !in.visit.GetClaim() || in.part.concern.retired != nil {
+			continue
+		}
+		if key := in.visit.GetTxn().GetIdempotency().GetKey(); in.part.claims.completed.NeedsLookup(key) {
+			if result == nil {
+				result = &keyLookup{}
+			}
+			keys, in.lookup = append(keys, key), result
+		}
+	}
+	if result != nil {
+		e.stats.KeyLookups += uint64(len(keys))
+		*result = load(keys)
 	}
 }
 
-func (e *engine) keep(p *partition, en *rkcyv1.Entry) {
-	p.claims.put(en)
-	p.touched = true
-	p.state.set(entryKey(en.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: en}})
+// findEntry returns the record of a key, or nil if the key is new.
+func (e *engine) findEntry(p *partition, key string, digest idempotency.Digest) (*rkcyv1.Entry, *txn.Error) {
+	if en := p.claims.running[key]; en != nil {
+		return en.Entry, nil
+	}
+	en, err := p.claims.completed.Find(digest)
+	if err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "idempotency key %q: %w", key, err)
+	}
+	if en != nil || !p.claims.completed.NeedsLookup(key) || e.cfg.keyLookupsOff {
+		return en, nil
+	}
+	lookup := e.input.lookup
+	switch {
+	case lookup == nil:
+		return nil, txn.Errorf(errcode.Unavailable, "idempotency key %q has not been looked up; retry with the same key", key)
+	case lookup.err != nil:
+		// An earlier request with this key may have taken effect.
+		return nil, txn.AsError(lookup.err).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+	case lookup.found[key] != nil:
+		return lookup.found[key], nil
+	}
+	if ms, ok := idempotency.Timestamp(key); ok && ms < lookup.since.UnixMilli() {
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"idempotency key %q is a UUIDv7 from %s, and records from before %s have expired; check whether the request took effect, then use a new key",
+			key, time.UnixMilli(ms).UTC().Format(time.RFC3339), lookup.since.UTC().Format(time.RFC3339)).
+			With(errdetail.Outcome, errdetail.OutcomeUnknown)
+	}
+	return nil, nil
 }
 
-func (e *engine) forget(p *partition, key string) {
-	p.claims.remove(key)
-	p.touched = true
-	p.state.set(entryKey(key), nil)
-}
-
-// claim lets a transaction start if it is the first with its idempotency key,
-// and else gives it the outcome of the one that was.
+// claim starts a transaction if it is the first with its idempotency key.
+// Otherwise the transaction gets the response of the first one.
 func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
-	e.forgetClaims(p) // this may be the first record in a long time
 	t := v.GetTxn()
 	want := t.GetIdempotency()
-	en := p.claims.entries[want.GetKey()]
+	digest := idempotency.DigestOf(want.GetKey())
+	en, err := e.findEntry(p, want.GetKey(), digest)
 	known := bytes.Equal(en.GetTxnId(), t.GetId()) || slices.ContainsFunc(en.GetWaiters(), func(w *rkcyv1.Waiter) bool {
 		return bytes.Equal(w.GetTxnId(), t.GetId())
 	})
@@ -99,51 +180,54 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 		e.stats.Duplicates++
 		return
 	}
+	p.touched = true
 	switch {
+	case err != nil:
+		e.answer(v, protocol.Refuse(v, err).Response)
 	case want.GetProbe() && (en == nil || bytes.Equal(en.GetFingerprint(), want.GetFingerprint())):
-		p.touched = true
 		e.reply(t.GetReplyTo(), probed(en, t.GetId()), nil)
 	case en == nil && t.GetDeadlineMs() < e.nowMs:
-		e.answerClaim(p, v, protocol.Refuse(v, errDeadline(v)).Response)
-	case en == nil && p.claims.bytes > e.cfg.claimBytes:
+		e.answer(v, protocol.Refuse(v, errDeadline(v)).Response)
+	case en == nil && p.claims.bytes+p.claims.completed.Bytes() > e.cfg.claimBytes:
 		e.stats.Shed++
-		e.answerClaim(p, v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of idempotency keys are remembered here, the limit; send the request without one, or try again later", e.cfg.claimBytes>>20)).Response)
+		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", e.cfg.claimBytes>>20)).Response)
 	case en == nil:
-		e.keep(p, &rkcyv1.Entry{
-			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), TxnId: t.GetId(), ExpiresMs: e.nowMs + e.cfg.claimWindowMs,
-			Signature: want.GetSignature(),
-		})
+		started := &runningEntry{digest: digest, Entry: &rkcyv1.Entry{
+			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(),
+		}}
+		p.claims.add(started)
+		p.claims.fresh = append(p.claims.fresh, started)
+		// Reserve room for the state record, which saveClaims writes even if the batch is full.
+		e.outBytes += 2*len(want.GetKey()) + len(want.GetFingerprint()) + len(want.GetSignature()) + len(t.GetId()) + around + recordOverhead
+		if isDirect(&e.input.record) {
+			e.from = nil // it did not come through the log, so it must not overtake updates of a parent
+		}
 		e.forward(&rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()})
 	case !bytes.Equal(en.GetFingerprint(), want.GetFingerprint()):
-		e.answerClaim(p, v, protocol.Refuse(v, txn.Errorf(errcode.InvalidArgument,
+		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.InvalidArgument,
 			"idempotency key %q was used with another request; use a new key for a new request", want.GetKey()).
 			With(errdetail.Field, "idempotency_key")).Response)
 	case en.GetOutcome() != nil:
 		e.stats.Repeats++
-		e.answerClaim(p, v, repeated(en, t.GetId()))
+		e.answer(v, repeated(en, t.GetId()))
 	case len(en.GetWaiters()) >= maxWaiters:
 		e.stats.Shed++
-		e.answerClaim(p, v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
+		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
 			"%d repeats of the request wait for its outcome; try again later", maxWaiters)).Response)
 	default:
 		e.stats.Repeats++
-		en = proto.CloneOf(en)
-		en.Waiters = append(en.Waiters, &rkcyv1.Waiter{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
-		e.keep(p, en)
+		first := p.claims.running[want.GetKey()]
+		first.Entry = proto.CloneOf(en)
+		first.Waiters = append(first.Waiters, &rkcyv1.Waiter{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
+		e.saveEntry(p, first)
 	}
 }
 
-// answerClaim answers who asked for an entry and does not get one.
-func (e *engine) answerClaim(p *partition, v *rkcyv1.Visit, r *rkcyv1.Response) {
-	p.touched = true
-	e.answer(v, r)
-}
-
-// repeated makes the answer to a repeat.
-func repeated(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
+// repeated returns the response to a retry.
+func repeated(en *rkcyv1.Entry, retryID []byte) *rkcyv1.Response {
 	r := proto.CloneOf(en.GetOutcome())
-	r.OriginalTxnId, r.TxnId, r.Signature = en.GetTxnId(), asker, en.GetSignature()
+	r.OriginalTxnId, r.TxnId, r.Signature = en.GetTxnId(), retryID, en.GetSignature()
 	return r
 }
 
@@ -155,58 +239,141 @@ func probed(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
 	return &rkcyv1.Response{TxnId: asker, OriginalTxnId: en.GetTxnId(), Signature: en.GetSignature()}
 }
 
-// outcome notes how a transaction ended, and answers who waits for it. It returns false
-// if the batch has filled up first; the remaining waiters stay in the record.
+// outcome records how a transaction ended, and responds to the retries that wait for it.
+// It returns false if the batch has filled up first; the remaining waiters stay in the record.
 func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) bool {
-	en := p.claims.entries[o.GetKey()]
-	if en == nil || !bytes.Equal(en.GetTxnId(), o.GetResponse().GetTxnId()) {
-		return true // forgotten already
+	en, response := p.claims.running[o.GetKey()], o.GetResponse()
+	if en == nil || !bytes.Equal(en.GetTxnId(), response.GetTxnId()) {
+		return true // a read can run twice; its first outcome counts
 	}
-	if was := en.GetOutcome(); was != nil && was.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck {
-		return true // only a stuck saga ends twice; a read may run twice
-	}
-	done := proto.CloneOf(en)
-	done.Waiters, done.Outcome = nil, o.GetResponse()
+	done := &rkcyv1.Entry{Key: en.GetKey(), Fingerprint: en.GetFingerprint(), Signature: en.GetSignature(), TxnId: en.GetTxnId(), Outcome: response}
 	for i, w := range en.GetWaiters() {
 		if e.mustPause() {
-			rest := proto.CloneOf(en)
-			rest.Waiters = rest.GetWaiters()[i:]
-			e.keep(p, rest)
+			en.Entry = proto.CloneOf(en.Entry)
+			en.Waiters = en.GetWaiters()[i:]
+			e.saveEntry(p, en)
 			return false
 		}
 		e.reply(w.GetReplyTo(), repeated(done, w.GetTxnId()), nil)
 	}
-	switch {
-	case protocol.MayRunAgain(o.GetResponse().GetError()):
-		e.forget(p, o.GetKey())
+	if protocol.MayRunAgain(response.GetError()) {
+		e.removeEntry(p, en)
 		return true
-	case proto.Size(done.GetOutcome()) > maxOutcomeBytes:
+	}
+	if mayBeLarge(response) && proto.Size(response) > maxOutcomeBytes {
 		done.Outcome = &rkcyv1.Response{TxnId: en.GetTxnId(), Error: txn.Errorf(errcode.FailedPrecondition,
 			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
 	}
-	e.keep(p, done)
+	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
+		en.Entry = done // the saga ends a second time, and completed records are immutable
+		e.saveEntry(p, en)
+		return true
+	}
+	e.removeEntry(p, en)
+	size, err := p.claims.completed.Add(en.digest, done)
+	serialized(nil, err)
+	e.outBytes += size
+	if p.claims.completed.Full() {
+		e.finishBlock(p)
+	}
 	return true
 }
 
-// forgetClaims drops the entries whose window has passed. While a transaction
-// runs its entry stays, and so do those who wait for it.
-func (e *engine) forgetClaims(p *partition) {
-	for len(p.claims.order) > 0 {
-		head := p.claims.order[0]
-		en := p.claims.entries[head.key]
-		current := en != nil && en.GetExpiresMs() == head.ms
-		if current && head.ms >= e.nowMs {
-			return
-		}
-		p.claims.order = p.claims.order[1:]
-		if !current {
-			continue
-		}
-		e.forget(p, head.key)
-		if en.GetOutcome() == nil {
-			longer := proto.CloneOf(en)
-			longer.ExpiresMs = e.nowMs + e.cfg.claimWindowMs
-			e.keep(p, longer)
+// mayBeLarge reports whether r could exceed maxOutcomeBytes. It is cheaper than proto.Size.
+func mayBeLarge(r *rkcyv1.Response) bool {
+	const resultOverhead = 32
+	size := 0
+	for _, result := range r.GetResults() {
+		size += len(result.GetValue()) + resultOverhead
+	}
+	return r.GetError() != nil || size > maxOutcomeBytes/2
+}
+
+// saveClaims adds the idempotency records of p to the batch that is being finished.
+func (e *engine) saveClaims(p *partition) {
+	for _, en := range p.claims.fresh {
+		if !en.ended && !en.saved {
+			e.saveEntry(p, en)
 		}
 	}
+	clear(p.claims.fresh)
+	p.claims.fresh = p.claims.fresh[:0]
+	e.finishBlock(p)
+}
+
+// finishBlock emits the open block of completed records as the partition's next change.
+func (e *engine) finishBlock(p *partition) {
+	block := p.claims.completed.Finish(p.changes+1, e.nowMs, e.cfg.claimWindow().Milliseconds())
+	if block == nil {
+		return
+	}
+	p.changes++
+	e.out.changes = append(e.out.changes, blockRecord(p.concern.topics.Storage, p.tp.Partition, p.changes, block))
+	if !e.cfg.keyBoundsOff {
+		p.state.set(stateBounds, boundsRecord(p.claims.completed.Bounds()))
+	}
+}
+
+// blockRecord returns the storage record for a block. No instance key contains NUL.
+// The number is part of the key because the keys in an aggregated record must differ.
+func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) kafka.Record {
+	return kafka.Record{
+		Topic: topic, Partition: partition, Number: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
+		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block})),
+	}
+}
+
+func boundsRecord(b *rkcyv1.IdempotencyBounds) *rkcyv1.StateRecord {
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyBounds{IdempotencyBounds: b}}
+}
+
+// nextKeyScan returns the partition whose filter most needs rebuilding, or nil.
+// A filter is built after a takeover, and twice per window to remove expired keys.
+func (e *engine) nextKeyScan() (next *partition) {
+	for _, p := range e.order {
+		switch c := &p.claims; {
+		case !c.completed.HasFilter():
+			return p
+		case !c.completed.Filtered():
+			c.scannedMs = e.nowMs
+		case e.nowMs-c.scannedMs > e.cfg.claimWindow().Milliseconds()/2:
+			next = p
+		}
+	}
+	return next
+}
+
+// endKeyScan installs the filter of a scan, or nil if the scan failed.
+func (e *engine) endKeyScan(p *partition, scanned *idempotency.Filter) {
+	if p.claims.completed.EndScan(scanned); scanned != nil {
+		p.claims.scannedMs = e.nowMs
+	}
+}
+
+// moveBlock distributes the records of an unflushed block over the new partitions.
+func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
+	entries, err := idempotency.Entries(block)
+	if err != nil {
+		return fmt.Errorf("storage topic %s: %w", m.move.From.Storage, err)
+	}
+	builders := make([]idempotency.Builder, m.move.Partitions)
+	for _, en := range entries {
+		if err := builders[m.partition(protocol.HomeKey(en.GetKey()))].Add(idempotency.DigestOf(en.GetKey()), en); err != nil {
+			return err
+		}
+	}
+	for i := range m.move.Partitions {
+		if builders[i].Len() == 0 {
+			continue
+		}
+		m.numbers[i]++
+		// The same time yields the same classification, so the old bounds still cover the keys.
+		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
+		r.Headers = []kafka.Header{{Key: kafka.Again}}
+		m.blocks = append(m.blocks, r)
+		if err := m.grow(int64(len(r.Value))); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -35,8 +35,9 @@ func wantRepeat(t *testing.T, s, first *simTxn) {
 
 func (x *table) wantEntries(n int) {
 	x.t.Helper()
-	if have := x.part("alpha").claims; len(have.entries) != n || (n == 0) != (have.bytes == 0) {
-		x.t.Errorf("%d entries of %d bytes are remembered, not %d", len(have.entries), have.bytes, n)
+	have := x.part("alpha").claims
+	if got := len(have.running) + have.completed.Len(); got != n || (n == 0) != (have.bytes+have.completed.Bytes() == 0) {
+		x.t.Errorf("%d records of %d bytes are in memory, want %d", got, have.bytes+have.completed.Bytes(), n)
 	}
 }
 
@@ -164,8 +165,7 @@ func TestClaimedTransactionDies(t *testing.T) {
 	x.wantPaths(first, 1, "alpha/k0", "beta/k0")
 }
 
-// A partition that remembers too much refuses new keys, and forgets nothing
-// early.
+// While the database lags, a partition at its limit rejects new keys and forgets nothing.
 func TestEntriesAreBounded(t *testing.T) {
 	x := newTable(t)
 	x.engines["alpha"].engine.cfg.claimBytes = 1
@@ -214,7 +214,7 @@ func TestOutcomeTooLargeToKeep(t *testing.T) {
 		t.Errorf("%d answers", repeat.answers)
 	}
 	x.wantPaths(first, 1, "alpha/k0")
-	if n := x.part("alpha").claims.bytes; n > maxOutcomeBytes {
+	if n := x.part("alpha").claims.completed.Bytes(); n > maxOutcomeBytes {
 		t.Errorf("%d bytes are remembered", n)
 	}
 }
@@ -370,7 +370,7 @@ func (x *table) claimOf(s *simTxn) *rkcyv1.Transaction {
 func TestRunningEntryIsNotForgotten(t *testing.T) {
 	for _, takeOver := range []bool{false, true} {
 		x := newTable(t)
-		x.claimWindow = time.Minute
+		x.idempotency.customWindow = time.Minute
 		x.takeOver("alpha")
 		r := keyed
 		r.notBefore, r.timeout = x.now.Add(time.Hour), 2*time.Hour
@@ -390,8 +390,7 @@ func TestRunningEntryIsNotForgotten(t *testing.T) {
 		wantCode(t, first, 0)
 		wantRepeat(t, repeat, first)
 		wantRepeat(t, late, first)
-		x.now = x.now.Add(5 * time.Minute)
-		x.restAll()
+		x.forget()
 		x.wantEntries(0)
 		x.wantFree()
 	}
@@ -410,8 +409,8 @@ func TestDroppedEntriesTakeNoMemory(t *testing.T) {
 		wantCode(t, s, errcode.Cancelled)
 	}
 	x.wantEntries(1)
-	if n := len(x.part("alpha").claims.order); n > 200 {
-		t.Errorf("%d expiries for one entry", n)
+	if n := len(x.part("alpha").claims.fresh) + len(x.part("alpha").claims.running); n > 0 {
+		t.Errorf("%d records of cancelled transactions are left", n)
 	}
 	repeat := x.submitAs(keyed, "alpha/k0 Append")
 	x.rest()

@@ -276,6 +276,7 @@ func (x *table) wantFree() {
 // forget lets the time pass in which cancels and idempotency keys are
 // remembered.
 func (x *table) forget() {
+	x.flushKeys()
 	x.now = x.now.Add(48 * time.Hour)
 	x.restAll()
 }

@@ -41,7 +41,6 @@ type restorer struct {
 	changes   kafka.Sequence
 	last      rkcyv1.Change // reused
 	parked    []*parked
-	entries   []*rkcyv1.Entry
 	cancels   []*rkcyv1.Cancel
 	// cache has the instances until the engine takes them over.
 	cache *cache
@@ -154,7 +153,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
+	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
 	case *rkcyv1.StateRecord_Deferred:
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
@@ -172,6 +171,11 @@ func (r *restorer) change(rec kafka.Record) error {
 	c := &r.last
 	if err := wire.ChangeInto(c, rec.Value); err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
+	}
+	if block := c.GetIdempotency(); block != nil {
+		r.p.changes = rec.Number
+		r.p.claims.completed.Restore(rec.Number, block)
+		return nil
 	}
 	after := c.GetAfter()
 	if after == nil {
@@ -220,12 +224,7 @@ func (r *restorer) finish(e *engine, next int64) {
 		// Normally a hold is in front of it. If none is, it goes on now.
 		e.woken = append(e.woken, wake{p, s})
 	}
-	slices.SortFunc(r.entries, func(a, b *rkcyv1.Entry) int {
-		return cmp.Or(cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()), cmp.Compare(a.GetKey(), b.GetKey()))
-	})
-	for _, en := range r.entries {
-		p.claims.put(en)
-	}
+	p.claims.completed.Start(p.state.live[stateBounds].GetIdempotencyBounds(), e.cfg.keyFilterBytes)
 	slices.SortFunc(r.cancels, func(a, b *rkcyv1.Cancel) int { return cmp.Compare(a.GetExpiresMs(), b.GetExpiresMs()) })
 	for _, c := range r.cancels {
 		p.cancels.add(txn.ID(c.GetTxnId()), c.GetExpiresMs())
@@ -264,7 +263,7 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 			calling: k.Parked.GetCalling(), restored: k.Parked.GetCalling() != nil,
 		})
 	case *rkcyv1.StateRecord_Entry:
-		r.entries = append(r.entries, k.Entry)
+		p.claims.restore(k.Entry)
 	case *rkcyv1.StateRecord_Cancel:
 		r.cancels = append(r.cancels, k.Cancel)
 	case *rkcyv1.StateRecord_Received:

@@ -22,6 +22,7 @@ import (
 
 // Loader reads committed instances from a database. Safe for concurrent use.
 type Loader interface {
+	KeyLoader
 	// Load returns the instances that exist. An error refuses the
 	// transactions that need them; it should come within a bounded time and
 	// be a *txn.Error, errcode.Unavailable while the database is away.
@@ -34,6 +35,8 @@ type Loader interface {
 type Served struct {
 	Definition concern.Definition
 	Topics     Topics
+	// Generation is the generation of Topics.
+	Generation uint32
 	// StorageGroup is the consumer group of the primary target's storage
 	// worker. Its committed offsets are the watermarks.
 	StorageGroup string
@@ -83,12 +86,14 @@ type Config struct {
 	// StateRecords is how many state records a partition may have before a
 	// snapshot replaces them. Default 20,000.
 	StateRecords int
-	// IdempotencyWindow is how long the outcome of a request with an idempotency
-	// key is remembered. Default 24 h.
-	IdempotencyWindow time.Duration
-	// IdempotencyBytes bounds what a partition remembers of such requests; past
-	// it new keys are refused. Default 64 MiB.
+	// IdempotencyWindow returns how long idempotency records are kept. Default 24 h.
+	IdempotencyWindow func() time.Duration
+	// IdempotencyBytes bounds the idempotency records of a partition that are running
+	// or not yet in the database. Beyond it, new keys are rejected. Default 64 MiB.
 	IdempotencyBytes int64
+	// IdempotencyFilterBytes is the size of a partition's filter for keys that
+	// are not UUIDv7s. Default 4 MiB.
+	IdempotencyFilterBytes int64
 	// ConfigSet returns the instances of config Concerns that are current. It is
 	// called before each batch. Default: none.
 	ConfigSet func() *concern.ConfigSet
@@ -124,7 +129,7 @@ func (c Config) WithDefaults() Config {
 	if c.OverlayBytes == 0 {
 		c.OverlayBytes = c.CacheBytes
 	}
-	if c.IdempotencyWindow == 0 {
+	if c.IdempotencyWindow == nil {
 		c.IdempotencyWindow = defaultClaimWindow
 	}
 	if c.IdempotencyBytes == 0 {
@@ -170,7 +175,7 @@ func (c Config) Validate() error {
 		faults = append(faults, errors.New("no Concern to serve"))
 	}
 	if c.Workers < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.OverlayBytes < 0 || c.StateRecords < 0 ||
-		c.IdempotencyWindow < 0 || c.IdempotencyBytes < 0 {
+		c.IdempotencyFilterBytes < 0 || c.IdempotencyBytes < 0 {
 		faults = append(faults, errors.New("a limit is negative"))
 	}
 	seen := map[string]bool{}
@@ -221,7 +226,9 @@ func New(cfg Config) (*Processor, error) {
 				p.queues[c] = &callQueue{}
 			}
 		}
-		p.served[s.Topics.Process] = &servedConcern{commands: set, topics: s.Topics, storageGroup: s.StorageGroup, applied: s.Applied, parent: s.Parent}
+		p.served[s.Topics.Process] = &servedConcern{
+			commands: set, topics: s.Topics, generation: s.Generation, storageGroup: s.StorageGroup, applied: s.Applied, parent: s.Parent,
+		}
 		if err := p.addRetired(s, set); err != nil {
 			return nil, err
 		}

@@ -75,6 +75,12 @@ func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1
 	return nil, nil
 }
 
+func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+	return nil, time.Time{}, nil
+}
+
+func (emptyDatabase) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
+
 func newRig(t *testing.T, partitions int32) *rig {
 	t.Helper()
 	return newRigOn(t, kafkatest.Config(t), partitions)
@@ -233,7 +239,7 @@ func TestProcessorRunsTransactions(t *testing.T) {
 }
 
 // awayDatabase fails as PostgreSQL's client does.
-type awayDatabase struct{}
+type awayDatabase struct{ emptyDatabase }
 
 func (awayDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", errors.New("failed to connect to `user=app`: 10.0.0.1:5432"))

@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/txnplan"
@@ -36,6 +37,7 @@ type RehearsalConfig struct {
 // package concerntest is made of. It is a txnplan.Router and a txnclient.Sender, has no
 // clock, and is used by one goroutine.
 type Rehearsal struct {
+	keys   idempotency.Table // stands in for the database
 	engine *engine
 	served map[string]*servedConcern // by process topic
 	// processes has the process topic of each storage topic.
@@ -199,6 +201,10 @@ func (r *Rehearsal) Run(now time.Time) error {
 			r.load(ref)
 		}
 		r.engine.begin(now, r.config)
+		r.engine.lookUpKeys(inputs, func(keys []string) (l keyLookup) {
+			l.found, l.err = r.keys.Load(keys, now.Add(-r.engine.cfg.claimWindow()))
+			return l
+		})
 		for _, a := range r.answers {
 			r.engine.called(a)
 		}
@@ -233,6 +239,12 @@ func (r *Rehearsal) commit(b *batch) error {
 		name, c := p.concern.commands.def.Name, &rkcyv1.Change{}
 		if err := proto.Unmarshal(rec.Value, c); err != nil {
 			return fmt.Errorf("rehearsal: change of %s: %w", name, err)
+		}
+		if block := c.GetIdempotency(); block != nil {
+			if err := r.keys.Insert(0, rec.Partition, []*rkcyv1.Change{c}, time.UnixMilli(block.GetTimeMs())); err != nil {
+				return fmt.Errorf("rehearsal: %w", err)
+			}
+			continue
 		}
 		r.changes = append(r.changes, RehearsedChange{name, r.state[name][c.GetKey()], c})
 		if c.GetAfter().GetVersion() > 0 {

@@ -11,6 +11,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
@@ -42,6 +43,8 @@ type Mover struct {
 	// not have yet, by key; order is that of their first one.
 	changes map[string]kafka.Record
 	order   []string
+	// blocks are the new storage records for the unflushed idempotency records.
+	blocks  []kafka.Record
 	numbers []uint64 // of the last storage record, by new partition
 	bytes   int64
 }
@@ -88,6 +91,9 @@ func (m *Mover) Change(r kafka.Record) error {
 	c, err := wire.Change(r.Value)
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	if block := c.GetIdempotency(); block != nil {
+		return m.moveBlock(block)
 	}
 	old, known := m.changes[c.GetKey()]
 	if !known {
@@ -239,6 +245,7 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	var out []kafka.Record
 	var n Moved
 	seq, cut := uint64(0), uint64(0)
+	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.Parked
 	var deferred []kafka.Record
 	var ghosts = map[*rkcyv1.Parked]string{}
@@ -270,6 +277,8 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 				ghosts[k.Parked] = key
 			case *rkcyv1.StateRecord_Entry:
 				err = put(m.partition(protocol.HomeKey(k.Entry.GetKey())), key, record)
+			case *rkcyv1.StateRecord_IdempotencyBounds:
+				idempotency.Extend(bounds, k.IdempotencyBounds)
 			case *rkcyv1.StateRecord_Related:
 				err = put(m.partition(k.Related.GetParent()), key, record)
 			case *rkcyv1.StateRecord_Received:
@@ -286,6 +295,11 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 			if err != nil {
 				return nil, n, err
 			}
+		}
+	}
+	if proto.Size(bounds) > 0 {
+		if err := everywhere(stateBounds, boundsRecord(bounds)); err != nil {
+			return nil, n, err
 		}
 	}
 	if cut > 0 {
@@ -305,6 +319,7 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 			return nil, n, err
 		}
 	}
+	out = append(out, m.blocks...)
 	for _, key := range m.order {
 		r := m.changes[key]
 		m.numbers[r.Partition]++

@@ -57,7 +57,7 @@ func (s *sim) checkKeys() (faults []error) {
 	}
 	for _, x := range s.keyed {
 		was := first[x.key]
-		if was == nil || was == x || x.submitted <= was.answered {
+		if was == nil || was == x || x.submitted <= was.answered || s.lookupFailed(x) {
 			continue
 		}
 		if x.print != was.print && x.response.GetError().GetCode() != errcode.InvalidArgument {

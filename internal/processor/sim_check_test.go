@@ -350,7 +350,7 @@ func TestSimulation(t *testing.T) {
 	// A run in which nothing happens proves nothing.
 	if committed < ended/3 || truncated == 0 || total.Parked == 0 || total.Deaths == 0 || total.Duplicates == 0 || total.Markers == 0 ||
 		total.Expired == 0 || total.Shed == 0 || total.Panics == 0 || total.LocalVisits == 0 || total.Hops == 0 ||
-		total.Undone == 0 || total.Stuck == 0 || total.Repeats == 0 || cancelled == 0 || refunded == 0 || paid == refunded {
+		total.Undone == 0 || total.Stuck == 0 || total.Repeats == 0 || total.KeyLookups == 0 || cancelled == 0 || refunded == 0 || paid == refunded {
 		t.Errorf("too little happened: %d of %d committed, %d truncated, %+v", committed, ended, truncated, total)
 	}
 }
@@ -390,6 +390,10 @@ func TestSimulationFinds(t *testing.T) {
 		"missing entries":                      func(s *sim) { s.entriesOff = true },
 		"checkpoints in group offsets":         func(s *sim) { s.offsetsOnly = true },
 		"epochs without compare-and-set":       func(s *sim) { s.bidsOff = true },
+		"keys that are not looked up":          func(s *sim) { s.idempotency.lookupsOff = true },
+		"key bounds that are not saved":        func(s *sim) { s.idempotency.boundsOff = true },
+		"eviction of unflushed keys":           func(s *sim) { s.idempotency.evictUnflushed = true },
+		"key filters that start empty":         func(s *sim) { s.idempotency.scansOff = true },
 		"no seal":                              func(s *sim) { s.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.orderOff = true },
 		"messages that come twice":             func(s *sim) { s.numbersOff = true },

@@ -39,7 +39,7 @@ func (s *sim) edgeNow() time.Time { return s.now.Add(s.env.edgeSkew) }
 // window, so the window covers the whole run.
 func (s *sim) longRun(outages bool) {
 	const year = 365 * 24 * time.Hour
-	s.now, s.claimWindow, s.env.outages = s.now.Add(year), 10*year, outages
+	s.now, s.idempotency.customWindow, s.env.outages = s.now.Add(year), 10*year, outages
 }
 
 // disturb causes at most one random event.

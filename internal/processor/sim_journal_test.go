@@ -387,7 +387,7 @@ func (s *sim) readState(r *restorer) {
 // liveState counts what is held, parked and remembered in a partition, besides sequence numbers.
 func liveState(p *partition) (n int) {
 	for key := range p.state.live {
-		if key[0] != stateReceived && key != stateCut {
+		if key[0] != stateReceived && key != stateCut && key != stateBounds {
 			n++
 		}
 	}

@@ -135,10 +135,13 @@ func (s *sim) repartition() {
 			if writerid.SendsRequests(from) && s.moving.forget == map[bool]string{true: "edges", false: "redriven"}[writerid.IsEdge(from)] {
 				continue
 			}
+			if s.moving.forget == "key bounds" && string(r.Key) == stateBounds {
+				continue
+			}
 			s.must(m.State(r))
 		}
 		for _, r := range s.read(at(old.storage, i), watermarks[i].Next) {
-			if s.moving.forget != "changes" {
+			if s.moving.forget != "changes" && (s.moving.forget != "keys" || r.Key[0] != 0) {
 				s.must(m.Change(r))
 			}
 		}
@@ -160,7 +163,7 @@ func (s *sim) repartition() {
 	s.moving.counts[c] = partitions
 	s.moving.former[c] = append(s.moving.former[c], old)
 	s.moving.moves++
-	s.served[to.Process] = &servedConcern{commands: from.commands, topics: to}
+	s.served[to.Process] = &servedConcern{commands: from.commands, topics: to, generation: uint32(s.moving.generations[c])} //nolint:gosec // few
 	for _, f := range s.moving.former[c] {
 		s.served[f.process] = &servedConcern{
 			commands: from.commands, topics: Topics{Process: f.process, State: f.state, Journal: "journal." + f.process}, retired: &retired{c, to.Process, partitions, f.processEnds},
@@ -253,7 +256,7 @@ func TestSimulationRepartition(t *testing.T) {
 // What is not taken along is noticed.
 func TestSimulationRepartitionFinds(t *testing.T) {
 	t.Parallel()
-	for _, forget := range []string{"state", "changes", "process", "names", "redriven", "edges"} {
+	for _, forget := range []string{"state", "changes", "process", "names", "keys", "key bounds", "redriven", "edges"} {
 		found := false
 		for seed := uint64(1); seed <= 100 && !found; seed++ {
 			_, err := runMoving(t, seed, forget)

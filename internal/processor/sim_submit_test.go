@@ -3,7 +3,6 @@ package processor
 import (
 	"cmp"
 	"encoding/binary"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -25,6 +24,9 @@ func (s *sim) submit() {
 	}
 	if len(s.keyed) > 0 && s.rng.IntN(6) == 0 {
 		first := s.keyed[max(0, len(s.keyed)-1-s.rng.IntN(6))]
+		if s.rng.IntN(2) == 0 { // its record may have left memory
+			first = s.keyed[s.rng.IntN(len(s.keyed))]
+		}
 		x.steps, x.inputs, x.skips, x.saga, x.reversed = first.steps, first.inputs, first.skips, first.saga, first.reversed
 		x.key, x.print = first.key, first.print
 		if s.rng.IntN(6) == 0 {
@@ -80,7 +82,7 @@ func (s *sim) invent(x *simTxn) {
 	// Any order of visits must do: undo the planner's sorting now and then.
 	x.reversed = len(x.inputs)+len(x.skips) == 0 && s.rng.IntN(2) == 0
 	if s.rng.IntN(5) == 0 && !s.plain {
-		x.key, x.print = fmt.Sprintf("key%d", len(s.keyed)), "a"
+		x.key, x.print = s.newKey(), "a"
 	}
 	if x.saga && s.rng.IntN(6) == 0 {
 		s.reluctant[x.id] = errcode.FailedPrecondition

@@ -144,8 +144,7 @@ type sim struct {
 	redriven     []simRedriven
 	stats        Stats
 
-	// claimWindow is how long idempotency keys are remembered; 0: the default.
-	claimWindow time.Duration
+	idempotency simIdempotency
 	// noRoute is a Concern that does not exist.
 	noRoute string
 	// unwilling, where set, may refuse a compensation; undos are those that were
@@ -377,7 +376,8 @@ func (s *sim) newEngine() *engine {
 		limits: s.sizes.limits, sizesOff: s.sizes.off,
 		served: s.served, retired: s.moving.retired, responseTopic: "response", router: s, cacheBytes: int64(s.rng.IntN(4000)), overlayBytes: overlay,
 		stateRecords: s.stateRecords, logger: slog.New(slog.DiscardHandler), holdsOff: s.holdsOff, overtakingOff: s.overtakingOff, cutsOff: s.cutsOff,
-		claimWindowMs: s.claimWindow.Milliseconds(),
+		claimWindow: s.idempotency.window, keyFilterBytes: 8, keyLookupsOff: s.idempotency.lookupsOff, keyBoundsOff: s.idempotency.boundsOff,
+		evictUnflushedKeys: s.idempotency.evictUnflushed,
 	})
 }
 
@@ -415,6 +415,9 @@ func (s *sim) remember(r kafka.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
 	s.unmarshal(r.Value, c)
+	if c.GetIdempotency() != nil {
+		return
+	}
 	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	s.feed[tp] = append(s.feed[tp], c)
 	if c.GetTxnId() == nil { // a relation update
@@ -512,6 +515,9 @@ func describeRecord(r kafka.Record) string {
 		m = &rkcyv1.Change{}
 		_ = proto.Unmarshal(r.Value, m)
 		c := m.(*rkcyv1.Change)
+		if c.GetIdempotency() != nil {
+			return at + " idempotency records"
+		}
 		return fmt.Sprintf("%s change of %s version %d by %v attempt %d visit %d", at, c.GetKey(), c.GetAfter().GetVersion(), txn.ID(c.GetTxnId()), c.GetAttempt(), c.GetVisit())
 	case strings.HasPrefix(r.Topic, "process"):
 		_ = proto.Unmarshal(r.Value, m)
@@ -588,6 +594,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		load(ref.part, ref.key)
 	}
 	e.begin(s.now.Add(w.skew), nil)
+	s.lookUpKeys(e, inputs, calm)
 	s.call(w, calm)
 	last := map[*partition]int64{}
 	for _, in := range inputs {
@@ -596,7 +603,7 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		}
 		s.dropNumbers(e, in)
 		if s.entriesOff {
-			clear(in.part.claims.entries)
+			clear(in.part.claims.running)
 		}
 		if !calm && s.rng.IntN(40) == 0 { // the batch fills up, so visits and markers go through the log
 			e.outBytes = max(e.outBytes, e.cfg.limits.full()-s.rng.IntN(200))
@@ -650,6 +657,11 @@ func (s *sim) persist(all bool) {
 				}
 				change := &rkcyv1.Change{}
 				s.unmarshal(r.Value, change)
+				if change.GetIdempotency() != nil {
+					s.storeKeys(tp, change)
+					s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Number}
+					continue
+				}
 				at := c + "/" + change.GetKey()
 				got, before := change.GetAfter().GetVersion(), s.database[at].GetVersion()
 				again := got == 1 && s.txns[txn.ID(change.GetTxnId())].uses(txn.CommandDelete)
@@ -718,14 +730,12 @@ func (s *sim) run(events int) {
 	}
 	for _, w := range s.workers {
 		for _, p := range w.engine.order {
-			for key, en := range p.claims.entries {
-				if en.GetOutcome() == nil || len(en.GetWaiters()) > 0 {
-					s.fail("idempotency key %s has no outcome, or waiters: %v", key, en)
-				}
+			for key, en := range p.claims.running {
+				s.fail("idempotency key %s has no final outcome: %v", key, en)
 			}
 		}
 	}
-	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.claimWindow) // cancels and keys are forgotten
+	s.now = s.now.Add(48*time.Hour + s.env.maxSkew + s.idempotency.customWindow) // cancels and keys are forgotten
 	s.rest()
 	for range 1 + len(s.moving.retired) {
 		s.persist(true)

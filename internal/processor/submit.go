@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -45,7 +46,10 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
 	for i, r := range records {
 		at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-		if at == nil || !writerid.IsEdge(r.Writer) || r.Number == 0 || p.served[r.Topic].retired != nil || p.parents[p.served[r.Topic].commands.def.Name] {
+		if at == nil || !writerid.IsEdge(r.Writer) || r.Number == 0 || p.served[r.Topic].retired != nil {
+			continue
+		}
+		if p.parents[p.served[r.Topic].commands.def.Name] && !onlyClaims(&r) {
 			continue
 		}
 		r.Offset, r.Time = directOffset, p.cfg.Now()
@@ -72,6 +76,13 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 		answers = append(answers, out.answers...)
 	}
 	return answers, refused, nil
+}
+
+// onlyClaims reports whether all messages in r are addressed to idempotency keys. Unlike
+// visits to a parent, they need not queue after the updates from its children.
+func onlyClaims(r *kafka.Record) bool {
+	prefix := []byte(protocol.HomeKey(""))
+	return !slices.ContainsFunc(r.Unpack(), func(one kafka.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
 func (s *submission) wait(ctx context.Context) submitted {
@@ -103,7 +114,7 @@ func (e *engine) overtakes(in *input) bool {
 		return true
 	}
 	if in.visit.GetClaim() {
-		return in.part.claims.entries[in.visit.GetTxn().GetIdempotency().GetKey()] != nil
+		return in.part.claims.running[in.visit.GetTxn().GetIdempotency().GetKey()] != nil
 	}
 	of, key := protocol.Instance(in.visit)
 	return e.parents[of] || e.wouldBeStale(in.part, in.visit, key)

@@ -215,6 +215,8 @@ type Stats struct {
 	// Undone counts sagas that went back, Stuck those whose compensation is
 	// refused, Repeats claims of an idempotency key that was known.
 	Undone, Stuck, Repeats uint64
+	// KeyLookups counts idempotency keys that were looked up in the database.
+	KeyLookups uint64
 	// PassedOn counts what came late to topics of former generations.
 	PassedOn uint64
 	// Expired counts transactions whose deadline passed while they were parked.
@@ -244,7 +246,7 @@ func (s Stats) Add(o Stats) Stats {
 		Parked: s.Parked + o.Parked, Deaths: s.Deaths + o.Deaths, Duplicates: s.Duplicates + o.Duplicates,
 		PassedOn: s.PassedOn + o.PassedOn, Early: s.Early + o.Early,
 		Shed: s.Shed + o.Shed, Quarantined: s.Quarantined + o.Quarantined, Panics: s.Panics + o.Panics,
-		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats,
+		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats, KeyLookups: s.KeyLookups + o.KeyLookups,
 		Deferred: s.Deferred + o.Deferred, Expired: s.Expired + o.Expired, Loaded: s.Loaded + o.Loaded,
 		Evicted: s.Evicted + o.Evicted, CacheHits: s.CacheHits + o.CacheHits, CacheMisses: s.CacheMisses + o.CacheMisses, Ended: ended,
 	}

@@ -64,6 +64,9 @@ type worker struct {
 	stalls    stallSet
 	failures  commitFailures
 
+	// keyScan is the running scan of idempotency keys, or nil.
+	keyScan *keyScan
+
 	// paused are the partitions that are not to be worked on.
 	paused *PauseSet
 	// restores under way, by process partition.
@@ -140,7 +143,7 @@ func (w *worker) newEngine() *engine {
 		served: w.p.served, responseTopic: w.cfg.ResponseTopic, history: w.cfg.History, router: w.cfg.Router, retired: w.p.retired,
 		cacheBytes: w.cfg.CacheBytes / n, overlayBytes: w.cfg.OverlayBytes / n,
 		stateRecords: w.cfg.StateRecords, logger: w.cfg.Logger,
-		claimBytes: w.cfg.IdempotencyBytes, claimWindowMs: w.cfg.IdempotencyWindow.Milliseconds(),
+		claimBytes: w.cfg.IdempotencyBytes, claimWindow: w.cfg.IdempotencyWindow, keyFilterBytes: w.cfg.IdempotencyFilterBytes,
 		holdsOff: failpoint.Off(failpoint.Holds), cutsOff: failpoint.Off(failpoint.Cuts), watchdog: &w.watchdog, observer: w.recorder.observer(),
 	})
 }
@@ -293,6 +296,7 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 	w.takeWatermarks()
 	w.takeChanged()
 	w.takeOffers()
+	w.scanKeys()
 	for i := range records {
 		r := &records[i]
 		if r.Next() == r.Offset && w.engine.repeats(r) {
@@ -308,6 +312,7 @@ func (w *worker) process(records []kafka.Record, direct []*submission) {
 	}
 	w.load(w.inputs) // also for those that wait from the last batch, which may have evicted their instances
 	w.engine.begin(w.cfg.Now(), w.cfg.ConfigSet())
+	w.engine.lookUpKeys(w.inputs, w.loadKeys)
 	for _, r := range w.answers {
 		w.engine.called(r)
 	}

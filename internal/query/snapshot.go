@@ -195,7 +195,7 @@ func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicP
 				return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 			}
 			t := tails[tp]
-			if c.GetCut() < cut {
+			if c.GetCut() < cut && c.GetIdempotency() == nil {
 				out[t.concern] = append(out[t.concern], c)
 			}
 			if r.Number == t.last {

@@ -135,6 +135,7 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 	keep("edge.slots", current.GetEdgeSlots(), wanted.GetEdgeSlots())
 	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
 	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
+	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()), quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
 	change("development", current.GetDevelopment(), wanted.GetDevelopment())
 	for _, have := range current.GetConcerns() {
 		want, err := topology.ConcernOf(wanted, have.GetName())

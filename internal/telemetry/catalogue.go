@@ -126,6 +126,7 @@ func Catalogue() []Metric {
 		{"rkcy.markers", counter, "{record}", processor, nil, "Commit and abort markers received."},
 		{"rkcy.changes", counter, "{change}", processor, nil, "Committed changes of instances."},
 		{"rkcy.duplicates", counter, "{record}", processor, nil, "Visits that arrived a second time and were ignored."},
+		{"rkcy.idempotency.lookups", counter, "{key}", processor, nil, "Idempotency keys that were looked up in the database."},
 		{"rkcy.repeats", counter, "{request}", processor, nil, "Requests whose idempotency key was known."},
 		{"rkcy.holds", gauge, "{hold}", processor, nil, "Holds of transactions on instances."},
 		{"rkcy.parked", gauge, "{visit}", processor, nil, "Visits that wait behind holds."},

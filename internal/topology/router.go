@@ -1,8 +1,11 @@
 package topology
 
 import (
+	"cmp"
 	"sync/atomic"
+	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -65,3 +68,8 @@ func (r *Router) Names() Names { return r.table.Load().names }
 // Config returns the configuration that the router follows. It must not be
 // changed.
 func (r *Router) Config() *rkcyv1.PlatformConfig { return r.table.Load().config }
+
+// IdempotencyWindow returns how long the platform keeps idempotency records.
+func IdempotencyWindow(p *rkcyv1.PlatformConfig) time.Duration {
+	return cmp.Or(time.Duration(p.GetIdempotencyWindowMs())*time.Millisecond, defaults.IdempotencyWindow)
+}

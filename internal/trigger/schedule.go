@@ -19,11 +19,6 @@ import (
 
 const (
 	scheduleInterval = 250 * time.Millisecond
-	// callTimeout is how long one try of a call may take that the platform makes itself, and
-	// callWindow for how long there are new ones. Together they are less than what the home of an
-	// idempotency key remembers.
-	callTimeout = time.Hour
-	callWindow  = 22 * time.Hour
 	// laterEdges is how long the other edges leave a run to the one that started first, and
 	// claimTimeout how long an edge waits until it reads its own claim.
 	laterEdges   = 2 * time.Second
@@ -89,7 +84,7 @@ func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 		due, next := s.state.Due(c, now)
 		if due.IsZero() {
 			if next.IsZero() { // it is paused
-				next = now.Add(callWindow)
+				next = now.Add(time.Hour)
 			}
 			s.next[name] = next
 			return

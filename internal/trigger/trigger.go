@@ -25,9 +25,12 @@ import (
 // somebody first called it with this idempotency key: once that is so long ago that the key may
 // be forgotten, it is not called again.
 func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, begun time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
-	e.Timeout = durationpb.New(callTimeout)
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
-		if r.Now().Sub(begun) > callWindow {
+		// The last attempt must end within the window: by default, attempts take up to 1 h and start for 22 h.
+		window := topology.IdempotencyWindow(r.State().Current.GetConfig())
+		timeout := min(window/24, time.Hour)
+		e.Timeout = durationpb.New(timeout)
+		if r.Now().Sub(begun) > window-2*timeout {
 			last := ""
 			if err != nil {
 				last = "; the last try: " + status.Convert(err).Message()

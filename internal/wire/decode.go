@@ -213,6 +213,8 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 			r.err = transaction(r.bytes, ensure(&v.Txn), names)
 		case 2<<3 | varint:
 			v.Attempt = uint32(r.number)
+		case 6<<3 | varint:
+			v.Claim = r.number != 0
 		case 10<<3 | varint:
 			v.Cut = r.number
 		default:
@@ -245,10 +247,46 @@ func transaction(raw []byte, t *rkcyv1.Transaction, names *Names) error {
 			last, before = s, last
 		case 8<<3 | sized:
 			r.err = plan(r.bytes, add(&r, &t.Visits, &visits))
+		case 10<<3 | sized:
+			r.err = idempotency(r.bytes, ensure(&t.Idempotency), names)
 		case 14<<3 | sized:
 			t.Request = r.name(t, names)
 		default:
 			r.other(t)
+		}
+	}
+	return r.err
+}
+
+func idempotency(raw []byte, m *rkcyv1.Idempotency, names *Names) error {
+	r := reader{rest: raw}
+	for r.next() {
+		switch r.tag {
+		case 1<<3 | sized:
+			m.Key = r.text(m)
+		case 2<<3 | sized:
+			m.Fingerprint = bytes.Clone(r.bytes)
+		case 3<<3 | sized:
+			r.err = participant(r.bytes, ensure(&m.Home), names)
+		case 8<<3 | sized:
+			m.Signature = bytes.Clone(r.bytes)
+		default:
+			r.other(m)
+		}
+	}
+	return r.err
+}
+
+func participant(raw []byte, p *rkcyv1.Participant, names *Names) error {
+	r := reader{rest: raw}
+	for r.next() {
+		switch r.tag {
+		case 1<<3 | sized:
+			p.Topic = r.name(p, names)
+		case 2<<3 | varint:
+			p.Partition = int32(r.number)
+		default:
+			r.other(p)
 		}
 	}
 	return r.err

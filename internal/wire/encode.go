@@ -83,7 +83,7 @@ func (w *Writer) unusual(m proto.Message, rare bool) bool {
 // proto.Marshal's.
 func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(c, c.After == nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
+	if w.unusual(c, c.After == nil || c.Idempotency != nil || c.Before != nil || len(c.Events) > 0 || !utf8.ValidString(c.Key)) {
 		return w.Bytes, w.err
 	}
 	w.Text(1, c.Key)
@@ -141,7 +141,7 @@ func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, err
 }
 
 func (w *Writer) transaction(t *rkcyv1.Transaction) {
-	rare := t.ReplyTo == nil || t.Idempotency != nil || len(t.Headers) > 0 || t.NotBeforeMs != 0 || t.SubmittedSteps|t.Wire != 0
+	rare := t.ReplyTo == nil || len(t.Headers) > 0 || t.NotBeforeMs != 0 || t.SubmittedSteps|t.Wire != 0
 	if w.unusual(t, rare || !utf8.ValidString(t.Request) || !utf8.ValidString(t.Caller)) {
 		return
 	}
@@ -172,8 +172,28 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 		}
 		w.End(start)
 	}
+	if t.Idempotency != nil {
+		start := w.Begin(10)
+		w.idempotency(t.Idempotency)
+		w.End(start)
+	}
 	w.Text(14, t.Request)
 	w.Text(15, t.Caller)
+}
+
+func (w *Writer) idempotency(m *rkcyv1.Idempotency) {
+	if w.unusual(m, m.Home == nil || m.Probe || !utf8.ValidString(m.Key)) {
+		return
+	}
+	w.Text(1, m.Key)
+	w.Data(2, m.Fingerprint)
+	start := w.Begin(3)
+	if !w.unusual(m.Home, !utf8.ValidString(m.Home.Topic)) {
+		w.Text(1, m.Home.Topic)
+		w.Number(2, uint64(m.Home.Partition))
+	}
+	w.End(start)
+	w.Data(8, m.Signature)
 }
 
 func (w *Writer) step(s *rkcyv1.Step) {

@@ -27,7 +27,7 @@ type Batch struct {
 	// target compares both From and FromNumber with what it has.
 	FromNumber, Number uint64
 	// Changes in order of offset. There may be none: records that do not count move
-	// the watermark, too.
+	// the watermark, too. A change whose Idempotency field is set has no key.
 	Changes []*rkcyv1.Change
 	// Parked has the keys of instances whose changes are set aside instead of written,
 	// each with the reason. An instance that is written is not parked any more.

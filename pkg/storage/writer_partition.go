@@ -107,7 +107,7 @@ func (p *writerPartition) take(r kafka.Record) {
 		return
 	}
 	c, err := wire.Change(r.Value)
-	if err == nil && c.GetKey() == "" {
+	if err == nil && c.GetKey() == "" && c.GetIdempotency() == nil {
 		err = errors.New("it has no key")
 	}
 	if err != nil {

@@ -14,22 +14,24 @@ import (
 
 // options say what a run measures. They are part of its result.
 type options struct {
-	Workloads  []string      `json:"workloads"`
-	Brokers    []string      `json:"brokers"`
-	InFlight   []int         `json:"in_flight"`
-	Duration   time.Duration `json:"duration_ns"`
-	Warm       time.Duration `json:"warm_ns"`
-	BrokerWarm time.Duration `json:"broker_warm_ns"`
-	Seed       uint64        `json:"seed"`
-	Characters int           `json:"characters"`
-	Partitions int           `json:"partitions"`
-	Workers    int           `json:"workers"`
-	LogOnly    bool          `json:"log_only,omitempty"`
-	Conns      int           `json:"pgx_connections"`
-	CacheBytes int64         `json:"cache_bytes"`
-	Changes    int           `json:"storage_changes"`
-	Takeover   int           `json:"takeover_instances"`
-	Quick      bool          `json:"quick"`
+	Workloads     []string      `json:"workloads"`
+	Brokers       []string      `json:"brokers"`
+	InFlight      []int         `json:"in_flight"`
+	Duration      time.Duration `json:"duration_ns"`
+	Warm          time.Duration `json:"warm_ns"`
+	BrokerWarm    time.Duration `json:"broker_warm_ns"`
+	Seed          uint64        `json:"seed"`
+	Characters    int           `json:"characters"`
+	Partitions    int           `json:"partitions"`
+	Workers       int           `json:"workers"`
+	LogOnly       bool          `json:"log_only,omitempty"`
+	Conns         int           `json:"pgx_connections"`
+	CacheBytes    int64         `json:"cache_bytes"`
+	Changes       int           `json:"storage_changes"`
+	Takeover      int           `json:"takeover_instances"`
+	KeyedRequests int           `json:"keyed_requests"`
+	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
+	Quick         bool          `json:"quick"`
 	// Instances and PartitionCounts are what the scaling workloads go through.
 	Instances       []int `json:"instances"`
 	PartitionCounts []int `json:"partition_counts"`
@@ -63,6 +65,8 @@ const (
 	wlDatabase   = "database"
 	wlTelemetry  = "telemetry"
 	wlHistory    = "history"
+	wlKeys       = "keys"
+	wlKeyVolume  = "key-volume"
 	wlSnapshot   = "snapshot"
 	wlStorage    = "storage"
 	wlTakeover   = "takeover"
@@ -77,7 +81,7 @@ const (
 )
 
 func knownWorkloads() []string {
-	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
+	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
 }
 
 // hotCharacters is how many characters the hot workload has, hotInFlight how
@@ -107,6 +111,8 @@ func parseOptions(args []string) (options, error) {
 	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "bytes of the processor's cache")
 	f.IntVar(&o.Changes, "changes", 0, "that the storage worker alone has to write, two per instance (default 400000, quick 60000)")
 	f.IntVar(&o.Takeover, "takeover", 0, "unpersisted instances to restore (default 1000000, quick 100000)")
+	f.IntVar(&o.KeyedRequests, "keyed-requests", 0, "requests that the workload key-volume sends (default 2000000, quick 50000)")
+	f.BoolVar(&o.OpaqueKeys, "opaque-keys", false, "send UUIDv4 instead of UUIDv7 as idempotency keys")
 	f.StringVar(&instances, "instances", "", "numbers of instances in the database, with a cache of 1 MiB (default 1000,100000,1000000,5000000, quick 1000,20000)")
 	f.StringVar(&partitionCounts, "partition-counts", "4,64", "numbers of partitions to compare")
 	f.StringVar(&steps, "steps", "1,2,4,8,16", "numbers of steps of a transaction to compare")
@@ -136,6 +142,9 @@ func parseOptions(args []string) (options, error) {
 	}
 	if o.Takeover == 0 {
 		o.Takeover = choose(o.Quick, 100_000, 1_000_000)
+	}
+	if o.KeyedRequests <= 0 {
+		o.KeyedRequests = choose(o.Quick, 50_000, 2_000_000)
 	}
 	var faults []error
 	if f.NArg() > 0 {

@@ -61,6 +61,7 @@ func (r *result) judge() {
 		r.judgeScale(broker, add)
 		r.judgeTelemetry(broker, add)
 		r.judgeHistory(broker, add)
+		r.judgeKeys(broker, add)
 		r.judgeSnapshots(broker, add)
 		r.judgeBounds(broker, add)
 	}

@@ -25,6 +25,7 @@ type result struct {
 	Cells     []cell         `json:"cells"`
 	Storage   []storageCell  `json:"storage,omitempty"`
 	Snapshots []ratio        `json:"snapshots,omitempty"`
+	KeyVolume []ratio        `json:"key_volume,omitempty"`
 	Takeovers []takeoverCell `json:"takeovers,omitempty"`
 	Push      []pushCell     `json:"push,omitempty"`
 	Database  []phaseCell    `json:"database,omitempty"`

@@ -272,6 +272,8 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		{"database", []string{wlDatabase}, r.failing},
 		{"telemetry", []string{wlTelemetry}, r.telemetry},
 		{"history", []string{wlHistory}, r.history},
+		{"keys", []string{wlKeys}, r.keys},
+		{"key volume", []string{wlKeyVolume}, r.keyVolume},
 		{"snapshot", []string{wlSnapshot}, r.snapshots},
 		{"storage", []string{wlStorage}, r.storage},
 		{"takeover", []string{wlTakeover}, r.takeover},
@@ -281,7 +283,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	}
 	for _, part := range parts {
 		// What shows how work grows is measured once, on the first broker.
-		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlSnapshot, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
+		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
 		}

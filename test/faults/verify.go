@@ -49,6 +49,9 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 			if err := proto.Unmarshal(r.Value, change); err != nil {
 				return err
 			}
+			if change.GetIdempotency() != nil {
+				return nil
+			}
 			m := newInstance()
 			if err := proto.Unmarshal(change.GetAfter().GetValue(), m); err != nil {
 				return err

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
@@ -67,9 +68,8 @@ func TestRepeats(t *testing.T) {
 	w.wantGold(two, 108, 100)
 }
 
-// Within the window of 24 h a repeat gets the first answer. After it the key is
-// forgotten, and the same request is a new one: it takes effect again, whatever it
-// asks for.
+// Within the window a retry gets the first response, whatever the clocks of the nodes
+// say. After it, by the database's clock, the key is new again.
 func TestRepeatAfterTheWindow(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -83,13 +83,34 @@ func TestRepeatAfterTheWindow(t *testing.T) {
 		}
 	}
 	run(7, 107)
-	w.ahead.Store(int64(23 * time.Hour))
+	lookups := func() uint64 {
+		status, _ := p.node.ProcessorStatus()
+		return status.Stats.KeyLookups
+	}
+	// age moves the latest record from memory to the database, and backdates all records.
+	age := func(records int, by time.Duration) {
+		t.Helper()
+		conn, err := pgx.Connect(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() { _ = conn.Close(t.Context()) }()
+		// A retry that is looked up in the database shows that the record has left memory.
+		for before := lookups(); lookups() == before && !t.Failed(); {
+			w.ahead.Add(int64(time.Hour))
+			run(7, int64(100+7*records))
+		}
+		if _, err := conn.Exec(t.Context(), "UPDATE rkcy_idempotency SET written = written - $1::interval", by); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.ahead.Store(int64(72 * time.Hour))
+	age(1, 23*time.Hour)
 	run(7, 107)
-	w.ahead.Store(int64(25 * time.Hour))
+	age(1, 2*time.Hour)
 	run(7, 114)
 	w.wantGold(p, 114, 100)
-	run(7, 114) // a window of its own
-	w.ahead.Store(int64(50 * time.Hour))
-	run(8, 122) // also with another request
+	age(2, 25*time.Hour) // a window of its own
+	run(8, 122)          // also with another request
 	w.wantGold(p, 122, 100)
 }

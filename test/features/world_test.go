@@ -141,6 +141,7 @@ type peer struct {
 	http   string
 	grpc   string
 	stop   func()
+	node   *node.Node
 }
 
 func (w *world) start(roles node.Roles, concerns ...string) *peer {
@@ -158,6 +159,7 @@ func (w *world) startConfig(cfg node.Config) *peer {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+	p.node = n
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()

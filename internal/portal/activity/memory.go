@@ -91,7 +91,7 @@ func (m *memory) take(r kafka.Record) {
 		m.state(r, tp)
 	case topology.KindStorage:
 		change := &rkcyv1.Change{}
-		if proto.Unmarshal(r.Value, change) == nil {
+		if proto.Unmarshal(r.Value, change) == nil && change.GetIdempotency() == nil {
 			m.rates.change(concern, r.Partition, r.Time)
 			m.note(change.GetTxnId(), r)
 		}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 
-	"github.com/google/uuid"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -36,7 +35,7 @@ func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items
 		}
 		e := &edgev1.Envelope{Method: strings.TrimPrefix(i.Method, "/"), Body: body, IdempotencyKey: i.IdempotencyKey}
 		if e.IdempotencyKey == "" && hasEffects(i.Method) {
-			e.IdempotencyKey = uuid.NewString()
+			e.IdempotencyKey = newKey()
 		}
 		in.Items = append(in.Items, e)
 	}

@@ -189,7 +189,7 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if !hasKey(md) {
 		md.Delete(idempotencyKey) // an empty one
 		if hasEffects(method) {
-			md.Set(idempotencyKey, uuid.NewString())
+			md.Set(idempotencyKey, newKey())
 		}
 	}
 	var told metadata.MD
@@ -341,3 +341,7 @@ func contextError(ctx context.Context) error {
 	}
 	return status.Error(codes.Canceled, "the caller stopped waiting")
 }
+
+// newKey returns an idempotency key. The time in a UUIDv7 lets processors
+// recognize a new key without a database lookup.
+func newKey() string { return uuid.Must(uuid.NewV7()).String() }

@@ -84,6 +84,9 @@ func Start(t testing.TB, cfg Config) *Platform {
 	p.application = p.faults.within(cfg.Application)
 	if cfg.DSN == "" {
 		p.memory = storagetest.NewMemory(cfg.Application.Mappings()...)
+		if cfg.Clock != nil {
+			p.memory.Now = cfg.Clock.Now
+		}
 	}
 	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: p.links})
 	if err != nil {
@@ -124,7 +127,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		if err != nil {
 			return err
 		}
-		cfg.Schedules, cfg.Sources = own.GetSchedules(), own.GetSources()
+		cfg.Schedules, cfg.Sources, cfg.IdempotencyWindow = own.GetSchedules(), own.GetSources(), own.IdempotencyWindow
 	}
 	if err := p.makeSources(ctx, cfg.GetSources()); err != nil {
 		return err

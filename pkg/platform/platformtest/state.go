@@ -210,7 +210,7 @@ func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 			if err := proto.Unmarshal(r.Value, c); err != nil {
 				return err
 			}
-			if newest.Take(&r) {
+			if c.GetIdempotency() == nil && newest.Take(&r) {
 				out[c.GetKey()] = c.GetAfter()
 			}
 			return nil

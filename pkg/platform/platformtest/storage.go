@@ -3,6 +3,7 @@ package platformtest
 import (
 	"context"
 	"sync/atomic"
+	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -97,6 +98,22 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 		return nil, err
 	}
 	return o.Target.Load(ctx, concern, keys)
+}
+
+// LoadKeys implements processor.KeyLoader.
+func (o outage) LoadKeys(ctx context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+	if err := o.check(); err != nil {
+		return nil, time.Time{}, err
+	}
+	return o.Target.LoadKeys(ctx, keys, window)
+}
+
+// ScanKeys implements processor.KeyLoader.
+func (o outage) ScanKeys(ctx context.Context, generation uint32, partition int32, add func([]int64)) error {
+	if err := o.check(); err != nil {
+		return err
+	}
+	return o.Target.ScanKeys(ctx, generation, partition, add)
 }
 
 // Changed implements processor.Follower.

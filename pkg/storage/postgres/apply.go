@@ -111,6 +111,9 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	if err := t.queueRows(work, batches); err != nil {
 		return err
 	}
+	if err := queueKeys(work, batches); err != nil {
+		return err
+	}
 	if err := t.inTransaction(ctx, work, len(batches)); err != nil {
 		if errors.Is(err, storage.ErrStale) {
 			return err
@@ -198,7 +201,9 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 			last[name] = make(map[string]located, len(b.Changes))
 		}
 		for j, c := range b.Changes {
-			last[name][c.GetKey()] = located{b, j, c}
+			if c.GetIdempotency() == nil {
+				last[name][c.GetKey()] = located{b, j, c}
+			}
 		}
 	}
 	for i := range batches {

@@ -14,7 +14,7 @@ import (
 )
 
 // platformTables are those of the platform's own migrations.
-var platformTables = []string{watermarkTable, parkedTable, instanceTable, changedTable, inboxTable, endedTable}
+var platformTables = []string{watermarkTable, parkedTable, instanceTable, changedTable, inboxTable, endedTable, idempotencyTable}
 
 // found is one column as the database has it.
 type found struct {

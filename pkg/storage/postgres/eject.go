@@ -99,7 +99,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 // an old watermark would hide what they have. Tables that were there before it keep
 // their rows.
 func (t *Target) Empty(ctx context.Context) error {
-	names := []string{watermarkTable, parkedTable, instanceTable, endedTable}
+	names := []string{watermarkTable, parkedTable, instanceTable, endedTable, idempotencyTable}
 	for _, m := range t.cfg.Mappings {
 		if m.Existing {
 			continue

@@ -45,7 +45,7 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	written := strings.Join(append(names, parkedTable, instanceTable, inboxTable, endedTable), ", ")
+	written := strings.Join(append(names, parkedTable, instanceTable, inboxTable, endedTable, idempotencyTable), ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", watermarkTable, role(r.Storage)),

@@ -38,28 +38,43 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	if len(ask) == 0 {
 		return map[string]*rkcyv1.Instance{}, nil
 	}
+	var found map[string]*rkcyv1.Instance
+	var unreadable []error
+	err := t.guarded(ctx, concern, func(ctx context.Context) (err error) {
+		found, unreadable, err = t.read(ctx, tbl, ask)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, errors.Join(unreadable...)
+}
+
+// guarded runs a processor's read with the timeout and the circuit breaker, and
+// converts its error to a *txn.Error. name says what is read.
+func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
 	if !t.breaker.enter() {
-		return nil, txn.Errorf(errcode.Unavailable, "the database does not answer; try again later")
+		return txn.Errorf(errcode.Unavailable, "the database does not answer; try again later")
 	}
 	caller := ctx
 	until, ok := caller.Deadline()
 	hurried := ok && time.Until(until) < t.cfg.LoadTimeout/2
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.LoadTimeout)
 	defer cancel()
-	found, unreadable, err := t.read(ctx, tbl, ask)
+	err := read(ctx)
 	if err != nil && ctx.Err() == nil && again(err) {
 		// A connection from before a restart of the database, or a statement
 		// from before a migration. A new one will do, if the database is back.
 		t.pool.Reset()
-		found, unreadable, err = t.read(ctx, tbl, ask)
+		err = read(ctx)
 	}
 	if err == nil {
 		t.breaker.leave(answered)
-		return found, errors.Join(unreadable...)
+		return nil
 	}
 	if e, ok := errors.AsType[*txn.Error](err); ok { // of a row that was read
 		t.breaker.leave(answered)
-		return nil, e
+		return e
 	}
 	switch {
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
@@ -72,7 +87,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	default:
 		t.breaker.leave(answered)
 	}
-	return nil, loadError(concern, err)
+	return loadError(name, err)
 }
 
 // Referring returns the keys of instances of a Concern that have a text in a column, some hundred

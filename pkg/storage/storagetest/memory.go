@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,12 +22,16 @@ type Memory struct {
 	// Set them before use.
 	Before, After func(batches []storage.Batch) error
 
+	// Now is the clock by which idempotency records expire. Set it before use.
+	Now func() time.Time
+
 	mappings map[string]storage.Mapping
 
 	mu    sync.Mutex
 	rows  map[string]map[string]memoryRow
 	marks map[storage.Partition]kafka.Watermark
 	log   []*rkcyv1.Change
+	keys  idempotency.Table
 	// parked are in the order in which they were refused.
 	parked []memoryParked
 }
@@ -49,6 +54,7 @@ var _ Target = (*Memory)(nil)
 // NewMemory returns an empty target.
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
+		Now:      time.Now,
 		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, marks: map[storage.Partition]kafka.Watermark{},
 	}
 	for _, mapping := range mappings {
@@ -99,13 +105,18 @@ func (m *Memory) apply(batches []storage.Batch) error {
 	}
 	for _, b := range batches {
 		m.marks[b.Partition] = kafka.Watermark{Next: b.Next, Number: b.Number}
+		if err := m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now()); err != nil {
+			return err
+		}
 		for _, c := range b.Changes {
 			if reason, ok := b.Parked[c.GetKey()]; ok {
 				m.park(b.Partition, c, reason)
 				encoded = encoded[1:]
 				continue
 			}
-			m.write(b.Partition.Concern, c, encoded[0])
+			if c.GetIdempotency() == nil {
+				m.write(b.Partition.Concern, c, encoded[0])
+			}
 			encoded = encoded[1:]
 		}
 	}
@@ -225,6 +236,23 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 		}
 	}
 	return out, nil
+}
+
+// LoadKeys returns the idempotency records of keys that were written within the window, and the start of the window.
+func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	since := m.Now().Add(-window)
+	found, err := m.keys.Load(keys, since)
+	return found, since, err
+}
+
+// ScanKeys calls add with the index terms of the idempotency records that can belong to a partition.
+func (m *Memory) ScanKeys(_ context.Context, generation uint32, partition int32, add func(terms []int64)) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.keys.Scan(generation, partition, add)
+	return nil
 }
 
 // Rows returns all instances of a Concern.

@@ -41,7 +41,9 @@ type Change struct {
 	// The message before, if there was an instance. Only Concerns with consumers have it.
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// What its commands have published.
-	Events        []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	Events []*Event `protobuf:"bytes,9,rep,name=events,proto3" json:"events,omitempty"`
+	// If set, the record is not a change of an instance, and no other field is set.
+	Idempotency   *IdempotencyBlock `protobuf:"bytes,10,opt,name=idempotency,proto3" json:"idempotency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -139,6 +141,13 @@ func (x *Change) GetEvents() []*Event {
 	return nil
 }
 
+func (x *Change) GetIdempotency() *IdempotencyBlock {
+	if x != nil {
+		return x.Idempotency
+	}
+	return nil
+}
+
 // UniqueEntry is the instance of an index Concern: a value that is taken. Its
 // key is the value.
 type UniqueEntry struct {
@@ -198,7 +207,7 @@ var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\x98\x02\n" +
+	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xd5\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05after\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12\x15\n" +
@@ -208,7 +217,9 @@ const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\x11effective_time_ms\x18\x06 \x01(\x03R\x0feffectiveTimeMs\x12\x10\n" +
 	"\x03cut\x18\a \x01(\x04R\x03cut\x12\x1b\n" +
 	"\x06before\x18\b \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
-	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06eventsB\t\n" +
+	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x12;\n" +
+	"\vidempotency\x18\n" +
+	" \x01(\v2\x19.rkcy.v1.IdempotencyBlockR\vidempotencyB\t\n" +
 	"\a_before\"9\n" +
 	"\vUniqueEntry\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
@@ -228,19 +239,21 @@ func file_rkcy_v1_change_proto_rawDescGZIP() []byte {
 
 var file_rkcy_v1_change_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
 var file_rkcy_v1_change_proto_goTypes = []any{
-	(*Change)(nil),      // 0: rkcy.v1.Change
-	(*UniqueEntry)(nil), // 1: rkcy.v1.UniqueEntry
-	(*Instance)(nil),    // 2: rkcy.v1.Instance
-	(*Event)(nil),       // 3: rkcy.v1.Event
+	(*Change)(nil),           // 0: rkcy.v1.Change
+	(*UniqueEntry)(nil),      // 1: rkcy.v1.UniqueEntry
+	(*Instance)(nil),         // 2: rkcy.v1.Instance
+	(*Event)(nil),            // 3: rkcy.v1.Event
+	(*IdempotencyBlock)(nil), // 4: rkcy.v1.IdempotencyBlock
 }
 var file_rkcy_v1_change_proto_depIdxs = []int32{
 	2, // 0: rkcy.v1.Change.after:type_name -> rkcy.v1.Instance
 	3, // 1: rkcy.v1.Change.events:type_name -> rkcy.v1.Event
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	4, // 2: rkcy.v1.Change.idempotency:type_name -> rkcy.v1.IdempotencyBlock
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_change_proto_init() }

@@ -128,9 +128,11 @@ type PlatformConfig struct {
 	// The platform may be thrown away.
 	Development bool `protobuf:"varint,8,opt,name=development,proto3" json:"development,omitempty"`
 	// The Concern whose partitions remember idempotency keys. It never changes.
-	IdempotencyHome string         `protobuf:"bytes,9,opt,name=idempotency_home,json=idempotencyHome,proto3" json:"idempotency_home,omitempty"`
-	Schedules       []*v1.Schedule `protobuf:"bytes,10,rep,name=schedules,proto3" json:"schedules,omitempty"`
-	Sources         []*v1.Source   `protobuf:"bytes,11,rep,name=sources,proto3" json:"sources,omitempty"`
+	IdempotencyHome string `protobuf:"bytes,9,opt,name=idempotency_home,json=idempotencyHome,proto3" json:"idempotency_home,omitempty"`
+	// How long idempotency records are kept, in ms.
+	IdempotencyWindowMs int64          `protobuf:"varint,17,opt,name=idempotency_window_ms,json=idempotencyWindowMs,proto3" json:"idempotency_window_ms,omitempty"`
+	Schedules           []*v1.Schedule `protobuf:"bytes,10,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	Sources             []*v1.Source   `protobuf:"bytes,11,rep,name=sources,proto3" json:"sources,omitempty"`
 	// What callers may use of each edge.
 	Callers []*v1.CallerLimit `protobuf:"bytes,14,rep,name=callers,proto3" json:"callers,omitempty"`
 	// Topics of published events, in order of name.
@@ -230,6 +232,13 @@ func (x *PlatformConfig) GetIdempotencyHome() string {
 		return x.IdempotencyHome
 	}
 	return ""
+}
+
+func (x *PlatformConfig) GetIdempotencyWindowMs() int64 {
+	if x != nil {
+		return x.IdempotencyWindowMs
+	}
+	return 0
 }
 
 func (x *PlatformConfig) GetSchedules() []*v1.Schedule {
@@ -1535,7 +1544,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x04 \x01(\tR\x06author\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vrollback_to\x18\x06 \x01(\x04R\n" +
-	"rollbackTo\"\xd6\x04\n" +
+	"rollbackTo\"\x8a\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -1546,7 +1555,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12'\n" +
 	"\x0fstorage_targets\x18\a \x03(\tR\x0estorageTargets\x12 \n" +
 	"\vdevelopment\x18\b \x01(\bR\vdevelopment\x12)\n" +
-	"\x10idempotency_home\x18\t \x01(\tR\x0fidempotencyHome\x128\n" +
+	"\x10idempotency_home\x18\t \x01(\tR\x0fidempotencyHome\x122\n" +
+	"\x15idempotency_window_ms\x18\x11 \x01(\x03R\x13idempotencyWindowMs\x128\n" +
 	"\tschedules\x18\n" +
 	" \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\v \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x127\n" +

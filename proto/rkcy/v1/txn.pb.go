@@ -3102,16 +3102,16 @@ func (x *Calling) GetError() string {
 	return ""
 }
 
-// Entry is what the home of an idempotency key knows.
+// Entry is the idempotency record of a key. It is a state record while its
+// transaction runs, and part of an IdempotencyBlock afterwards.
 type Entry struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Key         string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Fingerprint []byte                 `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	TxnId       []byte                 `protobuf:"bytes,3,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	ExpiresMs   int64                  `protobuf:"varint,4,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
-	// Present once the transaction has ended.
+	// Present once the transaction has ended, or its saga is stuck.
 	Outcome *Response `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
-	// Others who asked for the same, while it runs.
+	// Retries that wait for the outcome.
 	Waiters []*Waiter `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
 	// Idempotency.signature of the transaction.
 	Signature     []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
@@ -3170,13 +3170,6 @@ func (x *Entry) GetTxnId() []byte {
 	return nil
 }
 
-func (x *Entry) GetExpiresMs() int64 {
-	if x != nil {
-		return x.ExpiresMs
-	}
-	return 0
-}
-
 func (x *Entry) GetOutcome() *Response {
 	if x != nil {
 		return x.Outcome
@@ -3198,6 +3191,169 @@ func (x *Entry) GetSignature() []byte {
 	return nil
 }
 
+// IdempotencyBlock holds idempotency records of ended transactions.
+type IdempotencyBlock struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 16 bytes for each record: the start of the SHA-256 hash of its key.
+	Digests []byte `protobuf:"bytes,1,opt,name=digests,proto3" json:"digests,omitempty"`
+	// The Entry messages, each preceded by its length as a varint, compressed with S2.
+	Entries []byte `protobuf:"bytes,2,opt,name=entries,proto3" json:"entries,omitempty"`
+	// Index terms for the database: time intervals, and hashes (negative).
+	Terms  []int64            `protobuf:"fixed64,3,rep,packed,name=terms,proto3" json:"terms,omitempty"`
+	Bounds *IdempotencyBounds `protobuf:"bytes,4,opt,name=bounds,proto3" json:"bounds,omitempty"`
+	// When the block was made, Unix time in ms.
+	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	// The idempotency window at that time, in ms.
+	WindowMs      int64 `protobuf:"varint,6,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdempotencyBlock) Reset() {
+	*x = IdempotencyBlock{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdempotencyBlock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdempotencyBlock) ProtoMessage() {}
+
+func (x *IdempotencyBlock) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdempotencyBlock.ProtoReflect.Descriptor instead.
+func (*IdempotencyBlock) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *IdempotencyBlock) GetDigests() []byte {
+	if x != nil {
+		return x.Digests
+	}
+	return nil
+}
+
+func (x *IdempotencyBlock) GetEntries() []byte {
+	if x != nil {
+		return x.Entries
+	}
+	return nil
+}
+
+func (x *IdempotencyBlock) GetTerms() []int64 {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
+func (x *IdempotencyBlock) GetBounds() *IdempotencyBounds {
+	if x != nil {
+		return x.Bounds
+	}
+	return nil
+}
+
+func (x *IdempotencyBlock) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
+func (x *IdempotencyBlock) GetWindowMs() int64 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+// IdempotencyBounds summarizes a set of idempotency keys. Each key either has a
+// timestamp of at most horizon_ms, or is indexed by its hash.
+type IdempotencyBounds struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The highest timestamp of a key that was not dated in the future, Unix time in ms.
+	HorizonMs int64 `protobuf:"varint,1,opt,name=horizon_ms,json=horizonMs,proto3" json:"horizon_ms,omitempty"`
+	// The range of the timestamps that were in the future; 0 if there are none.
+	FutureMinMs int64 `protobuf:"varint,2,opt,name=future_min_ms,json=futureMinMs,proto3" json:"future_min_ms,omitempty"`
+	FutureMaxMs int64 `protobuf:"varint,3,opt,name=future_max_ms,json=futureMaxMs,proto3" json:"future_max_ms,omitempty"`
+	// Some key has no timestamp, or was dated in the future.
+	Filtered      bool `protobuf:"varint,4,opt,name=filtered,proto3" json:"filtered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IdempotencyBounds) Reset() {
+	*x = IdempotencyBounds{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IdempotencyBounds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IdempotencyBounds) ProtoMessage() {}
+
+func (x *IdempotencyBounds) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IdempotencyBounds.ProtoReflect.Descriptor instead.
+func (*IdempotencyBounds) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *IdempotencyBounds) GetHorizonMs() int64 {
+	if x != nil {
+		return x.HorizonMs
+	}
+	return 0
+}
+
+func (x *IdempotencyBounds) GetFutureMinMs() int64 {
+	if x != nil {
+		return x.FutureMinMs
+	}
+	return 0
+}
+
+func (x *IdempotencyBounds) GetFutureMaxMs() int64 {
+	if x != nil {
+		return x.FutureMaxMs
+	}
+	return 0
+}
+
+func (x *IdempotencyBounds) GetFiltered() bool {
+	if x != nil {
+		return x.Filtered
+	}
+	return false
+}
+
 // Waiter is a repeat of a request that waits for the first one's outcome.
 type Waiter struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3209,7 +3365,7 @@ type Waiter struct {
 
 func (x *Waiter) Reset() {
 	*x = Waiter{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3221,7 +3377,7 @@ func (x *Waiter) String() string {
 func (*Waiter) ProtoMessage() {}
 
 func (x *Waiter) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[36]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3234,7 +3390,7 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
 func (*Waiter) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{36}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Waiter) GetTxnId() []byte {
@@ -3266,6 +3422,7 @@ type StateRecord struct {
 	//	*StateRecord_Cut
 	//	*StateRecord_Deferred
 	//	*StateRecord_Checkpoint
+	//	*StateRecord_IdempotencyBounds
 	Kind          isStateRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3273,7 +3430,7 @@ type StateRecord struct {
 
 func (x *StateRecord) Reset() {
 	*x = StateRecord{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3285,7 +3442,7 @@ func (x *StateRecord) String() string {
 func (*StateRecord) ProtoMessage() {}
 
 func (x *StateRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[37]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3298,7 +3455,7 @@ func (x *StateRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRecord.ProtoReflect.Descriptor instead.
 func (*StateRecord) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{37}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *StateRecord) GetKind() isStateRecord_Kind {
@@ -3398,6 +3555,15 @@ func (x *StateRecord) GetCheckpoint() *Checkpoint {
 	return nil
 }
 
+func (x *StateRecord) GetIdempotencyBounds() *IdempotencyBounds {
+	if x != nil {
+		if x, ok := x.Kind.(*StateRecord_IdempotencyBounds); ok {
+			return x.IdempotencyBounds
+		}
+	}
+	return nil
+}
+
 type isStateRecord_Kind interface {
 	isStateRecord_Kind()
 }
@@ -3443,6 +3609,11 @@ type StateRecord_Checkpoint struct {
 	Checkpoint *Checkpoint `protobuf:"bytes,15,opt,name=checkpoint,proto3,oneof"`
 }
 
+type StateRecord_IdempotencyBounds struct {
+	// Covers all completed idempotency records of the partition.
+	IdempotencyBounds *IdempotencyBounds `protobuf:"bytes,19,opt,name=idempotency_bounds,json=idempotencyBounds,proto3,oneof"`
+}
+
 func (*StateRecord_Hold) isStateRecord_Kind() {}
 
 func (*StateRecord_Parked) isStateRecord_Kind() {}
@@ -3462,6 +3633,8 @@ func (*StateRecord_Cut) isStateRecord_Kind() {}
 func (*StateRecord_Deferred) isStateRecord_Kind() {}
 
 func (*StateRecord_Checkpoint) isStateRecord_Kind() {}
+
+func (*StateRecord_IdempotencyBounds) isStateRecord_Kind() {}
 
 // Checkpoint is the position from which a new owner resumes a process partition. The one with the
 // highest (epoch, sequence) is current; of equal ones, the first in the log. Its record has no stamp.
@@ -3491,7 +3664,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3676,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3689,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Checkpoint) GetEpoch() uint64 {
@@ -3599,7 +3772,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3784,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[39]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3797,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{39}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Cut) GetNumber() uint64 {
@@ -3649,7 +3822,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3661,7 +3834,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[40]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3674,7 +3847,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{40}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -3740,7 +3913,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3925,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +3938,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -3893,7 +4066,7 @@ type Quarantined struct {
 
 func (x *Quarantined) Reset() {
 	*x = Quarantined{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3905,7 +4078,7 @@ func (x *Quarantined) String() string {
 func (*Quarantined) ProtoMessage() {}
 
 func (x *Quarantined) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3918,7 +4091,7 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
 func (*Quarantined) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Quarantined) GetTopic() string {
@@ -4031,7 +4204,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4216,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4229,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -4114,7 +4287,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4126,7 +4299,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4139,7 +4312,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -4165,7 +4338,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4350,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4363,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4417,19 +4590,30 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aCalling\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xe7\x01\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xc8\x01\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
-	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12\x1d\n" +
-	"\n" +
-	"expires_ms\x18\x04 \x01(\x03R\texpiresMs\x12+\n" +
+	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12+\n" +
 	"\aoutcome\x18\x05 \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\x12)\n" +
 	"\awaiters\x18\x06 \x03(\v2\x0f.rkcy.v1.WaiterR\awaiters\x12\x1c\n" +
-	"\tsignature\x18\f \x01(\fR\tsignature\"L\n" +
+	"\tsignature\x18\f \x01(\fR\tsignature\"\xc6\x01\n" +
+	"\x10IdempotencyBlock\x12\x18\n" +
+	"\adigests\x18\x01 \x01(\fR\adigests\x12\x18\n" +
+	"\aentries\x18\x02 \x01(\fR\aentries\x12\x14\n" +
+	"\x05terms\x18\x03 \x03(\x10R\x05terms\x122\n" +
+	"\x06bounds\x18\x04 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsR\x06bounds\x12\x17\n" +
+	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x1b\n" +
+	"\twindow_ms\x18\x06 \x01(\x03R\bwindowMs\"\x96\x01\n" +
+	"\x11IdempotencyBounds\x12\x1d\n" +
+	"\n" +
+	"horizon_ms\x18\x01 \x01(\x03R\thorizonMs\x12\"\n" +
+	"\rfuture_min_ms\x18\x02 \x01(\x03R\vfutureMinMs\x12\"\n" +
+	"\rfuture_max_ms\x18\x03 \x01(\x03R\vfutureMaxMs\x12\x1a\n" +
+	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"L\n" +
 	"\x06Waiter\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xd2\x03\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x9f\x04\n" +
 	"\vStateRecord\x12#\n" +
 	"\x04hold\x18\x01 \x01(\v2\r.rkcy.v1.HoldH\x00R\x04hold\x12)\n" +
 	"\x06parked\x18\x02 \x01(\v2\x0f.rkcy.v1.ParkedH\x00R\x06parked\x12&\n" +
@@ -4442,7 +4626,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferred\x125\n" +
 	"\n" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
-	"checkpointB\x06\n" +
+	"checkpoint\x12K\n" +
+	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBoundsB\x06\n" +
 	"\x04kind\"\xb6\x02\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
@@ -4554,7 +4739,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4597,22 +4782,24 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Parked)(nil),             // 38: rkcy.v1.Parked
 	(*Calling)(nil),            // 39: rkcy.v1.Calling
 	(*Entry)(nil),              // 40: rkcy.v1.Entry
-	(*Waiter)(nil),             // 41: rkcy.v1.Waiter
-	(*StateRecord)(nil),        // 42: rkcy.v1.StateRecord
-	(*Checkpoint)(nil),         // 43: rkcy.v1.Checkpoint
-	(*Cut)(nil),                // 44: rkcy.v1.Cut
-	(*Deferred)(nil),           // 45: rkcy.v1.Deferred
-	(*Response)(nil),           // 46: rkcy.v1.Response
-	(*Quarantined)(nil),        // 47: rkcy.v1.Quarantined
-	(*Redrive)(nil),            // 48: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 49: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 50: rkcy.v1.Empty
-	nil,                        // 51: rkcy.v1.Error.DetailsEntry
-	nil,                        // 52: rkcy.v1.Transaction.HeadersEntry
+	(*IdempotencyBlock)(nil),   // 41: rkcy.v1.IdempotencyBlock
+	(*IdempotencyBounds)(nil),  // 42: rkcy.v1.IdempotencyBounds
+	(*Waiter)(nil),             // 43: rkcy.v1.Waiter
+	(*StateRecord)(nil),        // 44: rkcy.v1.StateRecord
+	(*Checkpoint)(nil),         // 45: rkcy.v1.Checkpoint
+	(*Cut)(nil),                // 46: rkcy.v1.Cut
+	(*Deferred)(nil),           // 47: rkcy.v1.Deferred
+	(*Response)(nil),           // 48: rkcy.v1.Response
+	(*Quarantined)(nil),        // 49: rkcy.v1.Quarantined
+	(*Redrive)(nil),            // 50: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 51: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 52: rkcy.v1.Empty
+	nil,                        // 53: rkcy.v1.Error.DetailsEntry
+	nil,                        // 54: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	51, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	53, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4622,7 +4809,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	52, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	54, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4630,7 +4817,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	46, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	48, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4657,30 +4844,32 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
 	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
 	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	46, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
-	41, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
-	11, // 48: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
-	36, // 49: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
-	38, // 50: rkcy.v1.StateRecord.parked:type_name -> rkcy.v1.Parked
-	40, // 51: rkcy.v1.StateRecord.entry:type_name -> rkcy.v1.Entry
-	17, // 52: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
-	20, // 53: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
-	32, // 54: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
-	31, // 55: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	44, // 56: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
-	45, // 57: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
-	43, // 58: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
-	5,  // 59: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 60: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 61: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 62: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 63: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	48, // 64: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
-	65, // [65:65] is the sub-list for method output_type
-	65, // [65:65] is the sub-list for method input_type
-	65, // [65:65] is the sub-list for extension type_name
-	65, // [65:65] is the sub-list for extension extendee
-	0,  // [0:65] is the sub-list for field type_name
+	48, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
+	43, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
+	42, // 48: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
+	11, // 49: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
+	36, // 50: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
+	38, // 51: rkcy.v1.StateRecord.parked:type_name -> rkcy.v1.Parked
+	40, // 52: rkcy.v1.StateRecord.entry:type_name -> rkcy.v1.Entry
+	17, // 53: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
+	20, // 54: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
+	32, // 55: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
+	31, // 56: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
+	46, // 57: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
+	47, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	45, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
+	42, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
+	5,  // 61: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 62: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 63: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 64: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
+	12, // 65: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
+	50, // 66: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	67, // [67:67] is the sub-list for method output_type
+	67, // [67:67] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -4703,7 +4892,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*Received_Evicted)(nil),
 	}
 	file_rkcy_v1_txn_proto_msgTypes[31].OneofWrappers = []any{}
-	file_rkcy_v1_txn_proto_msgTypes[37].OneofWrappers = []any{
+	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{
 		(*StateRecord_Hold)(nil),
 		(*StateRecord_Parked)(nil),
 		(*StateRecord_Entry)(nil),
@@ -4714,6 +4903,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*StateRecord_Cut)(nil),
 		(*StateRecord_Deferred)(nil),
 		(*StateRecord_Checkpoint)(nil),
+		(*StateRecord_IdempotencyBounds)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -4721,7 +4911,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   48,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

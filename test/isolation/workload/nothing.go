@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"time"
 
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -14,3 +15,11 @@ type nothing struct{}
 func (nothing) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
+
+// LoadKeys implements processor.KeyLoader.
+func (nothing) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+	return nil, time.Time{}, nil
+}
+
+// ScanKeys implements processor.KeyLoader.
+func (nothing) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }

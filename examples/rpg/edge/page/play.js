@@ -65,9 +65,16 @@ function send(request, handlers) {
   return id;
 }
 
+// uuidV7 returns an idempotency key whose timestamp spares the platform a lookup.
+function uuidV7() {
+  const random = Array.from(crypto.getRandomValues(new Uint8Array(9)), (b) => b.toString(16).padStart(2, '0')).join('');
+  const time = Date.now().toString(16).padStart(12, '0');
+  return `${time.slice(0, 8)}-${time.slice(8)}-7${random.slice(0, 3)}-8${random.slice(3, 6)}-${random.slice(6)}`;
+}
+
 // call sends a request that takes effect once, however often the connection breaks.
 function call(method, body, accepted = () => {}) {
-  const key = crypto.randomUUID ? crypto.randomUUID() : String(Math.random()) + Date.now();
+  const key = uuidV7();
   return new Promise((resolve, reject) => {
     const ask = () => {
       if (socket.readyState !== WebSocket.OPEN) return setTimeout(ask, 250);

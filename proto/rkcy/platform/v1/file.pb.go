@@ -142,17 +142,20 @@ type File struct {
 	Development *bool `protobuf:"varint,10,opt,name=development" json:"development,omitempty"`
 	// The published version that the file was written for. While another one is published, the
 	// file is refused, so that an old file cannot overwrite a newer one.
-	Version       *int32      `protobuf:"varint,11,opt,name=version" json:"version,omitempty"`
-	Schedules     []*Schedule `protobuf:"bytes,12,rep,name=schedules" json:"schedules,omitempty"`
-	Sources       []*Source   `protobuf:"bytes,13,rep,name=sources" json:"sources,omitempty"`
-	Events        *Events     `protobuf:"bytes,15,opt,name=events" json:"events,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Version   *int32      `protobuf:"varint,11,opt,name=version" json:"version,omitempty"`
+	Schedules []*Schedule `protobuf:"bytes,12,rep,name=schedules" json:"schedules,omitempty"`
+	Sources   []*Source   `protobuf:"bytes,13,rep,name=sources" json:"sources,omitempty"`
+	Events    *Events     `protobuf:"bytes,15,opt,name=events" json:"events,omitempty"`
+	// How long a retry with the same idempotency key gets the original response.
+	IdempotencyWindow *string `protobuf:"bytes,17,opt,name=idempotency_window,json=idempotencyWindow,def=24h" json:"idempotency_window,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 // Default values for File fields.
 const (
-	Default_File_Environment = string("dev")
+	Default_File_Environment       = string("dev")
+	Default_File_IdempotencyWindow = string("24h")
 )
 
 func (x *File) Reset() {
@@ -281,6 +284,13 @@ func (x *File) GetEvents() *Events {
 		return x.Events
 	}
 	return nil
+}
+
+func (x *File) GetIdempotencyWindow() string {
+	if x != nil && x.IdempotencyWindow != nil {
+		return *x.IdempotencyWindow
+	}
+	return Default_File_IdempotencyWindow
 }
 
 // Kafka says how to reach the brokers.
@@ -1349,17 +1359,21 @@ type Processor struct {
 	// How partitions move when processors come or go. "eager": all are given out again.
 	// "cooperative": those that stay are worked on meanwhile. It is the same for all processors of
 	// a platform: stop them all to change it.
-	Assignment    *string `protobuf:"bytes,4,opt,name=assignment,def=eager" json:"assignment,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Assignment *string `protobuf:"bytes,4,opt,name=assignment,def=eager" json:"assignment,omitempty"`
+	// Size of the filter that recognizes new idempotency keys other than UUIDv7s, per partition.
+	// Allow 3 bytes per key in the window; with less, more new keys wait for a database lookup.
+	IdempotencyFilterBytes *string `protobuf:"bytes,7,opt,name=idempotency_filter_bytes,json=idempotencyFilterBytes,def=4MiB" json:"idempotency_filter_bytes,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 // Default values for Processor fields.
 const (
-	Default_Processor_CacheBytes = string("256MiB")
-	Default_Processor_Workers    = int32(1)
-	Default_Processor_BatchMax   = int32(1000)
-	Default_Processor_Assignment = string("eager")
+	Default_Processor_CacheBytes             = string("256MiB")
+	Default_Processor_Workers                = int32(1)
+	Default_Processor_BatchMax               = int32(1000)
+	Default_Processor_Assignment             = string("eager")
+	Default_Processor_IdempotencyFilterBytes = string("4MiB")
 )
 
 func (x *Processor) Reset() {
@@ -1418,6 +1432,13 @@ func (x *Processor) GetAssignment() string {
 		return *x.Assignment
 	}
 	return Default_Processor_Assignment
+}
+
+func (x *Processor) GetIdempotencyFilterBytes() string {
+	if x != nil && x.IdempotencyFilterBytes != nil {
+		return *x.IdempotencyFilterBytes
+	}
+	return Default_Processor_IdempotencyFilterBytes
 }
 
 // Schedule calls a method of the application at times of a calendar.
@@ -1785,7 +1806,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\tR\x04size\x12\x15\n" +
 	"\x06one_of\x18\x05 \x03(\tR\x05oneOf\x12\x18\n" +
 	"\apattern\x18\x06 \x01(\tR\apattern\x12\x12\n" +
-	"\x04form\x18\a \x01(\tR\x04form\"\xf2\x06\n" +
+	"\x04form\x18\a \x01(\tR\x04form\"\xb8\a\n" +
 	"\x04File\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12\x83\x01\n" +
 	"\venvironment\x18\x02 \x01(\t:\x03devB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\venvironment\x12=\n" +
@@ -1803,7 +1824,9 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\aversion\x18\v \x01(\x05B\x15\xf2\x86\x19\x11\x12\x0f0 to 2147483647R\aversion\x128\n" +
 	"\tschedules\x18\f \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\r \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x120\n" +
-	"\x06events\x18\x0f \x01(\v2\x18.rkcy.platform.v1.EventsR\x06events\"\xd1\x01\n" +
+	"\x06events\x18\x0f \x01(\v2\x18.rkcy.platform.v1.EventsR\x06events\x12D\n" +
+	"\x12idempotency_window\x18\x11 \x01(\t:\x0324hB\x10\xf2\x86\x19\f\x1a\n" +
+	"1h to 365dR\x11idempotencyWindow\"\xd1\x01\n" +
 	"\x05Kafka\x12\x1c\n" +
 	"\tbootstrap\x18\x01 \x01(\tR\tbootstrap\x126\n" +
 	"\bsecurity\x18\x02 \x01(\v2\x1a.rkcy.platform.v1.SecurityR\bsecurity\x128\n" +
@@ -1891,7 +1914,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xec\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x02\n" +
 	"\tProcessor\x12;\n" +
 	"\vcache_bytes\x18\x01 \x01(\t:\x06256MiBB\x12\xf2\x86\x19\x0e\"\f1MiB to 1TiBR\n" +
 	"cacheBytes\x12+\n" +
@@ -1900,7 +1923,8 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\tbatch_max\x18\x03 \x01(\x05:\x041000B\x11\xf2\x86\x19\r\x12\v1 to 100000R\bbatchMax\x12?\n" +
 	"\n" +
 	"assignment\x18\x04 \x01(\t:\x05eagerB\x18\xf2\x86\x19\x14*\x05eager*\vcooperativeR\n" +
-	"assignment\"\xa2\x03\n" +
+	"assignment\x12S\n" +
+	"\x18idempotency_filter_bytes\x18\a \x01(\t:\x044MiBB\x13\xf2\x86\x19\x0f\"\r1KiB to 16GiBR\x16idempotencyFilterBytes\"\xa2\x03\n" +
 	"\bSchedule\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12:\n" +
 	"\x04cron\x18\x02 \x01(\tB&\xf2\x86\x19\"\b\x01:\x1efive fields, as in \"0 3 * * *\"R\x04cron\x12 \n" +

@@ -1,0 +1,73 @@
+package idempotency
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/google/uuid"
+)
+
+// A Digest identifies a key. It is a cryptographic hash, so a caller cannot
+// choose a key that displaces the record of another caller.
+type Digest [digestSize]byte
+
+const digestSize = 16
+
+// DigestOf returns the digest of key.
+func DigestOf(key string) Digest {
+	var buf [128]byte
+	sum := sha256.Sum256(append(buf[:0], key...))
+	return Digest(sum[:digestSize])
+}
+
+// Hash returns 63 bits of the digest. The result is negative, which
+// distinguishes it from the index term of a timestamp.
+func (d Digest) Hash() int64 {
+	return int64(binary.LittleEndian.Uint64(d[:])) | math.MinInt64 //nolint:gosec // only the bits matter
+}
+
+// Timestamp returns the time in a key, as Unix time in milliseconds, if the
+// client's part of the key is a UUIDv7. The edge's prefix "LENGTH:PRINCIPAL:"
+// and the suffix "#N" of a request's later transactions are ignored.
+//
+// A key that merely contains a UUIDv7, such as "ship-" followed by an order id,
+// has no timestamp: the id may be much older than the request.
+func Timestamp(key string) (ms int64, ok bool) {
+	const size = 36
+	if len(key) < size {
+		return 0, false
+	}
+	if length, rest, found := strings.Cut(key, ":"); found {
+		n, err := strconv.Atoi(length)
+		if err != nil || n < 0 || n >= len(rest) || rest[n] != ':' {
+			return 0, false
+		}
+		key = rest[n+1:]
+	}
+	if len(key) < size || len(key) > size && key[size] != '#' || key[14] != '7' {
+		return 0, false
+	}
+	id, err := uuid.Parse(key[:size])
+	ms = int64(binary.BigEndian.Uint64(id[:]) >> 16) //nolint:gosec // 48 bits
+	return ms, err == nil && ms > 0 && id.Variant() == uuid.RFC4122
+}
+
+// timeTerm returns the index term that the keys of a 32 ms interval share. It
+// saves the database an index entry for each key.
+func timeTerm(ms int64) int64 { return ms >> 5 }
+
+// Probe returns the arguments of a lookup. A row can contain one of the keys
+// only if it has one of the terms and one of the hashes.
+func Probe(keys []string) (terms, hashes []int64) {
+	for _, key := range keys {
+		hash := DigestOf(key).Hash()
+		terms, hashes = append(terms, hash), append(hashes, hash)
+		if ms, ok := Timestamp(key); ok {
+			terms = append(terms, timeTerm(ms))
+		}
+	}
+	return terms, hashes
+}

@@ -1,0 +1,90 @@
+package idempotency
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// rowBytes is the size at which a row is full. A lookup transfers whole rows.
+const rowBytes = 64 << 10
+
+// A Row is a run of blocks, as a database stores it. A row for each record
+// would cost the database more than the transactions do.
+type Row struct {
+	// Terms are the sorted index terms: hashes, which are negative, then time intervals.
+	Terms []int64
+	// Hashes has the hash of every key.
+	Hashes []int64
+	// Blocks has the serialized blocks, each preceded by its length.
+	Blocks []byte
+}
+
+// Rows returns the rows for the blocks among changes.
+func Rows(changes []*rkcyv1.Change) ([]Row, error) {
+	var rows []Row
+	for _, c := range changes {
+		block := c.GetIdempotency()
+		if block == nil {
+			continue
+		}
+		if len(rows) == 0 || len(rows[len(rows)-1].Blocks) >= rowBytes {
+			rows = append(rows, Row{})
+		}
+		r := &rows[len(rows)-1]
+		r.Terms = append(r.Terms, block.GetTerms()...)
+		for i := range Count(block) {
+			r.Hashes = append(r.Hashes, digestAt(block, i).Hash())
+		}
+		stored := &rkcyv1.IdempotencyBlock{Digests: block.GetDigests(), Entries: block.GetEntries()}
+		var err error
+		r.Blocks = protowire.AppendVarint(r.Blocks, uint64(proto.Size(stored))) //nolint:gosec // not negative
+		if r.Blocks, err = (proto.MarshalOptions{}).MarshalAppend(r.Blocks, stored); err != nil {
+			return nil, err
+		}
+	}
+	for i := range rows {
+		slices.Sort(rows[i].Terms)
+		rows[i].Terms = slices.Compact(rows[i].Terms)
+	}
+	return rows, nil
+}
+
+// A Search finds the records of some keys in rows.
+type Search struct {
+	// Found has the records by key. If a key has several, the one read last counts.
+	Found  map[string]*rkcyv1.Entry
+	wanted map[Digest]bool
+}
+
+// NewSearch returns a search for keys.
+func NewSearch(keys []string) *Search {
+	s := &Search{Found: map[string]*rkcyv1.Entry{}, wanted: make(map[Digest]bool, len(keys))}
+	for _, key := range keys {
+		s.wanted[DigestOf(key)] = true
+	}
+	return s
+}
+
+// Read searches the Blocks of a row.
+func (s *Search) Read(blocks []byte) error {
+	for len(blocks) > 0 {
+		raw, n := protowire.ConsumeBytes(blocks)
+		if n < 0 {
+			return fmt.Errorf("corrupt row of idempotency records: %w", protowire.ParseError(n))
+		}
+		blocks = blocks[n:]
+		block := &rkcyv1.IdempotencyBlock{}
+		if err := proto.Unmarshal(raw, block); err != nil {
+			return fmt.Errorf("corrupt row of idempotency records: %w", err)
+		}
+		if err := read(block, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.Entry) { s.Found[en.GetKey()] = en }); err != nil {
+			return err
+		}
+	}
+	return nil
+}

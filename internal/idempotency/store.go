@@ -1,0 +1,193 @@
+package idempotency
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// indexBytes is the approximate memory that the index needs for one record.
+const indexBytes = 64
+
+// A Store holds the recent records of one partition, and a summary of those that
+// only the database has. It is not safe for concurrent use.
+//
+// Invariant: NeedsLookup is true for every key whose record has been evicted,
+// by this owner of the partition or an earlier one, and has not expired.
+type Store struct {
+	open Builder
+	// blocks are in the order of their sequence numbers. Each has an id:
+	// blocks[i] has first+i, and the open block has the next one.
+	blocks []storedBlock
+	first  uint64
+	index  map[Digest]uint64 // block ids
+	bytes  int64
+
+	// all covers every finished block; evicted covers those that are not in memory.
+	all, evicted *rkcyv1.IdempotencyBounds
+	// filter has the hash terms of the evicted blocks. It is nil while the keys
+	// of earlier owners have not been scanned.
+	filter *Filter
+	// pending has the hash terms evicted since a scan began, or is nil.
+	pending     *Filter
+	filterBytes int64
+}
+
+type storedBlock struct {
+	*rkcyv1.IdempotencyBlock
+	number uint64 // sequence number in the storage partition
+}
+
+func (b storedBlock) size() int64 {
+	const overhead = 256
+	return int64(overhead + len(b.GetEntries()) + 8*len(b.GetTerms()) + Count(b.IdempotencyBlock)*(digestSize+indexBytes))
+}
+
+// NewStore returns an empty store. Call Start before using it for requests.
+func NewStore() *Store {
+	return &Store{index: map[Digest]uint64{}, all: &rkcyv1.IdempotencyBounds{}, evicted: &rkcyv1.IdempotencyBounds{}}
+}
+
+// Restore adds a finished block with its sequence number.
+func (s *Store) Restore(number uint64, block *rkcyv1.IdempotencyBlock) {
+	for i := range Count(block) {
+		s.index[digestAt(block, i)] = s.openID()
+	}
+	s.push(number, block)
+}
+
+// Start completes a restore. saved is the last value of Bounds under the previous owner, or nil.
+func (s *Store) Start(saved *rkcyv1.IdempotencyBounds, filterBytes int64) {
+	Extend(s.all, saved)
+	Extend(s.evicted, saved)
+	s.filterBytes = filterBytes
+	if !saved.GetFiltered() {
+		s.filter = NewFilter(filterBytes)
+	}
+}
+
+func (s *Store) openID() uint64 { return s.first + uint64(len(s.blocks)) }
+
+func (s *Store) push(number uint64, block *rkcyv1.IdempotencyBlock) {
+	b := storedBlock{block, number}
+	s.blocks, s.bytes = append(s.blocks, b), s.bytes+b.size()
+	Extend(s.all, block.GetBounds())
+}
+
+// Add adds a record to the open block, and returns an upper bound for the bytes that it adds
+// to the commit. d must be the digest of its key.
+func (s *Store) Add(d Digest, en *rkcyv1.Entry) (size int, err error) {
+	before := len(s.open.entries)
+	if err := s.open.Add(d, en); err != nil {
+		return 0, err
+	}
+	s.index[d] = s.openID()
+	const termBytes, blockOverhead = 8, 256 // the latter covers the bounds, twice, and two record headers
+	size = len(s.open.entries) - before + digestSize + termBytes
+	if before == 0 {
+		size += blockOverhead
+	}
+	return size, nil
+}
+
+// Full reports whether the open block should be finished.
+func (s *Store) Full() bool { return s.open.Full() }
+
+// Finish ends the open block and returns it, or nil if it is empty. The caller
+// must commit the block under the given sequence number, together with Bounds.
+func (s *Store) Finish(number uint64, nowMs, windowMs int64) *rkcyv1.IdempotencyBlock {
+	if s.open.Len() == 0 {
+		return nil
+	}
+	block := s.open.Finish(nowMs, windowMs)
+	s.push(number, block)
+	return block
+}
+
+// Bounds returns a copy of the bounds of all finished blocks.
+func (s *Store) Bounds() *rkcyv1.IdempotencyBounds { return proto.CloneOf(s.all) }
+
+// Len returns the number of records in memory.
+func (s *Store) Len() int { return len(s.index) }
+
+// Bytes returns the approximate memory used by the finished blocks.
+func (s *Store) Bytes() int64 { return s.bytes }
+
+// Find returns the record with digest d, or nil if it is not in memory.
+func (s *Store) Find(d Digest) (found *rkcyv1.Entry, err error) {
+	id, ok := s.index[d]
+	switch {
+	case !ok:
+		return nil, nil //nolint:nilnil // not in memory
+	case id < s.openID():
+		err = read(s.blocks[id-s.first].IdempotencyBlock, func(other Digest) bool { return other == d }, func(en *rkcyv1.Entry) { found = en })
+		return found, err
+	}
+	i := s.open.Len() - 1
+	for Digest(s.open.digests[i*digestSize:]) != d {
+		i--
+	}
+	return entryAt(s.open.entries, i, d)
+}
+
+// NeedsLookup reports whether the database may have a record of key that is not in memory.
+func (s *Store) NeedsLookup(key string) bool {
+	ms, dated := Timestamp(key)
+	belowHorizon := dated && ms <= s.evicted.GetHorizonMs()
+	if dated && !belowHorizon && (ms < s.evicted.GetFutureMinMs() || ms > s.evicted.GetFutureMaxMs()) {
+		return false
+	}
+	d := DigestOf(key)
+	if _, inMemory := s.index[d]; inMemory {
+		return false
+	}
+	return belowHorizon || s.filter == nil || s.filter.mayContain(d.Hash())
+}
+
+// Evict drops the oldest blocks while they are older than beforeMs or the store
+// is larger than keepBytes. It never drops a block after sequence number
+// applied, which is the last one that the database has.
+func (s *Store) Evict(applied uint64, beforeMs, keepBytes int64) {
+	for len(s.blocks) > 0 {
+		b := s.blocks[0]
+		if b.number > applied || b.GetTimeMs() >= beforeMs && s.bytes <= keepBytes {
+			return
+		}
+		for i := range Count(b.IdempotencyBlock) {
+			if d := digestAt(b.IdempotencyBlock, i); s.index[d] == s.first {
+				delete(s.index, d)
+			}
+		}
+		Extend(s.evicted, b.GetBounds())
+		for _, f := range [...]*Filter{s.filter, s.pending} {
+			if f != nil {
+				f.Add(b.GetTerms())
+			}
+		}
+		s.blocks[0] = storedBlock{}
+		s.blocks, s.first, s.bytes = s.blocks[1:], s.first+1, s.bytes-b.size()
+	}
+}
+
+// Filtered reports whether any evicted key depends on the filter.
+func (s *Store) Filtered() bool { return s.evicted.GetFiltered() }
+
+// HasFilter reports whether the filter is complete.
+func (s *Store) HasFilter() bool { return s.filter != nil }
+
+// BeginScan starts rebuilding the filter, which also removes the expired keys from it.
+// The caller then adds the terms in the database to the returned filter, on
+// any goroutine, and calls EndScan.
+func (s *Store) BeginScan() *Filter {
+	s.pending = NewFilter(s.filterBytes)
+	return NewFilter(s.filterBytes)
+}
+
+// EndScan installs the filter of a complete scan. If the scan failed, scanned is nil.
+func (s *Store) EndScan(scanned *Filter) {
+	if scanned != nil {
+		scanned.merge(s.pending)
+		s.filter = scanned
+	}
+	s.pending = nil
+}

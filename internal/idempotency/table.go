@@ -1,0 +1,54 @@
+package idempotency
+
+import (
+	"slices"
+	"time"
+
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A Table keeps rows in memory, for tests that have no database. The zero value
+// is ready to use. It is not safe for concurrent use.
+type Table struct{ rows []tableRow }
+
+type tableRow struct {
+	Row
+	generation uint32
+	partition  int32
+	written    time.Time
+}
+
+// Insert stores the blocks among the changes of a partition.
+func (t *Table) Insert(generation uint32, partition int32, changes []*rkcyv1.Change, now time.Time) error {
+	rows, err := Rows(changes)
+	for _, r := range rows {
+		t.rows = append(t.rows, tableRow{r, generation, partition, now})
+	}
+	return err
+}
+
+// Load returns the records of keys that were written after since.
+func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Entry, error) {
+	terms, hashes := Probe(keys)
+	overlap := func(a, b []int64) bool {
+		return slices.ContainsFunc(a, func(n int64) bool { return slices.Contains(b, n) })
+	}
+	search := NewSearch(keys)
+	for _, r := range t.rows {
+		if r.written.After(since) && overlap(r.Terms, terms) && overlap(r.Hashes, hashes) {
+			if err := search.Read(r.Blocks); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return search.Found, nil
+}
+
+// Scan calls add with the terms of every row that can contain keys of a partition.
+func (t *Table) Scan(generation uint32, partition int32, add func(terms []int64)) {
+	for _, r := range t.rows {
+		if r.generation != generation || r.partition == partition {
+			add(r.Terms)
+		}
+	}
+}
