@@ -18,7 +18,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// outcome is what is known about the attempts of one transaction. The zero value knows nothing.
+// outcome records how the attempts of one transaction ended. The zero value knows nothing.
 type outcome struct {
 	// abortedThrough is the highest attempt that is known to have ended without effect. An attempt
 	// starts only after the previous one has ended, so the same holds for all lower ones.
@@ -30,7 +30,7 @@ type outcome struct {
 	final *rkcyv1.Response
 }
 
-// outcomeOf returns what the recorded responses of one transaction prove.
+// outcomeOf derives an outcome from the recorded responses of one transaction.
 //
 // A success is always final. An error need not be: a late copy of the request is rejected under the same
 // id, as attempt 1, even if the original commits. So an error counts only if it shows that it comes from the real run.

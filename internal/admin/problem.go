@@ -29,7 +29,7 @@ func (s *Service) command(args string) string {
 	return `"` + strings.TrimSpace(s.Program+" "+args) + `"`
 }
 
-// startRemedy tells how to start a missing role.
+// startRemedy returns the remedy for a role that is not running.
 func (s *Service) startRemedy(args string) string {
 	return fmt.Sprintf("start %s or %s; if it is running, read its log", s.command(args), s.command("run"))
 }

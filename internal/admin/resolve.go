@@ -180,7 +180,7 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 			return err
 		}
 		if len(r.at) == 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "transaction %s has ended meanwhile; %s shows how", r.id, r.command("txn show "+r.id.String()))
+			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how", r.id, r.command("txn show "+r.id.String()))
 		}
 		return r.checkChoice(in.GetCommit())
 	}
