@@ -124,6 +124,7 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 	id := RedrivenID(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
+	t.Accepted = true
 	t.ReplyTo = &rkcyv1.ReplyTo{} // nobody waits, but the answer can be looked up
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	concern, key := protocol.Instance(v)

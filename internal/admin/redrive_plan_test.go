@@ -118,7 +118,7 @@ func TestRefusedStartsAgainAsNew(t *testing.T) {
 		}
 		got := v.GetTxn()
 		if v.GetAttempt() != 1 || v.GetVisit() != 0 || len(v.GetParticipants()) > 0 || txn.ID(got.GetId()) != want || got.GetSubmitTimeMs() != was.GetSubmitTimeMs() ||
-			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() || got.GetNotBeforeMs() != 0 ||
+			got.GetDeadlineMs() != p.now.Add(time.Minute).UnixMilli() || got.GetEffectiveTimeMs() != p.now.UnixMilli() || got.GetNotBeforeMs() != 0 || !got.GetAccepted() ||
 			got.GetIdempotency() != nil || len(got.GetSteps()) != 2 || len(got.GetVisits()) != 2 || got.GetSubmittedSteps() != 0 || got.GetReplyTo().GetEdge() != 0 {
 			t.Errorf("%s: %v", name, v)
 		}

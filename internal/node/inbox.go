@@ -226,7 +226,7 @@ func (in *inbox) transaction(ctx context.Context, group []storage.Request) []sto
 	if err != nil {
 		return all(err)
 	}
-	result, _, err := in.client.RunFor(asked, b, inboxWait)
+	result, err := in.client.TryFor(asked, b, inboxWait)
 	switch {
 	case ctx.Err() != nil, err == nil && result == nil, err != nil && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
 		return nil

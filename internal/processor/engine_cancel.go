@@ -60,6 +60,9 @@ func (e *engine) cancel(p *partition, c *rkcyv1.Cancel) {
 		p.state.set(w.stateKey(), nil)
 		e.refuse(p, w.visit, errCancelled(w.visit))
 	}
+	if in := e.input; in != nil && !in.record.Time.IsZero() { // accepted work outlasts an outage, so its cancel must too
+		c = &rkcyv1.Cancel{TxnId: c.GetTxnId(), ExpiresMs: c.GetExpiresMs() + max(e.nowMs-in.record.Time.UnixMilli(), 0)}
+	}
 	if c.GetExpiresMs() < e.nowMs {
 		return
 	}
@@ -73,7 +76,7 @@ func (e *engine) cancel(p *partition, c *rkcyv1.Cancel) {
 func (e *engine) forgetCancels(p *partition) {
 	for n := len(p.cancels.order); n > 0 && !e.isFull(); n = len(p.cancels.order) {
 		id := p.cancels.order[0]
-		if p.cancels.until[id] >= e.nowMs && n <= maxCancels {
+		if (p.cancels.until[id] >= e.nowMs || p.isBehind()) && n <= maxCancels {
 			return
 		}
 		p.cancels.order = slices.Delete(p.cancels.order, 0, 1)
@@ -81,6 +84,13 @@ func (e *engine) forgetCancels(p *partition) {
 		p.touched = true
 		p.state.set(cancelKey(id), nil)
 	}
+}
+
+// isCancelled reports whether a visit must be rejected because of a cancel. Accepted work
+// has no last deadline, so for it a cancel counts until it is forgotten.
+func (e *engine) isCancelled(p *partition, v *rkcyv1.Visit) bool {
+	until, ok := p.cancels.until[txn.ID(v.GetTxn().GetId())]
+	return ok && !protocol.Undoing(v) && (until >= e.nowMs || isAccepted(v))
 }
 
 func errCancelled(v *rkcyv1.Visit) *txn.Error {

@@ -183,18 +183,22 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 	p.touched = true
 	switch {
 	case err != nil:
-		e.answer(v, protocol.Refuse(v, err).Response)
+		e.rejectClaim(p, v, err)
 	case want.GetProbe() && (en == nil || bytes.Equal(en.GetFingerprint(), want.GetFingerprint())):
 		e.reply(t.GetReplyTo(), probed(en, t.GetId()), nil)
-	case en == nil && t.GetDeadlineMs() < e.nowMs:
+	case en == nil && isAccepted(v) && e.mayHaveExpired(t):
+		e.rejectClaim(p, v, txn.Errorf(errcode.FailedPrecondition,
+			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; check whether that took effect, then redrive or discard the dead letter",
+			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+	case en == nil && !isAccepted(v) && t.GetDeadlineMs() < e.nowMs:
 		e.answer(v, protocol.Refuse(v, errDeadline(v)).Response)
 	case en == nil && p.claims.bytes+p.claims.completed.Bytes() > e.cfg.claimBytes:
 		e.stats.Shed++
-		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
-			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", e.cfg.claimBytes>>20)).Response)
+		e.rejectClaim(p, v, txn.Errorf(errcode.ResourceExhausted,
+			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", e.cfg.claimBytes>>20))
 	case en == nil:
 		started := &runningEntry{digest: digest, Entry: &rkcyv1.Entry{
-			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(),
+			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(), Accepted: isAccepted(v),
 		}}
 		p.claims.add(started)
 		p.claims.fresh = append(p.claims.fresh, started)
@@ -211,6 +215,8 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 	case en.GetOutcome() != nil:
 		e.stats.Repeats++
 		e.answer(v, repeated(en, t.GetId()))
+	case isAccepted(v) && !en.GetAccepted(): // a waiter would share a failure that an outage causes
+		e.retryClaim(p, v)
 	case len(en.GetWaiters()) >= maxWaiters:
 		e.stats.Shed++
 		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,

@@ -62,20 +62,22 @@ func (p *partition) outside(v *rkcyv1.Visit) *command {
 
 // callOut puts a visit aside until another service has answered.
 func (e *engine) callOut(p *partition, v *rkcyv1.Visit) {
-	waited := canStartAgain(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs() // so it has had its room
+	waited := isDelayed(v) && !hasEffects(v) && v.GetTxn().GetEffectiveTimeMs() > v.GetTxn().GetSubmitTimeMs() // so it has had its room
 	if p.timers.bytes > e.cfg.parkedBytes && !protocol.Undoing(v) && !waited {
 		e.stats.Shed++
-		e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
+		e.refuseForNow(p, v, txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of transactions wait here for other services or for their time, the limit; try again later", e.cfg.parkedBytes>>20))
 		return
 	}
 	_, key := protocol.Instance(v)
-	if err := e.failed[instanceRef{p, key}]; err != nil && p.instances[key] == nil && canStartAgain(v) {
+	if err := e.failed[instanceRef{p, key}]; err != nil && p.instances[key] == nil && isAccepted(v) && !protocol.Undoing(v) {
 		e.refuseForNow(p, v, errUnread(v, err))
 		return
 	}
 	w := e.wait(p, v, e.nowMs, false)
+	p.timers.remove(w)
 	w.calling = &rkcyv1.Calling{SinceMs: e.nowMs}
+	p.timers.add(w) // a call always counts against the limit
 	p.recordTimed(w)
 	e.call(p, w)
 }
@@ -84,10 +86,13 @@ func (e *engine) callOut(p *partition, v *rkcyv1.Visit) {
 func (e *engine) callAgain(p *partition, w *parked) {
 	e.cause = w.cause
 	e.about(w.visit)
-	switch now := e.nowMs; {
-	case p.cancels.until[txn.ID(w.visit.GetTxn().GetId())] >= now && !protocol.Undoing(w.visit):
+	if isAccepted(w.visit) && e.nowMs-w.dueMs > retryPause { // the partition has had no owner
+		e.postponeCall(p, w, e.nowMs)
+	}
+	switch {
+	case e.isCancelled(p, w.visit):
 		e.refuseCall(p, w, errCancelled(w.visit), nil)
-	case now > w.callUntil(p):
+	case e.nowMs > w.callUntil(p):
 		e.refuseCall(p, w, w.unanswered(p), nil)
 	default:
 		e.call(p, w)
@@ -102,6 +107,9 @@ func (w *parked) callUntil(p *partition) int64 {
 	within := txn.DefaultWithin
 	if c := p.outside(w.visit); c != nil {
 		within = c.outside.Within
+	}
+	if isAccepted(w.visit) {
+		return w.calling.GetSinceMs() + within.Milliseconds()
 	}
 	return min(w.calling.GetSinceMs()+within.Milliseconds(), deadlineOf(w.visit))
 }
@@ -118,7 +126,11 @@ func (e *engine) call(p *partition, w *parked) {
 	}
 	en := e.cache.get(p, w.key)
 	if en == nil {
-		e.callFailed(p, w, errUnread(v, e.failed[instanceRef{p, w.key}]))
+		if err := errUnread(v, e.failed[instanceRef{p, w.key}]); isAccepted(v) && err.Code == errcode.Unavailable {
+			e.postponeCall(p, w, e.retryTime(1))
+		} else {
+			e.callFailed(p, w, err)
+		}
 		return
 	}
 	if failure := protocol.CheckPrecondition(s, en.instance.GetVersion()); failure != nil && !w.tried() {
@@ -174,7 +186,7 @@ func (e *engine) called(r *called) {
 	e.cause, e.from = w.cause, nil
 	e.about(w.visit)
 	result := &rkcyv1.StepResult{Value: r.value, Version: w.version}
-	switch cancelled := p.cancels.until[txn.ID(w.visit.GetTxn().GetId())] >= e.nowMs && !protocol.Undoing(w.visit); {
+	switch cancelled := e.isCancelled(p, w.visit); {
 	case r.err != nil && isRefusal(r.err):
 		e.refuseCall(p, w, stepError(r.err, r.step), nil)
 	case cancelled:

@@ -53,6 +53,7 @@ type request struct {
 	timeout   time.Duration // default: an hour
 	saga      bool
 	notBefore time.Time
+	accepted  bool
 	// key is an idempotency key, print the fingerprint.
 	key, print string
 	// require is about the instance of step about.
@@ -130,7 +131,7 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 	if err != nil {
 		x.t.Fatal(err)
 	}
-	x.txns[s.id] = s
+	x.txns[s.id], t.Accepted = s, r.accepted
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	if r.key != "" {
 		topic, partition, _ := x.Route(x.IdempotencyHome(), protocol.HomeKey(r.key))

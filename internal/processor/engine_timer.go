@@ -6,7 +6,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -15,14 +14,18 @@ import (
 type timers struct {
 	due   timerHeap
 	byKey map[string]*parked // all of them, the stuck ones too, by state key
-	bytes int64              // size of all of them
+	// bytes is the size of those that count against the limit. Retries of accepted work do not: they
+	// cannot be rejected, and an outage must not displace other timers.
+	bytes int64
 }
 
 func newTimers() timers { return timers{byKey: map[string]*parked{}} }
 
 func (t *timers) add(w *parked) {
 	t.byKey[w.stateKey()] = w
-	w.bytes = int64(proto.Size(w.visit))
+	if w.bytes = 0; !w.isRetry() {
+		w.bytes = int64(proto.Size(w.visit))
+	}
 	t.bytes += w.bytes
 	if !w.stuck {
 		heap.Push(&t.due, w)
@@ -66,6 +69,9 @@ func (h *timerHeap) Pop() any {
 // wait puts a visit aside until dueMs, or until somebody asks for it.
 func (e *engine) wait(p *partition, v *rkcyv1.Visit, dueMs int64, stuck bool) *parked {
 	_, key := protocol.Instance(v)
+	if v.GetClaim() {
+		key = protocol.HomeKey(v.GetTxn().GetIdempotency().GetKey())
+	}
 	p.sequence++
 	w := &parked{sequence: p.sequence, visit: v, key: key, timed: true, dueMs: dueMs, stuck: stuck, at: -1, cause: e.cause.again()}
 	p.timers.add(w)
@@ -96,49 +102,18 @@ func (e *engine) resume(p *partition, w *parked) {
 		e.reject(p, w.visit, w.fault)
 		return
 	}
+	if w.visit.GetClaim() { // its key is looked up when it is read from the log
+		e.send(p.tp.Topic, p.tp.Partition, w.key, w.visit)
+		return
+	}
 	e.admit(p, w.visit)
 }
 
 func isDelayed(v *rkcyv1.Visit) bool { return v.GetTxn().GetNotBeforeMs() != 0 }
 
-func canStartAgain(v *rkcyv1.Visit) bool { return isDelayed(v) && !hasEffects(v) }
-
 // isBehind reports whether the partition has not read all that was sent to it before the takeover. Timers wait
 // for that, since one of these records may cancel them.
 func (p *partition) isBehind() bool { return p.next < p.backlog || len(p.deferred) > 0 }
-
-// startingAt returns the first visit of a delayed transaction with another start, Unix ms. The deadline
-// moves with it; the time that handlers see does not.
-func startingAt(v *rkcyv1.Visit, ms int64) *rkcyv1.Visit {
-	v = proto.CloneOf(v)
-	t := v.GetTxn()
-	ms = max(ms, t.GetSubmitTimeMs())
-	t.DeadlineMs += ms - max(t.GetNotBeforeMs(), t.GetSubmitTimeMs())
-	t.NotBeforeMs = ms
-	return v
-}
-
-// The pause before a delayed transaction is tried again grows by retryPause with each attempt, ms.
-const (
-	retryPause    = 1000
-	retryPauseMax = 30_000
-)
-
-// refuseForNow refuses a visit for a reason that may pass: the database is down, memory is full, or time is up. A delayed
-// transaction has no caller who would try again, so it starts again later, unless it already has effects.
-func (e *engine) refuseForNow(p *partition, v *rkcyv1.Visit, err *txn.Error) {
-	if !canStartAgain(v) || !protocol.MayRunAgain(err.ToProto()) {
-		e.refuse(p, v, err)
-		return
-	}
-	p.touched = true
-	t := protocol.Die(v)
-	e.settle(v, t)
-	again := startingAt(t.Restart, e.nowMs+min(retryPause*int64(v.GetAttempt()), retryPauseMax))
-	// With a timeout that is too short it would be tried for ever.
-	again.Txn.DeadlineMs = max(again.GetTxn().GetDeadlineMs(), again.GetTxn().GetNotBeforeMs()+protocol.DefaultTimeout.Milliseconds())
-	e.forward(again)
-}
 
 // maxDueLoads is how many instances that timers wait for are loaded at once.
 const maxDueLoads = 1000
@@ -151,7 +126,7 @@ func (e *engine) fire(p *partition) {
 	var absent []*parked
 	for len(p.timers.due) > 0 && p.timers.due[0].dueMs <= e.nowMs && len(absent) < maxDueLoads && !e.isFull() {
 		w := p.timers.due[0]
-		if p.instances[w.key] == nil && (w.fault != nil || !e.isCached(p, w.visit, protocol.PlanIndex(w.visit))) && e.failed[instanceRef{p, w.key}] == nil {
+		if !w.visit.GetClaim() && p.instances[w.key] == nil && (w.fault != nil || !e.isCached(p, w.visit, protocol.PlanIndex(w.visit))) && e.failed[instanceRef{p, w.key}] == nil {
 			// Loaded before the next batch, which fires again.
 			e.wantedByTimers = append(e.wantedByTimers, instanceRef{p, w.key})
 			heap.Pop(&p.timers.due)

@@ -86,6 +86,7 @@ func TestCancelOvertakesADelayed(t *testing.T) {
 	x.now = x.now.Add(101 * 24 * time.Hour)
 	x.restAll()
 	x.wantPaths(s, 0, "alpha/k0")
+	x.forget() // beta has read the cancel only now
 	x.wantFree()
 }
 

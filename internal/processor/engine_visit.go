@@ -32,12 +32,17 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 	}
 	if before := v.GetTxn().GetNotBeforeMs(); isDelayed(v) && v.GetVisit() == 0 && (before > e.nowMs || p.isBehind()) {
 		switch {
-		case p.cancels.until[id] >= e.nowMs: // forgotten until its time has come
+		case e.isCancelled(p, v): // forgotten until its time has come
 			e.refuse(p, v, errCancelled(v))
 		case p.timers.bytes > e.cfg.parkedBytes && v.GetAttempt() == 1:
 			e.stats.Shed++
-			e.refuse(p, v, txn.Errorf(errcode.ResourceExhausted,
-				"more than %d MiB of transactions wait for their time here, the limit; try again later", e.cfg.parkedBytes>>20))
+			err := txn.Errorf(errcode.ResourceExhausted,
+				"more than %d MiB of transactions wait for their time here, the limit; try again later", e.cfg.parkedBytes>>20)
+			if before > e.nowMs {
+				e.refuse(p, v, err)
+			} else { // it waits only because of an outage
+				e.refuseForNow(p, v, err)
+			}
 		default:
 			e.wait(p, v, max(before, v.GetTxn().GetSubmitTimeMs()), false)
 		}
@@ -49,10 +54,9 @@ func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
 // admit lets a visit go on that has arrived, or whose time has come: it runs,
 // parks, dies or is refused.
 func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
-	if isDelayed(v) && v.GetVisit() == 0 {
+	if v.GetVisit() == 0 && (isDelayed(v) || isAccepted(v) && deadlineOf(v) < e.nowMs) {
 		v = startingAt(v, e.nowMs)
 	}
-	id := txn.ID(v.GetTxn().GetId())
 	write, err := e.writes(p, v)
 	_, key := protocol.Instance(v)
 	saga := txnplan.IsSaga(v.GetTxn())
@@ -61,11 +65,11 @@ func (e *engine) admit(p *partition, v *rkcyv1.Visit) {
 	case err != nil:
 		e.refuse(p, v, txn.AsError(err))
 		return
+	case e.isCancelled(p, v):
+		e.refuse(p, v, errCancelled(v))
+		return
 	case deadlineOf(v) < e.nowMs:
 		e.refuseForNow(p, v, errDeadline(v))
-		return
-	case p.cancels.until[id] >= e.nowMs && !protocol.Undoing(v):
-		e.refuse(p, v, errCancelled(v))
 		return
 	case write && starts && e.cache.pinnedBytes > e.cfg.overlayBytes:
 		e.stats.Shed++

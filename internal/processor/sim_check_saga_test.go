@@ -60,6 +60,9 @@ func (s *sim) checkKeys() (faults []error) {
 		if was == nil || was == x || x.submitted <= was.answered || s.lookupFailed(x) {
 			continue
 		}
+		if (x.accepted || !x.notBefore.IsZero()) && x.response.GetError().GetCode() == errcode.Cancelled {
+			continue // cancelled while it waited to repeat a failed lookup
+		}
 		if x.print != was.print && x.response.GetError().GetCode() != errcode.InvalidArgument {
 			fault("%v has the key %s of another request, and got %v", x.id, x.key, x.response)
 		}

@@ -37,7 +37,7 @@ func (s *sim) check() error {
 		}
 	}
 	if len(faults) == 0 {
-		faults = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments())
+		faults = slices.Concat(s.checkSequences(), s.checkKeys(), s.checkSagas(), s.checkSeen(), s.checkPayments(), s.checkAccepted())
 	}
 	for _, again := range []bool{false, true} {
 		for _, w := range s.workers {
@@ -409,6 +409,7 @@ func TestSimulationFinds(t *testing.T) {
 		"calls before the commit":              func(s *sim) { s.earlyCalls = true },
 		"calls of who is gone":                 func(s *sim) { s.forgetful = true },
 		"snapshots without a mark":             func(s *sim) { s.plain, s.snapshotMarkOff = true, true },
+		"accepted work that fails":             func(s *sim) { s.acceptedOff = true },
 		"commits that are too large":           func(s *sim) { s.shrink(); s.sizes.off = true },
 	} {
 		t.Run(name, func(t *testing.T) {

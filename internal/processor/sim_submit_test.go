@@ -135,6 +135,8 @@ func (s *sim) send(x *simTxn) {
 	if x.reversed {
 		slices.Reverse(t.Visits)
 	}
+	x.accepted = x.id[1]%8 == 0 && !s.plain
+	t.Accepted = x.accepted && !s.acceptedOff
 	x.plan = t.GetVisits()
 	s.txns[x.id] = x
 	s.order = append(s.order, x)

@@ -168,6 +168,9 @@ type sim struct {
 
 	env simEnvironment
 
+	// acceptedOff submits accepted work like any other, to show that the check would notice.
+	acceptedOff bool
+
 	sizes    simSizes
 	provider simProvider
 	strays   []*outsideCall // of workers that are gone
@@ -236,6 +239,7 @@ type simTxn struct {
 	stuck     []*rkcyv1.Response // answers of a saga before its last
 
 	saga      bool
+	accepted  bool
 	skips     map[int]simSkip // by step
 	reversed  bool            // the planner's order of visits is undone
 	notBefore time.Time

@@ -197,11 +197,11 @@ func (c *Client) send(ctx context.Context, p prepared) error {
 	return nil
 }
 
-// Submit submits a transaction and does not wait for its end. It may take as long as
-// ctx leaves now, counted from its start. The result can be asked for by its id, for an
-// hour.
+// Submit submits a transaction and does not wait for its end. Processors retry it until an outage
+// ends; each attempt may take as long as ctx leaves now. The result can be looked up by the id
+// for an hour after the end.
 func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
-	_, id, err := c.run(ctx, b, waitMode{never: true})
+	_, id, err := c.run(ctx, b, waitMode{never: true, accept: true})
 	return id, err
 }
 
@@ -216,8 +216,8 @@ func (c *Client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 }
 
 // RunFor is Run for callers that wait for wait at most: the result is nil if the
-// transaction has not ended by then. It goes on, and its end can be asked for by
-// the id, for an hour. Without a wait it counts for no MaxInFlight.
+// transaction has not ended by then. It goes on as after
+// Submit. Without a wait it counts for no MaxInFlight.
 func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	if wait <= 0 && !txnctx.Explaining(ctx) {
 		id, err := c.Submit(ctx, b)
@@ -225,13 +225,24 @@ func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	}
 	enough := time.NewTimer(wait)
 	defer enough.Stop()
-	return c.run(ctx, b, waitMode{until: enough.C})
+	return c.run(ctx, b, waitMode{until: enough.C, accept: true})
+}
+
+// TryFor is like RunFor with a positive wait, but an outage makes the transaction fail as with Run.
+// It is for callers that retry with an idempotency key until they have a result.
+func (c *Client) TryFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, error) {
+	enough := time.NewTimer(wait)
+	defer enough.Stop()
+	result, _, err := c.run(ctx, b, waitMode{until: enough.C})
+	return result, err
 }
 
 // waitMode says how long a caller waits for a response. The zero value waits until the context ends.
 type waitMode struct {
 	never bool
 	until <-chan time.Time
+	// accept makes the transaction accepted work, which outlasts outages.
+	accept bool
 }
 
 func (c *Client) run(ctx context.Context, b *txn.Builder, w waitMode) (*txn.Result, txn.ID, error) {
@@ -247,6 +258,7 @@ func (c *Client) run(ctx context.Context, b *txn.Builder, w waitMode) (*txn.Resu
 		return nil, txn.ID{}, err
 	}
 	id := txn.ID(t.GetId())
+	t.Accepted = w.accept
 	var r *rkcyv1.Response
 	if request := txnctx.RequestOf(ctx); request != nil {
 		r, err = c.exchangeKeyed(ctx, request, t, w)

@@ -567,3 +567,24 @@ func TestWithSubmitted(t *testing.T) {
 		t.Error("submitted")
 	}
 }
+
+func TestOnlyUnawaitedTransactionsAreAccepted(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
+		return nil
+	}
+	step := func() *txn.Builder { b, _ := oneStep(); return b }
+	_, run := c.Run(t.Context(), step())
+	_, try := c.TryFor(t.Context(), step(), time.Minute)
+	_, submit := c.Submit(t.Context(), step())
+	_, _, runFor := c.RunFor(t.Context(), step(), time.Minute)
+	if err := errors.Join(run, try, submit, runFor); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []bool{false, false, true, true} {
+		if got := log.sent[i].GetTxn().GetAccepted(); got != want {
+			t.Errorf("transaction %d: accepted is %v, want %v", i, got, want)
+		}
+	}
+}

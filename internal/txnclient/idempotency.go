@@ -96,7 +96,7 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 	}
 	probe := proto.CloneOf(next)
 	probe.Idempotency = proto.CloneOf(record)
-	probe.Idempotency.Probe = true
+	probe.Idempotency.Probe, probe.Accepted, probe.NotBeforeMs = true, false, 0
 	for {
 		id := txn.NewID()
 		probe.Id = id[:]
@@ -108,6 +108,8 @@ func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcy
 			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted, since the previous one of the request could not be verified: %w", err)
 		case keyReused(r):
 			return stop(request, errorOf(id, r))
+		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:
+			return errorOf(id, r)
 		case len(r.GetOriginalTxnId()) == 0: // the probe has overtaken the write
 		case request.Matches(record, r):
 			return nil

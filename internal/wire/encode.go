@@ -179,6 +179,9 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 	}
 	w.Text(14, t.Request)
 	w.Text(15, t.Caller)
+	if t.Accepted {
+		w.Number(16, 1)
+	}
 }
 
 func (w *Writer) idempotency(m *rkcyv1.Idempotency) {

@@ -115,8 +115,9 @@ func (h *Handle[R]) Result(r *Result) (R, error) {
 	return out, nil
 }
 
-// Submit submits a transaction, and returns as soon as it is in the log. It may take as long as ctx
-// leaves now, counted from its start, which can be delayed by months (Builder.NotBefore). Its end
+// Submit submits a transaction, and returns as soon as it is in the log. It then runs even if the
+// processors or the database are down for a long time: each attempt may take as long as ctx
+// leaves now. Its start can be delayed by months (Builder.NotBefore). Its end
 // can be asked for, waited for and watched by the id. What a client requires of its request, such as
 // If-Match, does not count for it. A runner that is no edge's or Client's is refused with
 // errcode.Unimplemented.

@@ -907,8 +907,11 @@ type Transaction struct {
 	Wire uint32 `protobuf:"varint,13,opt,name=wire,proto3" json:"wire,omitempty"`
 	// The request that it is the work of, as the name of its method, and who made it.
 	// Empty: it did not come through an edge, or nobody had to say who he is.
-	Request       string `protobuf:"bytes,14,opt,name=request,proto3" json:"request,omitempty"`
-	Caller        string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
+	Request string `protobuf:"bytes,14,opt,name=request,proto3" json:"request,omitempty"`
+	Caller  string `protobuf:"bytes,15,opt,name=caller,proto3" json:"caller,omitempty"`
+	// The submitter does not wait for the outcome, so processors retry the transaction until an
+	// outage ends. deadline_ms then limits one attempt. not_before_ms implies it.
+	Accepted      bool `protobuf:"varint,16,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1046,6 +1049,13 @@ func (x *Transaction) GetCaller() string {
 		return x.Caller
 	}
 	return ""
+}
+
+func (x *Transaction) GetAccepted() bool {
+	if x != nil {
+		return x.Accepted
+	}
+	return false
 }
 
 // Idempotency makes repeats of a request one transaction.
@@ -1264,7 +1274,7 @@ type Visit struct {
 	Claim bool `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`
 	// Set while a saga is undone: why.
 	Undo *Error `protobuf:"bytes,7,opt,name=undo,proto3" json:"undo,omitempty"`
-	// How often the compensation was refused.
+	// How often a compensation was rejected, or this visit of accepted work was retried.
 	Tries uint32 `protobuf:"varint,8,opt,name=tries,proto3" json:"tries,omitempty"`
 	// What the parents of changed children will be told at the commit point.
 	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
@@ -3114,7 +3124,9 @@ type Entry struct {
 	// Retries that wait for the outcome.
 	Waiters []*Waiter `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
 	// Idempotency.signature of the transaction.
-	Signature     []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
+	Signature []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
+	// The running transaction is accepted work, so an outage cannot make it fail.
+	Accepted      bool `protobuf:"varint,13,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3189,6 +3201,13 @@ func (x *Entry) GetSignature() []byte {
 		return x.Signature
 	}
 	return nil
+}
+
+func (x *Entry) GetAccepted() bool {
+	if x != nil {
+		return x.Accepted
+	}
+	return false
 }
 
 // IdempotencyBlock holds idempotency records of ended transactions.
@@ -4423,7 +4442,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05steps\x18\x01 \x03(\rR\x05steps\";\n" +
 	"\aReplyTo\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\x05R\tpartition\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xf5\x04\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\x91\x05\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12$\n" +
 	"\x0esubmit_time_ms\x18\x02 \x01(\x03R\fsubmitTimeMs\x12\x1f\n" +
@@ -4441,7 +4460,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0fsubmitted_steps\x18\f \x01(\rR\x0esubmittedSteps\x12\x12\n" +
 	"\x04wire\x18\r \x01(\rR\x04wire\x12\x18\n" +
 	"\arequest\x18\x0e \x01(\tR\arequest\x12\x16\n" +
-	"\x06caller\x18\x0f \x01(\tR\x06caller\x1a:\n" +
+	"\x06caller\x18\x0f \x01(\tR\x06caller\x12\x1a\n" +
+	"\baccepted\x18\x10 \x01(\bR\baccepted\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x01\n" +
@@ -4590,14 +4610,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\aCalling\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xc8\x01\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xe4\x01\n" +
 	"\x05Entry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
 	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12+\n" +
 	"\aoutcome\x18\x05 \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\x12)\n" +
 	"\awaiters\x18\x06 \x03(\v2\x0f.rkcy.v1.WaiterR\awaiters\x12\x1c\n" +
-	"\tsignature\x18\f \x01(\fR\tsignature\"\xc6\x01\n" +
+	"\tsignature\x18\f \x01(\fR\tsignature\x12\x1a\n" +
+	"\baccepted\x18\r \x01(\bR\baccepted\"\xc6\x01\n" +
 	"\x10IdempotencyBlock\x12\x18\n" +
 	"\adigests\x18\x01 \x01(\fR\adigests\x12\x18\n" +
 	"\aentries\x18\x02 \x01(\fR\aentries\x12\x14\n" +

@@ -1,0 +1,95 @@
+package platformtest_test
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/event"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// noisyBills publishes an event of as many bytes as a payment has cents.
+type noisyBills struct{}
+
+func (noisyBills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
+	b.Paid++
+	ctx.Publish(&event.BillPaid{BillId: strings.Repeat("x", int(in.GetCents()))})
+	return b, nil
+}
+
+func (noisyBills) Show(_ concern.Context, b *event.Bill, _ *event.Payment) (*event.Bill, error) {
+	return b, nil
+}
+
+func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
+	if testing.Short() {
+		t.Skip("writes more than 100 MiB")
+	}
+	tables, err := os.ReadFile("../../../internal/codegen/testdata/golden/event/event.rkcy.sql")
+	must(t, err)
+	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: node.Application{
+		Name: "billing", Concerns: []node.Concern{{Definition: event.NewBill(noisyBills{}), Mapping: event.BillMapping()}},
+		Migrations: fstest.MapFS{"00001_tables.sql": {Data: append([]byte("-- +goose Up\n"), tables...)}},
+	}})
+	const all, legal = 150, 30
+	b := txn.New()
+	for i := range all {
+		txn.Add(b, event.BillCreate(&event.Bill{Id: fmt.Sprint(i)}))
+	}
+	_, err = p.Run(within(t), b)
+	must(t, err)
+	pay := func(n int) error {
+		b := txn.New()
+		for i := range n {
+			txn.Add(b, event.BillPay(fmt.Sprint(i), &event.Payment{Cents: 950 << 10}))
+		}
+		_, err := p.Run(within(t), b)
+		return err
+	}
+	if err := pay(all); txn.CodeOf(err) != errcode.ResourceExhausted {
+		t.Errorf("got %v, want RESOURCE_EXHAUSTED", err)
+	}
+	must(t, pay(legal))
+	// The markers span several batches, which Sum does not wait for. A read waits for its lock.
+	for i := range legal {
+		if bill, err := txn.Do(within(t), p, event.BillRead(fmt.Sprint(i))); err != nil || bill.GetPaid() != 1 {
+			t.Errorf("bill %d: %v, %v", i, bill, err)
+		}
+	}
+	if paid := platformtest.Sum(p, event.BillConcern, (*event.Bill).GetPaid); paid != legal {
+		t.Errorf("%d payments took effect, want %d", paid, legal)
+	}
+}
+
+func TestSubmitOutlastsDatabaseOutage(t *testing.T) {
+	p := platformtest.Start(t, platformtest.Config{Application: application()})
+	p.StopStorage()
+	ctx, err := txn.WithIdempotency(within(t), "open", nil)
+	must(t, err)
+	b := txn.New()
+	txn.Add(b, account.AccountCreate(&account.Account{Id: "late"}))
+	_, err = txn.Submit(ctx, p, b)
+	must(t, err)
+	for ctx := within(t); len(p.Waiting()) == 0; time.Sleep(50 * time.Millisecond) {
+		if ctx.Err() != nil {
+			t.Fatal("the transaction does not wait for a retry")
+		}
+	}
+	p.StartStorage()
+	for ctx := within(t); ; time.Sleep(50 * time.Millisecond) {
+		_, err := txn.Do(ctx, p, account.AccountRead("late"))
+		if txn.CodeOf(err) != errcode.NotFound {
+			must(t, err)
+			return
+		}
+	}
+}
