@@ -185,11 +185,11 @@ func (e *engine) checkpoints(b *batch, j journalPosition) map[kafka.TopicPartiti
 			continue
 		}
 		last := p.checkpoint
-		idle := last.next == at.next && last.changes == at.number
+		idle := last.next == at.next && last.changes == at.number && !p.checkpointFailed
 		if idle && (last.tailStart() == j || e.nowMs-p.checkpointMs < idleCheckpointMs) {
 			continue
 		}
-		p.checkpointMs = e.nowMs
+		p.checkpointMs, p.checkpointFailed = e.nowMs, false
 		out[at.tp] = p.nextCheckpoint(at, j)
 	}
 	return out

@@ -41,6 +41,8 @@ type partition struct {
 	// checkpoint is the last one that the engine produced, at checkpointMs (Unix ms).
 	checkpoint   checkpoint
 	checkpointMs int64
+	// checkpointFailed requests another checkpoint even if the partition is idle.
+	checkpointFailed bool
 	// checkpointOffset is the offset of the last acknowledged checkpoint in the state partition.
 	checkpointOffset int64
 	// expiry is not after the earliest deadline of a parked visit, Unix ms.

@@ -49,3 +49,21 @@ func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 		t.Fatalf("after the worker recovered: %v", got)
 	}
 }
+
+// A stale group offset would make an idle partition look stalled.
+func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
+	w := &worker{engine: newTable(t).engines["alpha"].engine}
+	p := w.engine.order[0]
+	w.p = &Processor{served: w.engine.cfg.served}
+	idle := &batch{positions: []batchPart{p.place()}}
+	w.engine.checkpoints(idle, journalPosition{})
+	for _, failed := range []bool{false, true, false} {
+		w.dirty = false
+		w.checkpointWrite = &checkpointWrite{checkpoints: map[kafka.TopicPartition]checkpoint{p.tp: p.checkpoint}, failed: failed, done: make(chan struct{})}
+		close(w.checkpointWrite.done)
+		w.awaitCheckpoints()
+		if repeated := len(w.engine.checkpoints(idle, journalPosition{})) > 0; repeated != failed || w.dirty != failed {
+			t.Errorf("write failed: %v; repeated: %v, checkpoint scheduled: %v", failed, repeated, w.dirty)
+		}
+	}
+}

@@ -16,7 +16,9 @@ type checkpointWrite struct {
 	checkpoints map[kafka.TopicPartition]checkpoint
 	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
 	offsets map[kafka.TopicPartition]int64
-	done    chan struct{}
+	// failed is set before done is closed if a checkpoint or a group offset may not have been written.
+	failed bool
+	done   chan struct{}
 }
 
 func (p *Processor) stateOf(tp kafka.TopicPartition) kafka.TopicPartition {
@@ -45,13 +47,13 @@ func (w *worker) flushCheckpoints() {
 	w.checkpoints, w.checkpointWrite = map[kafka.TopicPartition]checkpoint{}, write
 	w.wg.Go(func() {
 		defer close(write.done)
-		write.offsets = w.writeCheckpoints(write.checkpoints)
+		write.offsets, write.failed = w.writeCheckpoints(write.checkpoints)
 	})
 }
 
 // writeCheckpoints appends checkpoints to their state partitions, commits the group offsets of those that
 // were acknowledged, and returns their offsets. A failure is harmless: the previous checkpoint stays valid.
-func (w *worker) writeCheckpoints(checkpoints map[kafka.TopicPartition]checkpoint) map[kafka.TopicPartition]int64 {
+func (w *worker) writeCheckpoints(checkpoints map[kafka.TopicPartition]checkpoint) (offsets map[kafka.TopicPartition]int64, failed bool) {
 	records := make([]kafka.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
 		records = append(records, c.record(w.p.stateOf(tp)))
@@ -70,8 +72,9 @@ func (w *worker) writeCheckpoints(checkpoints map[kafka.TopicPartition]checkpoin
 	}
 	if err := w.group.Commit(positions); err != nil {
 		w.cfg.Logger.Debug("group offsets could not be committed", "error", err)
+		return offsets, true
 	}
-	return offsets
+	return offsets, len(positions) < len(checkpoints)
 }
 
 // awaitCheckpoints waits for the write in progress, so that its group offsets cannot overwrite those
@@ -85,6 +88,10 @@ func (w *worker) awaitCheckpoints() {
 	for tp, c := range write.checkpoints {
 		if offset, ok := write.offsets[w.p.stateOf(tp)]; ok {
 			w.engine.checkpointWritten(tp, c, offset)
+		}
+		// Without a retry, the group offset of an idle partition would show a backlog that never moves.
+		if p := w.engine.parts[tp]; write.failed && p != nil {
+			p.checkpointFailed, w.dirty = true, true
 		}
 	}
 	w.checkpointWrite = nil
