@@ -49,7 +49,7 @@ func Read(ctx context.Context, log kafka.Config, names topology.Names, fn func(*
 	defer admin.Close()
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return away(err)
+		return unavailable(err)
 	}
 	if _, exists := topics[names.ConfigTopic()]; !exists {
 		return txn.Errorf(errcode.NotFound, "topic %s does not exist; create it with the command \"platform update\"", names.ConfigTopic())
@@ -75,7 +75,7 @@ func readAll(
 		return nil
 	})
 	if err != nil {
-		return at, away(err)
+		return at, unavailable(err)
 	}
 	return at, nil
 }
@@ -137,8 +137,8 @@ func (d Definition) Decode(v *rkcyv1.ConfigVersion) (Set, error) {
 	return set, nil
 }
 
-// away wraps a broker error as errcode.Unavailable.
-func away(err error) error { return txn.Errorf(errcode.Unavailable, "%w", err) }
+// unavailable wraps a broker error as errcode.Unavailable.
+func unavailable(err error) error { return txn.Errorf(errcode.Unavailable, "%w", err) }
 
 // Follow reads the config topic to its end and calls fn with the resulting state. It then calls fn
 // with each new state until ctx is done, and returns nil. fn runs on the caller's goroutine. An

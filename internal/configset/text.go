@@ -31,7 +31,7 @@ func differences(before, after proto.Message) []string {
 	var out []string
 	for i := range fields.Len() {
 		fd := fields.Get(i)
-		if x, y := alone(b, fd), alone(a, fd); !proto.Equal(x, y) {
+		if x, y := onlyField(b, fd), onlyField(a, fd); !proto.Equal(x, y) {
 			out = append(out, fmt.Sprintf("%s: %s -> %s", fd.Name(), fieldText(x, fd), fieldText(y, fd)))
 		}
 	}
@@ -41,8 +41,8 @@ func differences(before, after proto.Message) []string {
 	return out
 }
 
-// alone returns a new message with only the field fd copied from m.
-func alone(m protoreflect.Message, fd protoreflect.FieldDescriptor) proto.Message {
+// onlyField returns a new message with only the field fd copied from m.
+func onlyField(m protoreflect.Message, fd protoreflect.FieldDescriptor) proto.Message {
 	out := m.New()
 	if m.Has(fd) {
 		out.Set(fd, m.Get(fd))

@@ -197,17 +197,17 @@ const (
 	blockBytes   = 1 << 20
 )
 
-// recorded is an entry waiting to be written.
-type recorded struct {
+// pendingEntry is an entry waiting to be written.
+type pendingEntry struct {
 	entry
-	again    bool
+	resent   bool
 	response []byte // serialized, as in the log
 	terms    []int64
 }
 
 // record extracts the entry and terms from a serialized response.
-func record(response []byte, ended time.Time) (recorded, error) {
-	r := recorded{response: response, terms: make([]int64, 0, 16)}
+func record(response []byte, ended time.Time) (pendingEntry, error) {
+	r := pendingEntry{response: response, terms: make([]int64, 0, 16)}
 	var err error
 	r.entry, err = read(response, ended, func(t int64) { r.terms = append(r.terms, t) })
 	return r, err
@@ -215,8 +215,8 @@ func record(response []byte, ended time.Time) (recorded, error) {
 
 // blocks sorts list by end time, packs it into blocks and calls write for each. It reuses the
 // block's slices between calls.
-func blocks(list []recorded, write func(block) error) error {
-	slices.SortStableFunc(list, func(a, b recorded) int { return a.ended.Compare(b.ended) })
+func blocks(list []pendingEntry, write func(block) error) error {
+	slices.SortStableFunc(list, func(a, b pendingEntry) int { return a.ended.Compare(b.ended) })
 	var b block
 	var responses, one []byte
 	for len(list) > 0 {

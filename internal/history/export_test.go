@@ -10,14 +10,14 @@ import (
 )
 
 // Write records the responses in the given log records.
-func (t *Table) Write(ctx context.Context, again bool, records ...kafka.Record) error {
-	list := make([]recorded, len(records))
+func (t *Table) Write(ctx context.Context, resent bool, records ...kafka.Record) error {
+	list := make([]pendingEntry, len(records))
 	for i, r := range records {
 		var err error
 		if list[i], err = record(r.Value, r.Time); err != nil {
 			return err
 		}
-		list[i].again = again
+		list[i].resent = resent
 	}
 	return t.write(ctx, list, nil)
 }

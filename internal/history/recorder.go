@@ -27,12 +27,12 @@ type Config struct {
 }
 
 const (
-	// linger and most limit the time and the number of entries collected for one write. A few large
+	// linger and maxEntries limit the time and the number of entries collected for one write. A few large
 	// database transactions cost much less than many small ones.
-	linger = time.Second
-	most   = 20_000
-	// mostBytes limits the bytes collected for one write.
-	mostBytes = 32 << 20
+	linger     = time.Second
+	maxEntries = 20_000
+	// maxBytes limits the bytes collected for one write.
+	maxBytes = 32 << 20
 	// dropInterval is the interval between deletions of expired rows.
 	dropInterval = time.Hour
 	// writeTimeout bounds a database transaction.
@@ -43,34 +43,34 @@ const (
 // consumer group.
 type Recorder struct {
 	cfg Config
-	// given lists the partitions that are assigned but not yet started.
-	given []kafka.TopicPartition
+	// assigned lists the partitions that are assigned but not yet started.
+	assigned []kafka.TopicPartition
 	// read holds, for each started partition, the range of offsets collected in list.
-	read    map[int32]span
-	list    []recorded
-	bytes   int
-	dropped time.Time
+	read     map[int32]span
+	list     []pendingEntry
+	bytes    int
+	lastDrop time.Time
 }
 
 // NewRecorder returns a recorder. Run starts it.
 func NewRecorder(cfg Config) *Recorder { return &Recorder{cfg: cfg} }
 
 // Assigned implements kafka.Listener.
-func (r *Recorder) Assigned(tps []kafka.TopicPartition) { r.given = append(r.given, tps...) }
+func (r *Recorder) Assigned(tps []kafka.TopicPartition) { r.assigned = append(r.assigned, tps...) }
 
 // Revoked implements kafka.Listener. It discards unwritten entries, which the next owner reads
 // again.
 func (r *Recorder) Revoked([]kafka.TopicPartition, bool) { r.forget() }
 
 func (r *Recorder) forget() {
-	r.given, r.read, r.list, r.bytes = nil, map[int32]span{}, nil, 0
+	r.assigned, r.read, r.list, r.bytes = nil, map[int32]span{}, nil, 0
 }
 
 // Run records transactions until ctx is done or an error occurs. After an error it may be called
 // again, and resumes from the offsets stored in the database. It does not join the consumer group
 // until the database is reachable.
 func (r *Recorder) Run(ctx context.Context) error {
-	for told := false; ; {
+	for logged := false; ; {
 		err := r.cfg.Table.pool.Ping(ctx)
 		if err == nil {
 			break
@@ -78,9 +78,9 @@ func (r *Recorder) Run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // canceled by the caller
 		}
-		if !told {
+		if !logged {
 			r.cfg.Logger.Warn("the database is unavailable; the transaction history will catch up when it returns")
-			told = true
+			logged = true
 		}
 		select {
 		case <-ctx.Done():
@@ -113,7 +113,7 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	if err := r.drop(ctx); err != nil {
 		return err
 	}
-	for until := time.Now().Add(linger); time.Now().Before(until) && len(r.list) < most && r.bytes < mostBytes && ctx.Err() == nil; {
+	for until := time.Now().Add(linger); time.Now().Before(until) && len(r.list) < maxEntries && r.bytes < maxBytes && ctx.Err() == nil; {
 		records, err := group.Poll(ctx, blockEntries, time.Until(until))
 		if err != nil {
 			return err
@@ -163,7 +163,7 @@ func (r *Recorder) take(records []kafka.Record) {
 			r.cfg.Logger.Warn("omitting a malformed response from the history", "partition", in.Partition, "offset", in.Offset, "error", err)
 			continue
 		}
-		one.again = slices.ContainsFunc(in.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
+		one.resent = slices.ContainsFunc(in.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
 		r.list = append(r.list, one)
 		r.bytes += len(one.response)
 	}
@@ -171,34 +171,34 @@ func (r *Recorder) take(records []kafka.Record) {
 
 // start starts reading the newly assigned partitions at their stored offsets.
 func (r *Recorder) start(ctx context.Context, group *kafka.Group) error {
-	if len(r.given) == 0 {
+	if len(r.assigned) == 0 {
 		return nil
 	}
-	partitions := make([]int32, len(r.given))
-	for i, tp := range r.given {
+	partitions := make([]int32, len(r.assigned))
+	for i, tp := range r.assigned {
 		partitions[i] = tp.Partition
 	}
 	at, err := r.cfg.Table.next(ctx, partitions)
 	if err != nil {
 		return err
 	}
-	for _, tp := range r.given {
+	for _, tp := range r.assigned {
 		from := at[tp.Partition]
 		r.read[tp.Partition] = span{from, from}
 		if err := group.Start(tp, from); err != nil { // falls back to the earliest record if from has been deleted
 			return err
 		}
 	}
-	r.given = nil
+	r.assigned = nil
 	return nil
 }
 
 // drop deletes expired rows, at most once per dropInterval.
 func (r *Recorder) drop(ctx context.Context) error {
 	now := time.Now()
-	if now.Sub(r.dropped) < dropInterval {
+	if now.Sub(r.lastDrop) < dropInterval {
 		return nil
 	}
-	r.dropped = now
+	r.lastDrop = now
 	return r.cfg.Table.Drop(ctx, now.Add(-r.cfg.Keep))
 }

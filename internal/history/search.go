@@ -125,8 +125,8 @@ func having(all []int64, groups [][]int64) (where []string, args []any) {
 	return where, args
 }
 
-// few is the maximum number of candidate rows that are sorted in memory.
-const few = 2000
+// maxSortedRows is the maximum number of candidate rows that are sorted in memory.
+const maxSortedRows = 2000
 
 // rows iterates over the rows that may contain matches, newest first.
 type rows struct {
@@ -148,7 +148,7 @@ type rowAt struct {
 	id   int64
 }
 
-// rows chooses a scan strategy by fetching up to few+1 candidates. The planner's estimates are
+// rows chooses a scan strategy by fetching up to maxSortedRows+1 candidates. The planner's estimates are
 // often wrong here, because a term that looks unique, such as an instance's, occurs in every row
 // that involves the instance.
 func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64) (*rows, error) {
@@ -160,14 +160,14 @@ func (t *Table) rows(ctx context.Context, q Query, all []int64, groups [][]int64
 	var at rowAt
 	var first time.Time
 	n := 0
-	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_ended WHERE %s LIMIT %d", strings.Join(r.where, " AND "), few+1), r.args, []any{&first, &at.last, &at.id}, func() error {
+	err := t.query(ctx, false, fmt.Sprintf("SELECT first, last, id FROM rkcy_ended WHERE %s LIMIT %d", strings.Join(r.where, " AND "), maxSortedRows+1), r.args, []any{&first, &at.last, &at.id}, func() error {
 		n++
 		if !at.last.Before(q.Since) && (q.Until.IsZero() || first.Before(q.Until)) && (q.After == Place{} || !first.After(q.After.Ended)) {
 			r.list = append(r.list, at)
 		}
 		return nil
 	})
-	r.many = n > few
+	r.many = n > maxSortedRows
 	slices.SortFunc(r.list, func(a, b rowAt) int { return cmp.Or(b.last.Compare(a.last), cmp.Compare(b.id, a.id)) })
 	return r, err
 }

@@ -49,7 +49,7 @@ func (t *Table) next(ctx context.Context, partitions []int32) (map[int32]int64, 
 
 // write inserts the entries and advances the applied offsets in one database transaction, so each
 // record is stored exactly once despite crashes.
-func (t *Table) write(ctx context.Context, list []recorded, read map[int32]span) error {
+func (t *Table) write(ctx context.Context, list []pendingEntry, read map[int32]span) error {
 	list, err := t.fresh(ctx, list)
 	if err != nil {
 		return err
@@ -74,8 +74,8 @@ ON CONFLICT (concern, generation, partition) DO UPDATE SET next_offset = EXCLUDE
 
 // fresh removes the responses that a processor has resent and that are already in the table or in
 // list.
-func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) {
-	if !slices.ContainsFunc(list, func(r recorded) bool { return r.again }) {
+func (t *Table) fresh(ctx context.Context, list []pendingEntry) ([]pendingEntry, error) {
+	if !slices.ContainsFunc(list, func(r pendingEntry) bool { return r.resent }) {
 		return list, nil
 	}
 	type end struct {
@@ -86,7 +86,7 @@ func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) 
 	var ids []int64
 	known := map[end]bool{}
 	for _, r := range list {
-		if r.again {
+		if r.resent {
 			ids = append(ids, term(termID, r.id[:]))
 		} else {
 			known[endOf(r.entry)] = true
@@ -102,8 +102,8 @@ func (t *Table) fresh(ctx context.Context, list []recorded) ([]recorded, error) 
 	}); err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(slices.Clone(list), func(r recorded) bool {
-		twice := r.again && known[endOf(r.entry)]
+	return slices.DeleteFunc(slices.Clone(list), func(r pendingEntry) bool {
+		twice := r.resent && known[endOf(r.entry)]
 		known[endOf(r.entry)] = true
 		return twice
 	}), nil

@@ -194,7 +194,7 @@ func TestWriteAgain(t *testing.T) {
 	undone := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Message: "\x00undone", Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
 	undone.Time = undone.Time.Add(time.Second)
 	for _, batch := range []struct {
-		again   bool
+		resent  bool
 		records []kafka.Record
 	}{
 		{false, []kafka.Record{trade(t, one, "", "a", "b", nil)}},
@@ -202,7 +202,7 @@ func TestWriteAgain(t *testing.T) {
 		{true, []kafka.Record{undone, stuck}},
 		{true, []kafka.Record{undone}},
 	} {
-		if err := table.Write(t.Context(), batch.again, batch.records...); err != nil {
+		if err := table.Write(t.Context(), batch.resent, batch.records...); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -29,8 +29,8 @@ const (
 	pollInterval = 10 * time.Millisecond
 	// knownTxns is the number of transaction IDs per Concern that are cached as applied.
 	knownTxns = 16_384
-	// parallelAsks limits concurrent position requests.
-	parallelAsks = 64
+	// maxPositionRequests limits concurrent position requests.
+	maxPositionRequests = 64
 )
 
 type (
@@ -182,7 +182,7 @@ func ask(ctx context.Context, client *txnclient.Client, router *topology.Router,
 	var mu sync.Mutex
 	out := positions{}
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(parallelAsks)
+	g.SetLimit(maxPositionRequests)
 	for _, p := range partitions {
 		g.Go(func() error {
 			position, err := client.Position(ctx, router.Names().ProcessTopic(p.Concern), p.Partition, cut)

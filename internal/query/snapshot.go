@@ -139,12 +139,12 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 		if err != nil {
 			return 0, nil, err
 		}
-		var held []storage.Partition
+		var locked []storage.Partition
 		latest := cut
 		for p, end := range ends {
 			latest = max(latest, end.GetCut())
 			if !end.GetSettled() {
-				held = append(held, p)
+				locked = append(locked, p)
 			}
 		}
 		if latest > cut { // another caller has started a later epoch
@@ -152,7 +152,7 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 		}
 		// All commit markers of earlier epochs are in the log by now. Only partitions with locks
 		// can be waiting for one, so ask those again.
-		later, err := ask(ctx, client, router, 0, held)
+		later, err := ask(ctx, client, router, 0, locked)
 		maps.Copy(ends, later)
 		return cut, ends, err
 	}

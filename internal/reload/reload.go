@@ -93,12 +93,12 @@ func (f *Files[T]) stat() ([]os.FileInfo, error) {
 
 func (f *Files[T]) read() (T, error) {
 	var contents [][]byte
-	var faults []error
+	var errs []error
 	for _, p := range f.paths {
 		raw, err := os.ReadFile(p)
-		contents, faults = append(contents, raw), append(faults, err)
+		contents, errs = append(contents, raw), append(errs, err)
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		var none T
 		return none, err
 	}

@@ -35,8 +35,8 @@ const (
 	batchBytes = 512 << 10
 )
 
-// longestLine is the maximum length of a line in a request file, in bytes.
-const longestLine = 16 << 20
+// maxLineBytes is the maximum length of a line in a request file, in bytes.
+const maxLineBytes = 16 << 20
 
 func newBatch(cfg Config, opts *options) *cobra.Command {
 	var file, mode, output, prefix string
@@ -146,9 +146,9 @@ func (b *batch) read(file string, stdin io.Reader) error {
 		defer func() { _ = f.Close() }()
 		in = f
 	}
-	var faults []error
+	var failures []error
 	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, longestLine)
+	lines.Buffer(nil, maxLineBytes)
 	n := 0
 	for lines.Scan() {
 		n++
@@ -159,16 +159,16 @@ func (b *batch) read(file string, stdin io.Reader) error {
 		if err := b.add(line); err == nil {
 			b.lines = append(b.lines, n)
 		} else {
-			faults = append(faults, fmt.Errorf("line %d: %s", n, terminal.Escape(err.Error())))
+			failures = append(failures, fmt.Errorf("line %d: %s", n, terminal.Escape(err.Error())))
 		}
 	}
 	if err := lines.Err(); err != nil {
-		faults = append(faults, fmt.Errorf("line %d: %w", n+1, err))
+		failures = append(failures, fmt.Errorf("line %d: %w", n+1, err))
 	}
-	if len(faults) == 0 && len(b.items) == 0 {
-		faults = append(faults, errors.New("there are no requests in the file"))
+	if len(failures) == 0 && len(b.items) == 0 {
+		failures = append(failures, errors.New("there are no requests in the file"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(failures...)
 }
 
 // add parses a line and appends it as an item, with a protobuf body and a fully qualified method
@@ -221,7 +221,7 @@ func (b *batch) run(ctx context.Context) error {
 	}
 	defer func() { _ = conn.Close() }()
 	client := edgev1.NewBatchServiceClient(conn)
-	tell, end := b.progress()
+	report, end := b.progress()
 	defer end()
 	for from := b.done; from < len(b.items); {
 		to := b.until(from)
@@ -245,7 +245,7 @@ func (b *batch) run(ctx context.Context) error {
 				return &ExitError{Code: ExitOther, Err: err}
 			}
 		}
-		tell(to - from)
+		report(to - from)
 		from = to
 	}
 	if b.first != nil {
@@ -289,7 +289,7 @@ func (b *batch) show(i int, a *edgev1.Answer) error {
 		if b.first == nil {
 			b.first = status.FromProto(a.GetError())
 		}
-		b.tellFailure(i, status.FromProto(a.GetError()))
+		b.reportFailure(i, status.FromProto(a.GetError()))
 	} else {
 		answer := dynamicpb.NewMessage(b.methods[i].Output())
 		if err := proto.Unmarshal(a.GetBody(), answer); err != nil {

@@ -18,8 +18,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// mostTold limits the number of failures listed on standard error.
-const mostTold = 20
+// maxListedFailures limits the number of failures listed on standard error.
+const maxListedFailures = 20
 
 // into directs the results to file. With resume, the file may hold the results of an interrupted
 // run, whose requests are not sent again. The caller must call closing when it is done.
@@ -44,7 +44,7 @@ func (b *batch) into(file string, resume bool) (closing func() error, err error)
 		return nothing, &ExitError{Code: ExitUsage, Err: err}
 	}
 	if before {
-		if err := b.goOn(f); err != nil {
+		if err := b.resumeFrom(f); err != nil {
 			return nothing, errors.Join(err, f.Close())
 		}
 	}
@@ -52,9 +52,9 @@ func (b *batch) into(file string, resume bool) (closing func() error, err error)
 	return f.Close, nil
 }
 
-// goOn reads the results of an earlier run and positions f after them. It truncates a partial last
+// resumeFrom reads the results of an earlier run and positions f after them. It truncates a partial last
 // line, which a killed run may leave.
-func (b *batch) goOn(f *os.File) error {
+func (b *batch) resumeFrom(f *os.File) error {
 	in := bufio.NewReader(f)
 	whole := int64(0)
 	for {
@@ -92,16 +92,16 @@ func (b *batch) goOn(f *os.File) error {
 	}
 	// A request without a result may still have taken effect, so resending it needs an idempotency
 	// key.
-	var faults []error
+	var failures []error
 	for i := b.done; i < len(b.items); i++ {
 		if b.items[i].GetIdempotencyKey() == "" {
-			faults = append(faults, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; use the same --key-prefix for the first run and for --resume", b.lines[i]))
-			if len(faults) == mostTold {
+			failures = append(failures, fmt.Errorf("line %d has no idempotency_key: it may have taken effect already; use the same --key-prefix for the first run and for --resume", b.lines[i]))
+			if len(failures) == maxListedFailures {
 				break
 			}
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(failures...); err != nil {
 		return &ExitError{Code: ExitUsage, Err: fmt.Errorf("--resume: %w", err)}
 	}
 	return nil
@@ -120,12 +120,12 @@ func (b *batch) key(prefix string) {
 	}
 }
 
-// tellFailure reports a failed request on standard error if the results go to a file.
-func (b *batch) tellFailure(i int, st *status.Status) {
-	if b.results == nil || b.failed > mostTold {
+// reportFailure reports a failed request on standard error if the results go to a file.
+func (b *batch) reportFailure(i int, st *status.Status) {
+	if b.results == nil || b.failed > maxListedFailures {
 		return
 	}
-	if b.failed == mostTold {
+	if b.failed == maxListedFailures {
 		_, _ = terminal.Fprintf(b.errs, "further failures are listed only in the output file\n")
 		return
 	}
@@ -134,7 +134,7 @@ func (b *batch) tellFailure(i int, st *status.Status) {
 
 // progress returns functions that advance and finish a progress indicator. It is shown only if the
 // results go to a file and standard error is a terminal.
-func (b *batch) progress() (tell func(n int), end func()) {
+func (b *batch) progress() (report func(n int), end func()) {
 	f, is := b.errs.(*os.File)
 	if b.results == nil || !is || !term.IsTerminal(int(f.Fd())) {
 		return func(int) {}, func() {}

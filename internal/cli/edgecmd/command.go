@@ -272,7 +272,7 @@ func addMethod(root *cobra.Command, cfg Config, opts *options, m protoreflect.Me
 		if err != nil {
 			return err
 		}
-		if pending, err := wanted.tell(cmd.OutOrStdout(), cmd.ErrOrStderr(), header, opts, cfg.App); pending || err != nil {
+		if pending, err := wanted.report(cmd.OutOrStdout(), cmd.ErrOrStderr(), header, opts, cfg.App); pending || err != nil {
 			return err
 		}
 		return show(cmd.OutOrStdout(), answer, opts)

@@ -57,7 +57,7 @@ func NewFields(cmd *cobra.Command, m protoreflect.MethodDescriptor, c Comments, 
 			short = "d"
 		}
 		help := usage(c.Field(m, x.full))
-		if moment(x.field) {
+		if isTimestamp(x.field) {
 			help += " (an age like 10m, or an RFC 3339 time)"
 		}
 		flag := cmd.Flags().VarPF(v, name, short, help)
@@ -179,7 +179,7 @@ func (v *fieldValue) Type() string {
 	switch {
 	case fd.IsList():
 		return "strings"
-	case moment(fd):
+	case isTimestamp(fd):
 		return "time"
 	case strings.HasSuffix(string(fd.Name()), "_ms"):
 		return "duration"
@@ -213,9 +213,9 @@ func (v *fieldValue) into(s *setter, text string) error {
 	value, fd := text, v.field.field
 	switch d, err := time.ParseDuration(text); {
 	case !strings.HasSuffix(string(fd.Name()), "_ms"):
-	case moment(fd) && err == nil && d >= 0:
+	case isTimestamp(fd) && err == nil && d >= 0:
 		value = fmt.Sprint(time.Now().Add(-d).UnixMilli())
-	case moment(fd):
+	case isTimestamp(fd):
 		t, err := time.Parse(time.RFC3339, text)
 		if err != nil {
 			return fmt.Errorf("%q is neither an age like 10m nor a time like 2026-01-31T12:00:00Z", text)
@@ -235,8 +235,8 @@ func (v *fieldValue) into(s *setter, text string) error {
 	return s.set(path, value)
 }
 
-// moment reports whether a millisecond field is a point in time, as opposed to a duration.
-func moment(fd protoreflect.FieldDescriptor) bool {
+// isTimestamp reports whether a millisecond field is a point in time, as opposed to a duration.
+func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 	return fd.Name() == "since_ms" || fd.Name() == "until_ms"
 }
 

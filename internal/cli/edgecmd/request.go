@@ -66,9 +66,9 @@ func (w *requestOptions) into(ctx context.Context) (context.Context, error) {
 	return ctx, nil
 }
 
-// tell prints information from the response header. It reports whether the transaction is still
+// report prints information from the response header. It reports whether the transaction is still
 // pending, in which case there is no response body to print.
-func (w *requestOptions) tell(out, errs io.Writer, header metadata.MD, opts *options, app string) (pending bool, err error) {
+func (w *requestOptions) report(out, errs io.Writer, header metadata.MD, opts *options, app string) (pending bool, err error) {
 	if tag := header.Get(edge.ETagKey); w.showTag && len(tag) == 1 {
 		if _, err := terminal.Fprintf(errs, "etag: %s\n", tag[0]); err != nil {
 			return false, err
@@ -92,13 +92,13 @@ func (w *requestOptions) tell(out, errs io.Writer, header metadata.MD, opts *opt
 func newRequest(method protoreflect.MethodDescriptor, args []string) (proto.Message, error) {
 	request := dynamicpb.NewMessage(method.Input())
 	s := newSetter(request)
-	var faults []error
+	var failures []error
 	for _, arg := range args {
 		if err := s.argument(arg); err != nil {
-			faults = append(faults, err)
+			failures = append(failures, err)
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(failures...); err != nil {
 		return nil, err
 	}
 	fillMask(method, s)

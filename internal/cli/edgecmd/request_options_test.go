@@ -24,7 +24,7 @@ func TestWishesTell(t *testing.T) {
 		"left as JSON": {requestOptions{async: true}, left, true, true, `{"txn_id":"t-1","location":"/v1/txns/t-1"}`, ""},
 	} {
 		var out, errs bytes.Buffer
-		pending, err := c.requestOptions.tell(&out, &errs, c.header, &options{json: c.json}, "rpg")
+		pending, err := c.requestOptions.report(&out, &errs, c.header, &options{json: c.json}, "rpg")
 		if err != nil || pending != c.pending || !strings.HasPrefix(out.String(), c.out) || (c.out == "") != (out.Len() == 0) || errs.String() != c.errs {
 			t.Errorf("%s: %v %v %q %q", name, pending, err, &out, &errs)
 		}

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/resolver/manual"
 )
 
-// systemAuthorities is the value of --tls-ca that selects the system's root CAs.
-const systemAuthorities = "system"
+// systemCAs is the value of --tls-ca that selects the system's root CAs.
+const systemCAs = "system"
 
 // secure holds the TLS and credential flags. Secrets come from files or the environment and never
 // from flag values, which other users can see in the process list.
@@ -30,7 +30,7 @@ type secure struct {
 
 func (s *secure) add(cmd *cobra.Command, cfg Config) {
 	flags := cmd.PersistentFlags()
-	flags.StringVar(&s.ca, "tls-ca", "", "use TLS and verify the edge with the CA certificates in this file, or \""+systemAuthorities+"\" for the system's (default: "+cfg.variable("TLS_CA")+")")
+	flags.StringVar(&s.ca, "tls-ca", "", "use TLS and verify the edge with the CA certificates in this file, or \""+systemCAs+"\" for the system's (default: "+cfg.variable("TLS_CA")+")")
 	flags.StringVar(&s.cert, "tls-cert", "", "client certificate file (default: "+cfg.variable("TLS_CERT")+")")
 	flags.StringVar(&s.key, "tls-key", "", "private key file for --tls-cert (default: "+cfg.variable("TLS_KEY")+")")
 	flags.StringVar(&s.serverName, "tls-server-name", "", "name to verify in the edge's certificate (default: the host in --edge)")
@@ -123,7 +123,7 @@ func (s secure) transport() (credentials.TransportCredentials, error) {
 		return insecure.NewCredentials(), nil
 	}
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: s.serverName}
-	if s.ca != "" && s.ca != systemAuthorities {
+	if s.ca != "" && s.ca != systemCAs {
 		raw, err := os.ReadFile(s.ca)
 		if err != nil {
 			return nil, usagef("--tls-ca: %w", err)

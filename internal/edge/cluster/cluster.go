@@ -42,9 +42,9 @@ type Cluster struct {
 	self      Node // this node as the other members see it
 	followers map[*follower]struct{}
 	closed    bool // Close was called; the node's metadata announces that it is leaving
-	gone      bool // memberlist has shut down; later events are ignored
+	shutDown  bool // memberlist has shut down; later events are ignored
 
-	complained atomic.Int64 // time of the last warning about a rejected node, in Unix ms
+	lastWarning atomic.Int64 // time of the last warning about a rejected node, in Unix ms
 }
 
 // leaveWait bounds the wait for a metadata update or leave message to be broadcast.
@@ -67,11 +67,11 @@ func Open(cfg Config) (*Cluster, error) {
 	m.Name, m.Label = cfg.ID, cfg.Label
 	m.BindAddr, m.BindPort, _ = splitAddr(cfg.Listen)
 	m.AdvertisePort = m.BindPort
-	m.ProbeInterval, m.ProbeTimeout = cfg.pace, cfg.pace/2
-	m.GossipInterval, m.PushPullInterval = cfg.pace/10, 15*cfg.pace
+	m.ProbeInterval, m.ProbeTimeout = cfg.probeInterval, cfg.probeInterval/2
+	m.GossipInterval, m.PushPullInterval = cfg.probeInterval/10, 15*cfg.probeInterval
 	m.SuspicionMult, m.TCPTimeout = 3, streamWait
 	// After this time, a node with a different address may reuse the ID of a failed node.
-	m.DeadNodeReclaimTime = 30 * cfg.pace
+	m.DeadNodeReclaimTime = 30 * cfg.probeInterval
 	m.Logger = slog.NewLogLogger(cfg.Logger.Handler(), slog.LevelDebug)
 	if len(cfg.Keys) > 0 {
 		keys, err := memberlist.NewKeyring(cfg.Keys, cfg.Keys[0])
@@ -146,7 +146,7 @@ func (c *Cluster) Close() error {
 	}
 	err := c.list.Shutdown()
 	c.mu.Lock()
-	c.gone = true
+	c.shutDown = true
 	c.mu.Unlock()
 	if err != nil {
 		return fmt.Errorf("cluster: %w", err)
@@ -219,14 +219,14 @@ func (c *Cluster) Owner(topic string, partition int32) (owner Node, epoch int64,
 
 // Tell publishes an opaque note to all members, replacing this node's previous note. A note longer
 // than MaxNote bytes is ignored.
-func (c *Cluster) Tell(note []byte) { c.own.tell(note, time.Now().UnixMilli()) }
+func (c *Cluster) Tell(note []byte) { c.own.setNote(note, time.Now().UnixMilli()) }
 
 // Told returns the notes of all live members, by node ID.
 func (c *Cluster) Told() map[string][]byte {
 	out := map[string][]byte{}
-	for _, claim := range c.own.all() {
-		if claim.Topic == noteTopic {
-			out[claim.Node] = claim.Bits
+	for _, announcement := range c.own.all() {
+		if announcement.Topic == noteTopic {
+			out[announcement.Node] = announcement.Bits
 		}
 	}
 	return out

@@ -26,7 +26,7 @@ func open(t *testing.T, cfg Config) (*Cluster, error) {
 	if cfg.Role == "" {
 		cfg.Role = "edge"
 	}
-	cfg.pace = 200 * time.Millisecond
+	cfg.probeInterval = 200 * time.Millisecond
 	c, err := Open(cfg)
 	if err == nil {
 		t.Cleanup(func() {
@@ -61,19 +61,19 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// told collects membership events.
-type told struct {
+// eventLog collects membership events.
+type eventLog struct {
 	mu   sync.Mutex
 	list []string
 }
 
-func (o *told) add(e Event) {
+func (o *eventLog) add(e Event) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.list = append(o.list, e.Kind.String()+" "+e.Node.ID)
 }
 
-func (o *told) has(what string) bool {
+func (o *eventLog) has(what string) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return slices.Contains(o.list, what)
@@ -82,7 +82,7 @@ func (o *told) has(what string) bool {
 func TestMembership(t *testing.T) {
 	a := mustOpen(t, Config{ID: "a", Tunnel: "127.0.0.1:1", ReplicaSets: []string{"edge/one"}})
 	join := []string{a.Self().Addr}
-	var seen, slow told
+	var seen, slow eventLog
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -209,7 +209,7 @@ func forge(t *testing.T, keys [][]byte, said []byte) *memberlist.Memberlist {
 	m := memberlist.DefaultLocalConfig()
 	m.Name, m.Label, m.BindAddr, m.BindPort, m.AdvertisePort = "liar", "rpg.test", "127.0.0.1", 0, 0
 	m.SecretKey, m.Logger = keys[0], slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
-	m.Delegate = says(said)
+	m.Delegate = fixedMeta(said)
 	list, err := memberlist.Create(m)
 	if err != nil {
 		t.Fatal(err)
@@ -222,13 +222,13 @@ func forge(t *testing.T, keys [][]byte, said []byte) *memberlist.Memberlist {
 	return list
 }
 
-type says []byte
+type fixedMeta []byte
 
-func (s says) NodeMeta(int) []byte             { return s }
-func (says) NotifyMsg([]byte)                  {}
-func (says) GetBroadcasts(int, int) [][]byte   { return nil }
-func (says) LocalState(bool) []byte            { return []byte("[]") }
-func (says) MergeRemoteState(_ []byte, _ bool) {}
+func (s fixedMeta) NodeMeta(int) []byte             { return s }
+func (fixedMeta) NotifyMsg([]byte)                  {}
+func (fixedMeta) GetBroadcasts(int, int) [][]byte   { return nil }
+func (fixedMeta) LocalState(bool) []byte            { return []byte("[]") }
+func (fixedMeta) MergeRemoteState(_ []byte, _ bool) {}
 
 // Client addresses set after joining reach the other nodes.
 func TestServe(t *testing.T) {

@@ -44,8 +44,8 @@ type Config struct {
 	Keys   [][]byte
 	Logger *slog.Logger
 
-	// pace is the interval between failure-detection probes. Default 1 s.
-	pace time.Duration
+	// probeInterval is the interval between failure-detection probes. Default 1 s.
+	probeInterval time.Duration
 }
 
 // WithDefaults returns the configuration with defaults in place of zero values.
@@ -59,49 +59,49 @@ func (c Config) WithDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	if c.pace == 0 {
-		c.pace = time.Second
+	if c.probeInterval == 0 {
+		c.probeInterval = time.Second
 	}
 	return c
 }
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Label == "" || c.Role == "" {
-		faults = append(faults, errors.New("label and role are required"))
+		errs = append(errs, errors.New("label and role are required"))
 	}
 	if len(c.Label) > memberlist.LabelMaxSize {
-		faults = append(faults, fmt.Errorf("the label has %d bytes; at most %d are allowed", len(c.Label), memberlist.LabelMaxSize))
+		errs = append(errs, fmt.Errorf("the label has %d bytes; at most %d are allowed", len(c.Label), memberlist.LabelMaxSize))
 	}
 	host, _, err := splitAddr(c.Listen)
 	switch ip := net.ParseIP(host); {
 	case err != nil:
-		faults = append(faults, fmt.Errorf("listen: %w", err))
+		errs = append(errs, fmt.Errorf("listen: %w", err))
 	case ip == nil:
-		faults = append(faults, fmt.Errorf("listen: %q is not an IP address", host))
+		errs = append(errs, fmt.Errorf("listen: %q is not an IP address", host))
 	case ip.IsUnspecified():
-		faults = append(faults, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
+		errs = append(errs, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case len(c.Keys) == 0 && !ip.IsLoopback():
-		faults = append(faults, fmt.Errorf("listen: %s is not a loopback address, so a gossip key is required", host))
+		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so a gossip key is required", host))
 	}
 	for _, addr := range c.Join {
 		if _, port, err := splitAddr(addr); err != nil || port == 0 {
-			faults = append(faults, fmt.Errorf("join: %q is not host:port", addr))
+			errs = append(errs, fmt.Errorf("join: %q is not host:port", addr))
 		}
 	}
 	for i, key := range c.Keys {
 		if err := memberlist.ValidateKey(key); err != nil {
-			faults = append(faults, fmt.Errorf("key %d: %w", i+1, err))
+			errs = append(errs, fmt.Errorf("key %d: %w", i+1, err))
 		}
 	}
 	if m, err := parseMeta(c.meta(false)); err != nil && m.Role != "" {
-		faults = append(faults, fmt.Errorf("other nodes would reject this node: %w", err))
+		errs = append(errs, fmt.Errorf("other nodes would reject this node: %w", err))
 	}
 	if n := len(c.meta(true)); n > memberlist.MetaMaxSize {
-		faults = append(faults, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
+		errs = append(errs, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "cluster: %w", err)
 	}
 	return nil

@@ -83,17 +83,17 @@ func (f *follower) add(e Event) {
 	f.mu.Lock()
 	f.queue = append(f.queue, e)
 	f.mu.Unlock()
-	f.poke()
+	f.signal()
 }
 
 func (f *follower) end() {
 	f.mu.Lock()
 	f.ended = true
 	f.mu.Unlock()
-	f.poke()
+	f.signal()
 }
 
-func (f *follower) poke() {
+func (f *follower) signal() {
 	select {
 	case f.wake <- struct{}{}:
 	default:
@@ -111,10 +111,10 @@ func (f *follower) take() ([]Event, bool) {
 // events receives membership changes from memberlist.
 type events struct{ c *Cluster }
 
-func (e events) happened(kind Kind, n *memberlist.Node) {
+func (e events) publish(kind Kind, n *memberlist.Node) {
 	c, node := e.c, nodeOf(n)
 	c.mu.Lock()
-	if c.gone { // memberlist's timers can fire after shutdown
+	if c.shutDown { // memberlist's timers can fire after shutdown
 		c.mu.Unlock()
 		return
 	}
@@ -137,21 +137,21 @@ func (e events) happened(kind Kind, n *memberlist.Node) {
 }
 
 // NotifyJoin implements memberlist.EventDelegate.
-func (e events) NotifyJoin(n *memberlist.Node) { e.happened(Join, n) }
+func (e events) NotifyJoin(n *memberlist.Node) { e.publish(Join, n) }
 
 // NotifyUpdate implements memberlist.EventDelegate.
 func (e events) NotifyUpdate(n *memberlist.Node) {
 	if m, _ := parseMeta(n.Meta); !m.Leaving { // for a leaving node, a Leave event follows
-		e.happened(Update, n)
+		e.publish(Update, n)
 	}
 }
 
 // NotifyLeave implements memberlist.EventDelegate.
 func (e events) NotifyLeave(n *memberlist.Node) {
 	if m, _ := parseMeta(n.Meta); m.Leaving {
-		e.happened(Leave, n)
+		e.publish(Leave, n)
 	} else {
-		e.happened(Fail, n)
+		e.publish(Fail, n)
 	}
 }
 
@@ -165,7 +165,7 @@ func (g guard) NotifyAlive(n *memberlist.Node) error {
 	if err == nil && len(n.Name) > maxID {
 		err = fmt.Errorf("node ID has %d bytes; at most %d are allowed", len(n.Name), maxID)
 	}
-	if last, now := g.c.complained.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 && g.c.complained.CompareAndSwap(last, now) {
+	if last, now := g.c.lastWarning.Load(), time.Now().UnixMilli(); err != nil && now-last > 10_000 && g.c.lastWarning.CompareAndSwap(last, now) {
 		g.c.cfg.Logger.Warn("cluster: rejected a node", "addr", n.Address(), "reason", err)
 	}
 	return err

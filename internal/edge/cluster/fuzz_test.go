@@ -17,7 +17,7 @@ func FuzzGossip(f *testing.F) {
 		if m, err := parseMeta(raw); err == nil && m.check() != nil {
 			t.Errorf("%+v is accepted, and wrong", m)
 		}
-		var c claim
+		var c announcement
 		if json.Unmarshal(raw, &c) == nil && c.has(partition) && partition < 0 {
 			t.Errorf("%+v has partition %d", c, partition)
 		}

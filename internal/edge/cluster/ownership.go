@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// claim announces which partitions of one topic a node owns. It fits in one packet: the bitmap for
+// announcement announces which partitions of one topic a node owns. It fits in one packet: the bitmap for
 // 4,096 partitions takes 512 bytes.
-type claim struct {
+type announcement struct {
 	Node  string `json:"n"`
 	Topic string `json:"t"`
 	// Epoch increases with every change. It follows the wall clock in milliseconds, so epochs of
@@ -27,18 +27,18 @@ const noteTopic = ""
 // MaxNote is the maximum length of a note in bytes, chosen to fit in one packet.
 const MaxNote = 600
 
-// maxPartitions and maxClaims bound the memory used for announcements from other nodes.
+// maxPartitions and maxAnnouncements bound the memory used for announcements from other nodes.
 const (
-	maxPartitions = 4096
-	maxClaims     = 10_000
+	maxPartitions    = 4096
+	maxAnnouncements = 10_000
 )
 
-func (c claim) has(partition int32) bool {
+func (c announcement) has(partition int32) bool {
 	i := int(partition / 8)
 	return partition >= 0 && i < len(c.Bits) && c.Bits[i]&(1<<(partition%8)) != 0
 }
 
-type claimKey struct{ node, topic string }
+type announcementKey struct{ node, topic string }
 
 // ownership holds the latest announcement for each node and topic. An announcement is broadcast
 // when it changes, and every state exchange between two nodes includes all of them.
@@ -47,13 +47,13 @@ type ownership struct {
 	alive func(id string) bool
 	queue *memberlist.TransmitLimitedQueue
 
-	mu     sync.Mutex
-	epoch  int64
-	claims map[claimKey]claim
+	mu            sync.Mutex
+	epoch         int64
+	announcements map[announcementKey]announcement
 }
 
 func newOwnership(self string, alive func(string) bool) *ownership {
-	return &ownership{self: self, alive: alive, claims: map[claimKey]claim{}}
+	return &ownership{self: self, alive: alive, announcements: map[announcementKey]announcement{}}
 }
 
 // set replaces this node's partition announcements.
@@ -61,13 +61,13 @@ func (o *ownership) set(partitions map[string][]int32, nowMs int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.epoch = max(o.epoch+1, nowMs)
-	for key := range o.claims {
+	for key := range o.announcements {
 		if _, kept := partitions[key.topic]; key.node == o.self && key.topic != noteTopic && !kept {
-			o.claim(claim{Node: o.self, Topic: key.topic, Epoch: o.epoch})
+			o.announce(announcement{Node: o.self, Topic: key.topic, Epoch: o.epoch})
 		}
 	}
 	for topic, list := range partitions {
-		c := claim{Node: o.self, Topic: topic, Epoch: o.epoch}
+		c := announcement{Node: o.self, Topic: topic, Epoch: o.epoch}
 		for _, p := range list {
 			if p < 0 || p >= maxPartitions {
 				continue
@@ -77,52 +77,52 @@ func (o *ownership) set(partitions map[string][]int32, nowMs int64) {
 			}
 			c.Bits[p/8] |= 1 << (p % 8)
 		}
-		o.claim(c)
+		o.announce(c)
 	}
 }
 
-func (o *ownership) tell(note []byte, nowMs int64) {
+func (o *ownership) setNote(note []byte, nowMs int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if len(note) <= MaxNote {
 		o.epoch = max(o.epoch+1, nowMs)
-		o.claim(claim{Node: o.self, Topic: noteTopic, Epoch: o.epoch, Bits: note})
+		o.announce(announcement{Node: o.self, Topic: noteTopic, Epoch: o.epoch, Bits: note})
 	}
 }
 
-func (o *ownership) claim(c claim) {
-	o.claims[claimKey{c.Node, c.Topic}] = c
+func (o *ownership) announce(c announcement) {
+	o.announcements[announcementKey{c.Node, c.Topic}] = c
 	if raw, err := json.Marshal(c); err == nil && o.queue != nil {
-		o.queue.QueueBroadcast(news{name: c.Node + "\x00" + c.Topic, raw: raw})
+		o.queue.QueueBroadcast(broadcast{name: c.Node + "\x00" + c.Topic, raw: raw})
 	}
 }
 
-// hear stores another node's announcement if it is newer than the stored one.
-func (o *ownership) hear(c claim) {
+// receive stores another node's announcement if it is newer than the stored one.
+func (o *ownership) receive(c announcement) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	key := claimKey{c.Node, c.Topic}
-	if c.Node == o.self || c.Node == "" || len(c.Bits) > max(MaxNote, maxPartitions/8) || c.Epoch <= o.claims[key].Epoch {
+	key := announcementKey{c.Node, c.Topic}
+	if c.Node == o.self || c.Node == "" || len(c.Bits) > max(MaxNote, maxPartitions/8) || c.Epoch <= o.announcements[key].Epoch {
 		return
 	}
-	if _, known := o.claims[key]; !known && len(o.claims) >= maxClaims {
+	if _, known := o.announcements[key]; !known && len(o.announcements) >= maxAnnouncements {
 		// An announcement can arrive before its node has joined, so announcements of non-members
 		// are evicted only when the table is full.
-		maps.DeleteFunc(o.claims, func(k claimKey, _ claim) bool { return k.node != o.self && !o.alive(k.node) })
-		if len(o.claims) >= maxClaims {
+		maps.DeleteFunc(o.announcements, func(k announcementKey, _ announcement) bool { return k.node != o.self && !o.alive(k.node) })
+		if len(o.announcements) >= maxAnnouncements {
 			return
 		}
 	}
-	o.claim(c) // also rebroadcasts it
+	o.announce(c) // also rebroadcasts it
 }
 
 // forget drops the announcements of a node that has left or failed.
 func (o *ownership) forget(node string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for key := range o.claims {
+	for key := range o.announcements {
 		if key.node == node {
-			delete(o.claims, key)
+			delete(o.announcements, key)
 		}
 	}
 }
@@ -130,8 +130,8 @@ func (o *ownership) forget(node string) {
 // owner returns the live node that most recently announced the partition, or "" if there is none.
 func (o *ownership) owner(topic string, partition int32) (node string, epoch int64) {
 	o.mu.Lock()
-	var found []claim
-	for key, c := range o.claims {
+	var found []announcement
+	for key, c := range o.announcements {
 		if key.topic == topic && c.has(partition) {
 			found = append(found, c)
 		}
@@ -147,10 +147,10 @@ func (o *ownership) owner(topic string, partition int32) (node string, epoch int
 }
 
 // all returns the announcements of all live nodes.
-func (o *ownership) all() []claim {
+func (o *ownership) all() []announcement {
 	o.mu.Lock()
-	var out []claim
-	for _, c := range o.claims {
+	var out []announcement
+	for _, c := range o.announcements {
 		out = append(out, c)
 	}
 	o.mu.Unlock()
@@ -163,23 +163,23 @@ func (o *ownership) all() []claim {
 	return kept
 }
 
-// news is an encoded announcement queued for broadcast.
-type news struct {
+// broadcast is an encoded announcement queued for broadcast.
+type broadcast struct {
 	name string
 	raw  []byte
 }
 
 // Invalidates implements memberlist.Broadcast. Broadcasts are superseded by Name instead.
-func (n news) Invalidates(memberlist.Broadcast) bool { return false }
+func (n broadcast) Invalidates(memberlist.Broadcast) bool { return false }
 
 // Name implements memberlist.NamedBroadcast. A broadcast replaces a queued one with the same name.
-func (n news) Name() string { return n.name }
+func (n broadcast) Name() string { return n.name }
 
 // Message implements memberlist.Broadcast.
-func (n news) Message() []byte { return n.raw }
+func (n broadcast) Message() []byte { return n.raw }
 
 // Finished implements memberlist.Broadcast.
-func (n news) Finished() {}
+func (n broadcast) Finished() {}
 
 // delegate exchanges metadata and announcements with other nodes.
 type delegate struct{ c *Cluster }
@@ -193,9 +193,9 @@ func (d delegate) NodeMeta(int) []byte {
 
 // NotifyMsg implements memberlist.Delegate.
 func (d delegate) NotifyMsg(raw []byte) {
-	var c claim
+	var c announcement
 	if json.Unmarshal(raw, &c) == nil {
-		d.c.own.hear(c)
+		d.c.own.receive(c)
 	}
 }
 
@@ -216,13 +216,13 @@ func (d delegate) LocalState(bool) []byte {
 // MergeRemoteState implements memberlist.Delegate. Memberlist calls it after merging the remote
 // member list.
 func (d delegate) MergeRemoteState(raw []byte, _ bool) {
-	var list []claim
+	var list []announcement
 	if json.Unmarshal(raw, &list) != nil {
 		return
 	}
 	for _, c := range list {
 		if d.c.alive(c.Node) {
-			d.c.own.hear(c)
+			d.c.own.receive(c)
 		}
 	}
 }

@@ -25,10 +25,10 @@ type feed struct {
 	stop context.CancelFunc
 	runs sync.WaitGroup
 
-	mu      sync.Mutex
-	next    map[Partition]int64
-	again   context.CancelFunc // makes the goroutine reread next; nil if no goroutine is running
-	changed bool               // next has changed since the goroutine read it
+	mu        sync.Mutex
+	next      map[Partition]int64
+	interrupt context.CancelFunc // makes the goroutine reread next; nil if no goroutine is running
+	changed   bool               // next has changed since the goroutine read it
 }
 
 func newFeed(log Log, logger *slog.Logger) *feed {
@@ -46,11 +46,11 @@ func (f *feed) close() {
 // kick starts or interrupts the goroutine so that it picks up changes to next. mu must be held.
 func (f *feed) kick() {
 	switch {
-	case f.again != nil:
+	case f.interrupt != nil:
 		f.changed = true
-		f.again()
+		f.interrupt()
 	case len(f.next) > 0 && f.ctx.Err() == nil:
-		f.again = func() {}
+		f.interrupt = func() {}
 		f.runs.Go(f.run)
 	}
 }
@@ -59,7 +59,7 @@ func (f *feed) run() {
 	for {
 		f.mu.Lock()
 		if len(f.next) == 0 || f.ctx.Err() != nil {
-			f.again = nil
+			f.interrupt = nil
 			f.mu.Unlock()
 			return
 		}
@@ -69,7 +69,7 @@ func (f *feed) run() {
 		f.moved()
 		from := maps.Clone(f.next)
 		ctx, cancel := context.WithCancel(f.ctx)
-		f.again, f.changed = cancel, false
+		f.interrupt, f.changed = cancel, false
 		f.mu.Unlock()
 
 		err := f.log.Follow(ctx, layout, from, f.records)

@@ -25,9 +25,9 @@ import (
 // ReasonPositionExpired means that the events after the requested position are no longer available.
 const ReasonPositionExpired = "POSITION_EXPIRED"
 
-// longestLinger is the longest that a change is delayed to limit the message rate of an instance
+// maxPublishDelay is the longest that a change is delayed to limit the message rate of an instance
 // with many subscribers.
-const longestLinger = time.Second
+const maxPublishDelay = time.Second
 
 // instances delivers instance changes to subscribers. It reads only the partitions that hold a
 // subscribed instance.
@@ -58,9 +58,9 @@ type topic struct {
 	latest *change
 	// missed counts the unpublished changes that latest has superseded.
 	missed uint64
-	// told is the time of the last publication.
-	told  time.Time
-	timer *time.Timer // publishes latest; nil if no publication is scheduled
+	// lastPublished is the time of the last publication.
+	lastPublished time.Time
+	timer         *time.Timer // publishes latest; nil if no publication is scheduled
 }
 
 // change is an instance change, shared by all subscribers of the instance.
@@ -88,7 +88,7 @@ type subscriber struct {
 }
 
 func newInstances(log Log, cfg Config, logger *slog.Logger) *instances {
-	h := &instances{feed: newFeed(log, logger), cfg: cfg, topics: map[address]*topic{}, used: map[Partition]int{}, catchUps: make(chan struct{}, recalls)}
+	h := &instances{feed: newFeed(log, logger), cfg: cfg, topics: map[address]*topic{}, used: map[Partition]int{}, catchUps: make(chan struct{}, scanSlots)}
 	h.take, h.moved = h.record, h.refresh
 	return h
 }
@@ -143,32 +143,32 @@ func (h *instances) record(r Record) {
 	if t.timer != nil {
 		return
 	}
-	if wait := h.linger(t) - time.Since(t.told); wait > 0 {
+	if wait := h.linger(t) - time.Since(t.lastPublished); wait > 0 {
 		t.timer = time.AfterFunc(wait, func() {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			t.timer = nil
-			h.tell(t)
+			h.publish(t)
 		})
 		return
 	}
-	h.tell(t)
+	h.publish(t)
 }
 
 // linger returns the minimum interval between two publications of t.
 func (h *instances) linger(t *topic) time.Duration {
-	return min(time.Duration(len(t.subs))*time.Second/time.Duration(h.cfg.MessagesPerSecond), longestLinger)
+	return min(time.Duration(len(t.subs))*time.Second/time.Duration(h.cfg.MessagesPerSecond), maxPublishDelay)
 }
 
-// tell publishes the latest change to all subscribers of t without blocking. mu must be held.
-func (h *instances) tell(t *topic) {
+// publish publishes the latest change to all subscribers of t without blocking. mu must be held.
+func (h *instances) publish(t *topic) {
 	c := t.latest
 	if c == nil {
 		return
 	}
 	c.missed = t.missed
 	c.prepare()
-	t.latest, t.missed, t.told = nil, 0, time.Now()
+	t.latest, t.missed, t.lastPublished = nil, 0, time.Now()
 	for s := range t.subs {
 		s.put(c)
 	}
@@ -237,8 +237,8 @@ func (h *instances) refresh() {
 	}
 }
 
-func movedAway() error {
-	return refusal(codes.Unavailable, errreason.Reconnect, "the instance has moved to another partition; subscribe again")
+func errMoved() error {
+	return reasonError(codes.Unavailable, errreason.Reconnect, "the instance has moved to another partition; subscribe again")
 }
 
 // join adds a subscriber to an instance. It returns the offset from which the subscriber will
@@ -248,11 +248,11 @@ func (h *instances) join(ctx context.Context, concern string, at address) (*topi
 	h.mu.Lock()
 	if _, reading := h.next[at.Partition]; !reading {
 		h.mu.Unlock()
-		look, cancel := context.WithTimeout(ctx, lookTimeout)
+		look, cancel := context.WithTimeout(ctx, lookupTimeout)
 		defer cancel()
 		_, ends, err := h.log.Bounds(look, []Partition{at.Partition})
 		if err != nil {
-			return nil, nil, 0, away(err)
+			return nil, nil, 0, unavailable(err)
 		}
 		end = ends[at.Partition]
 		h.mu.Lock()
@@ -261,7 +261,7 @@ func (h *instances) join(ctx context.Context, concern string, at address) (*topi
 	// The instance may have moved, and refresh may have run, since the caller looked up its
 	// partition.
 	if p, err := h.log.Changes(concern, at.key); err != nil || p != at.Partition {
-		return nil, nil, 0, movedAway()
+		return nil, nil, 0, errMoved()
 	}
 	t := h.topics[at]
 	if t == nil {
@@ -321,7 +321,7 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *cha
 		case c != nil:
 			return c, missed, nil
 		case moved:
-			return nil, 0, movedAway()
+			return nil, 0, errMoved()
 		}
 		select {
 		case <-s.wake:
@@ -335,11 +335,11 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *cha
 // its changes in that range. If the range takes longer than catchUpTimeout to read, the position is
 // reported as expired.
 func (h *instances) since(ctx context.Context, concern string, at address, from, until int64) (last *change, n uint64, err error) {
-	look, cancel := context.WithTimeout(ctx, lookTimeout)
+	look, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	first, end, err := h.log.Bounds(look, []Partition{at.Partition})
 	if err != nil {
-		return nil, 0, away(err)
+		return nil, 0, unavailable(err)
 	}
 	if from < first[at.Partition] || from > end[at.Partition] {
 		return nil, 0, positionExpired()
@@ -373,11 +373,11 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 	case ctx.Err() != nil:
 		return nil, 0, context.Cause(ctx)
 	case err != nil:
-		return nil, 0, away(err)
+		return nil, 0, unavailable(err)
 	}
 	return last, n, nil
 }
 
 func positionExpired() error {
-	return refusal(codes.OutOfRange, ReasonPositionExpired, "the position has expired; subscribe without a position to start from the instance's current state")
+	return reasonError(codes.OutOfRange, ReasonPositionExpired, "the position has expired; subscribe without a position to start from the instance's current state")
 }

@@ -32,12 +32,12 @@ type fakeLog struct {
 	// storage is the current partition for changes.
 	storage push.Partition
 	// asked, if set, runs once at the end of the next call to Changes.
-	asked   func()
-	more    chan struct{} // closed and replaced on every append
-	moved   chan struct{} // closed when the layout changes
-	away    error
-	follows int
-	reads   int
+	asked       func()
+	more        chan struct{} // closed and replaced on every append
+	moved       chan struct{} // closed when the layout changes
+	unavailable error
+	follows     int
+	reads       int
 	// endless is the number of upcoming reads that block until canceled. reading counts the reads
 	// in progress, and most is its maximum.
 	endless, reading, most int
@@ -148,7 +148,7 @@ func (l *fakeLog) Since(_ context.Context, list []push.Partition, at time.Time) 
 			}
 		}
 	}
-	return out, l.away
+	return out, l.unavailable
 }
 
 func (l *fakeLog) Bounds(_ context.Context, list []push.Partition) (first, end map[push.Partition]int64, err error) {
@@ -158,7 +158,7 @@ func (l *fakeLog) Bounds(_ context.Context, list []push.Partition) (first, end m
 	for _, p := range list {
 		first[p], end[p] = l.first[p], int64(len(l.records[p]))
 	}
-	return first, end, l.away
+	return first, end, l.unavailable
 }
 
 func (l *fakeLog) take(from, until map[push.Partition]int64) (out []push.Record, more <-chan struct{}) {
@@ -209,10 +209,10 @@ func (l *fakeLog) Layout() any {
 func (l *fakeLog) Follow(ctx context.Context, layout any, from map[push.Partition]int64, fn func([]push.Record) error) error {
 	l.mu.Lock()
 	l.follows++
-	moved, away := layout.(chan struct{}), l.away
+	moved, unavailable := layout.(chan struct{}), l.unavailable
 	l.mu.Unlock()
-	if away != nil {
-		return away
+	if unavailable != nil {
+		return unavailable
 	}
 	for {
 		batch, more := l.take(from, nil)
@@ -237,4 +237,4 @@ func (l *fakeLog) count(of *int) int {
 	return *of
 }
 
-var errAway = errors.New("the brokers are unavailable")
+var errBrokersDown = errors.New("the brokers are unavailable")

@@ -10,8 +10,8 @@ const (
 	memoryBytes   = 16 << 20
 )
 
-// remembered is an undecoded log record together with its transaction ID.
-type remembered struct {
+// cachedRecord is an undecoded log record together with its transaction ID.
+type cachedRecord struct {
 	Record
 	id       txn.ID
 	response bool
@@ -19,14 +19,14 @@ type remembered struct {
 
 // memory holds the most recent log records, indexed by transaction ID.
 type memory struct {
-	ring  []*remembered // oldest first
+	ring  []*cachedRecord // oldest first
 	bytes int
-	byID  map[txn.ID][]*remembered
+	byID  map[txn.ID][]*cachedRecord
 }
 
-func newMemory() memory { return memory{byID: map[txn.ID][]*remembered{}} }
+func newMemory() memory { return memory{byID: map[txn.ID][]*cachedRecord{}} }
 
-func (m *memory) add(r *remembered) {
+func (m *memory) add(r *cachedRecord) {
 	m.ring = append(m.ring, r)
 	m.bytes += len(r.Value)
 	m.byID[r.id] = append(m.byID[r.id], r)

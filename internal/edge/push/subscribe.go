@@ -58,7 +58,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 	}
 	defer h.leave(t, s)
 
-	tell := func(c *change, missed uint64) error {
+	publish := func(c *change, missed uint64) error {
 		if missed > 0 {
 			gap := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_GAP, Position: in.GetAfter(), Missed: missed}
 			if err := send(edge.Prepare(gap)); err != nil {
@@ -82,7 +82,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			return err
 		}
 		if last != nil {
-			if err := tell(last, n-1); err != nil {
+			if err := publish(last, n-1); err != nil {
 				return err
 			}
 		}
@@ -99,7 +99,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 			continue // the client already has this change
 		}
 		seen = 0
-		if err := tell(c, missed); err != nil {
+		if err := publish(c, missed); err != nil {
 			return err
 		}
 	}
@@ -107,7 +107,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 
 // current sends the instance's current state and returns its version.
 func (h *instances) current(ctx context.Context, in *edgev1.SubscribeRequest, position string, send func(any) error) (uint64, error) {
-	look, cancel := context.WithTimeout(ctx, lookTimeout)
+	look, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	version, value, err := h.cfg.Current(look, in.GetConcern(), in.GetKey())
 	if err != nil {

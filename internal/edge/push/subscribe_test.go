@@ -31,7 +31,7 @@ func subscribe(t *testing.T, s *push.Service, in *edgev1.SubscribeRequest) *subs
 	ctx, cancel := context.WithCancel(t.Context())
 	w := &subscription{t: t, events: make(chan *edgev1.InstanceEvent), done: make(chan error, 1), stop: cancel}
 	go func() {
-		w.done <- s.Subscribe(in, told[edgev1.InstanceEvent]{ctx: ctx, events: w.events})
+		w.done <- s.Subscribe(in, eventStream[edgev1.InstanceEvent]{ctx: ctx, events: w.events})
 		close(w.events)
 	}()
 	t.Cleanup(cancel)
@@ -278,16 +278,16 @@ func TestSubscribePace(t *testing.T) {
 			log.change(t, "k", last)
 		}
 		for _, w := range all {
-			told, missed := uint64(0), uint64(0)
+			delivered, missed := uint64(0), uint64(0)
 			for w.last.GetVersion() < last {
 				e := w.next()
 				if missed += e.GetMissed(); e.GetKind() == edgev1.InstanceEvent_CHANGED {
-					told++
+					delivered++
 					left += e.GetMissed() // a GAP event would only mean that this reader was slow
 				}
 			}
-			if told+missed != 5 {
-				t.Errorf("%d changes delivered and %d reported as missed, want a total of 5", told, missed)
+			if delivered+missed != 5 {
+				t.Errorf("%d changes delivered and %d reported as missed, want a total of 5", delivered, missed)
 			}
 		}
 	}

@@ -22,16 +22,16 @@ type track struct {
 	// resultType returns the name of a command's result message, or "" if it is unknown.
 	resultType func(concern, command string) protoreflect.FullName
 
-	steps   []*rkcyv1.Step // without payloads; nil until the first record is read
-	shown   int            // number of leading steps that the client submitted
-	visits  []*rkcyv1.VisitPlan
-	early   []*entry // records read before the first record
-	attempt uint32
-	told    int // number of visits reported as done in this attempt
-	undone  int // visits from this index on are reported as undone; -1 if not compensating
-	count   uint64
-	ended   bool
-	unheard bool // the transaction has no reply address, so no response is written
+	steps     []*rkcyv1.Step // without payloads; nil until the first record is read
+	shown     int            // number of leading steps that the client submitted
+	visits    []*rkcyv1.VisitPlan
+	early     []*entry // records read before the first record
+	attempt   uint32
+	reported  int // number of visits reported as done in this attempt
+	undone    int // visits from this index on are reported as undone; -1 if not compensating
+	count     uint64
+	ended     bool
+	noReplyTo bool // the transaction has no reply address, so no response is written
 }
 
 // An event's position has the attempt in its high bits and a counter in its low attemptBits bits.
@@ -67,13 +67,13 @@ func (t *track) take(e *entry) (out []*edgev1.TransactionEvent) {
 		return nil
 	}
 	if e.visit != nil {
-		return t.visited(e)
+		return t.visitEvents(e)
 	}
-	return t.answered(e)
+	return t.responseEvents(e)
 }
 
 // outcome returns the final event of a transaction whose first record is unavailable.
-func (t *track) outcome(e *entry) []*edgev1.TransactionEvent { return t.answered(e) }
+func (t *track) outcome(e *entry) []*edgev1.TransactionEvent { return t.responseEvents(e) }
 
 func (t *track) learn(v *rkcyv1.Visit) {
 	t.steps, t.visits = v.GetTxn().GetSteps(), v.GetTxn().GetVisits()
@@ -81,31 +81,31 @@ func (t *track) learn(v *rkcyv1.Visit) {
 	if n := int(v.GetTxn().GetSubmittedSteps()); n > 0 {
 		t.shown = min(n, t.shown)
 	}
-	t.unheard = v.GetTxn().GetReplyTo() == nil
+	t.noReplyTo = v.GetTxn().GetReplyTo() == nil
 }
 
-// visited returns events for the steps that ran, or were undone, before the visit e was written.
-func (t *track) visited(e *entry) (out []*edgev1.TransactionEvent) {
+// visitEvents returns events for the steps that ran, or were undone, before the visit e was written.
+func (t *track) visitEvents(e *entry) (out []*edgev1.TransactionEvent) {
 	v := e.visit
 	if v.GetClaim() || v.GetAttempt() < t.attempt {
 		return nil
 	}
 	if v.GetAttempt() > t.attempt {
-		t.attempt, t.told, t.count, t.undone = v.GetAttempt(), 0, 0, -1
+		t.attempt, t.reported, t.count, t.undone = v.GetAttempt(), 0, 0, -1
 	}
 	if len(v.GetTxn().GetSteps()) > len(t.steps) { // steps were added to enforce unique values
 		t.learn(v)
 	}
 	if !protocol.Undoing(v) {
-		for ; t.told < min(int(v.GetVisit()), len(t.visits)); t.told++ {
-			out = append(out, t.done(e, t.told, v.GetResults())...)
+		for ; t.reported < min(int(v.GetVisit()), len(t.visits)); t.reported++ {
+			out = append(out, t.done(e, t.reported, v.GetResults())...)
 		}
 		return out
 	}
 	at := protocol.PlanIndex(v)
 	if t.undone < 0 {
-		for ; t.told < len(t.visits) && t.ran(t.told, v.GetResults()); t.told++ {
-			out = append(out, t.done(e, t.told, v.GetResults())...)
+		for ; t.reported < len(t.visits) && t.ran(t.reported, v.GetResults()); t.reported++ {
+			out = append(out, t.done(e, t.reported, v.GetResults())...)
 		}
 		t.undone = at + 1
 	}
@@ -154,9 +154,9 @@ func (t *track) step(i int, r *rkcyv1.StepResult) *edgev1.EventStep {
 	return out
 }
 
-// answered returns the events for a response. These include the steps not reported yet, since
+// responseEvents returns the events for a response. These include the steps not reported yet, since
 // visits that run on the same worker leave no record in a process topic.
-func (t *track) answered(e *entry) (out []*edgev1.TransactionEvent) {
+func (t *track) responseEvents(e *entry) (out []*edgev1.TransactionEvent) {
 	r := e.response
 	repeat := len(r.GetOriginalTxnId()) > 0
 	kind := edgev1.TransactionEvent_COMMITTED
@@ -164,10 +164,10 @@ func (t *track) answered(e *entry) (out []*edgev1.TransactionEvent) {
 	switch {
 	case r.GetError() == nil:
 		if n := r.GetAttempts(); n > t.attempt && !repeat {
-			t.attempt, t.told, t.count = n, 0, 0
+			t.attempt, t.reported, t.count = n, 0, 0
 		}
-		for ; !repeat && t.told < len(t.visits); t.told++ {
-			out = append(out, t.done(e, t.told, r.GetResults())...)
+		for ; !repeat && t.reported < len(t.visits); t.reported++ {
+			out = append(out, t.done(e, t.reported, r.GetResults())...)
 		}
 		for i := range min(t.shown, len(r.GetResults())) {
 			steps = append(steps, t.step(i, r.GetResults()[i]))

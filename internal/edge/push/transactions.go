@@ -22,12 +22,12 @@ const (
 	linger = 30 * time.Second
 	// skew is the maximum tolerated clock skew between edges and processors.
 	skew = time.Minute
-	// lookTimeout bounds an offset lookup or a read of an instance.
-	lookTimeout = 15 * time.Second
-	// recalls limits concurrent scans of the log, separately for watches and subscriptions.
-	recalls = 4
-	// recallTimeout bounds a watch's scan of the log.
-	recallTimeout = 30 * time.Second
+	// lookupTimeout bounds an offset lookup or a read of an instance.
+	lookupTimeout = 15 * time.Second
+	// scanSlots limits concurrent scans of the log, separately for watches and subscriptions.
+	scanSlots = 4
+	// scanTimeout bounds a watch's scan of the log.
+	scanTimeout = 30 * time.Second
 	// catchUpTimeout bounds a subscription's scan of the log, including the wait for a slot. It can
 	// be short because the client can resubscribe from the current state.
 	catchUpTimeout = 10 * time.Second
@@ -38,8 +38,8 @@ const (
 // transactions delivers the log records of transactions to their watchers.
 type transactions struct {
 	*feed
-	kept    time.Duration // retention time of responses
-	recalls chan struct{}
+	retention time.Duration // retention time of responses
+	scanSlots chan struct{}
 	// starting is held while the log reader starts.
 	starting sync.Mutex
 
@@ -53,14 +53,14 @@ type transactions struct {
 
 // watcher queues the undelivered records of one watch.
 type watcher struct {
-	queue    []*remembered
+	queue    []*cachedRecord
 	overflow bool
 	wake     chan struct{}
 }
 
-func newTransactions(log Log, kept time.Duration, logger *slog.Logger) *transactions {
+func newTransactions(log Log, retention time.Duration, logger *slog.Logger) *transactions {
 	h := &transactions{
-		feed: newFeed(log, logger), kept: kept, recalls: make(chan struct{}, recalls),
+		feed: newFeed(log, logger), retention: retention, scanSlots: make(chan struct{}, scanSlots),
 		memory: newMemory(), watchers: map[txn.ID]map[*watcher]bool{},
 	}
 	h.take, h.moved = h.record, h.refresh
@@ -82,13 +82,13 @@ func (h *transactions) start(ctx context.Context) error {
 	if reading {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	process, responses := h.log.Transactions()
 	next, err := h.log.Since(ctx, append(append([]Partition(nil), process...), responses...), time.Now().Add(-startBack))
 	if err != nil {
 		h.done()
-		return away(err)
+		return unavailable(err)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -148,7 +148,7 @@ func (h *transactions) refresh() {
 
 // record caches r and queues it for the watchers of its transaction. mu must be held.
 func (h *transactions) record(r Record) {
-	e := &remembered{Record: r, response: h.responses[r.Partition]}
+	e := &cachedRecord{Record: r, response: h.responses[r.Partition]}
 	if e.response {
 		id, err := protocol.IDFromBytes(r.Key)
 		if err != nil {
@@ -169,7 +169,7 @@ func (h *transactions) record(r Record) {
 }
 
 // put queues r without blocking, or marks the watcher as overflowed. The feed's mutex must be held.
-func (w *watcher) put(r *remembered) {
+func (w *watcher) put(r *cachedRecord) {
 	if w.overflow = w.overflow || len(w.queue) >= watcherRecords; w.overflow {
 		w.queue = nil
 	} else {
@@ -182,7 +182,7 @@ func (w *watcher) put(r *remembered) {
 }
 
 // join registers a watcher and returns the transaction's cached records.
-func (h *transactions) join(id txn.ID) (*watcher, []*remembered) {
+func (h *transactions) join(id txn.ID) (*watcher, []*cachedRecord) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	w := &watcher{wake: make(chan struct{}, 1)}
@@ -190,7 +190,7 @@ func (h *transactions) join(id txn.ID) (*watcher, []*remembered) {
 		h.watchers[id] = map[*watcher]bool{}
 	}
 	h.watchers[id][w] = true
-	return w, append([]*remembered(nil), h.memory.byID[id]...)
+	return w, append([]*cachedRecord(nil), h.memory.byID[id]...)
 }
 
 func (h *transactions) leave(id txn.ID, w *watcher) {
@@ -202,7 +202,7 @@ func (h *transactions) leave(id txn.ID, w *watcher) {
 }
 
 // wait blocks until w has at least one record, and returns all queued records.
-func (h *transactions) wait(ctx context.Context, w *watcher) ([]*remembered, error) {
+func (h *transactions) wait(ctx context.Context, w *watcher) ([]*cachedRecord, error) {
 	for {
 		h.mu.Lock()
 		queue, overflow := w.queue, w.overflow
@@ -225,16 +225,16 @@ func (h *transactions) wait(ctx context.Context, w *watcher) ([]*remembered, err
 // errEnough stops a scan that has found its record.
 var errEnough = errors.New("enough")
 
-// recall scans the log for a transaction's records. For a finished transaction it returns only the
+// scan scans the log for a transaction's records. For a finished transaction it returns only the
 // first record and the responses.
-func (h *transactions) recall(ctx context.Context, id txn.ID) (out []*entry, err error) {
+func (h *transactions) scan(ctx context.Context, id txn.ID) (out []*entry, err error) {
 	select {
-	case h.recalls <- struct{}{}:
-		defer func() { <-h.recalls }()
+	case h.scanSlots <- struct{}{}:
+		defer func() { <-h.scanSlots }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, recallTimeout, refusal(codes.OutOfRange, ReasonPositionExpired,
+	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout, reasonError(codes.OutOfRange, ReasonPositionExpired,
 		"timed out searching the log for the transaction; request its status to get the outcome"))
 	defer cancel()
 	process, responses := h.log.Transactions()
@@ -273,15 +273,15 @@ func (h *transactions) recall(ctx context.Context, id txn.ID) (out []*entry, err
 
 // from calls fn for each record written between at and the current end of the partitions.
 func (h *transactions) from(ctx context.Context, list []Partition, at time.Time, fn func(Record) error) error {
-	look, cancel := context.WithTimeout(ctx, lookTimeout)
+	look, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	from, err := h.log.Since(look, list, at)
 	if err != nil {
-		return away(err)
+		return unavailable(err)
 	}
 	_, ends, err := h.log.Bounds(look, list)
 	if err != nil {
-		return away(err)
+		return unavailable(err)
 	}
 	err = h.log.Read(ctx, from, ends, func(batch []Record) error {
 		for _, r := range batch {
@@ -300,13 +300,15 @@ func (h *transactions) from(ctx context.Context, list []Partition, at time.Time,
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case err != nil:
-		return away(err)
+		return unavailable(err)
 	}
 	return nil
 }
 
-func away(err error) error { return txn.Errorf(errcode.Unavailable, "cannot read the log: %w", err) }
+func unavailable(err error) error {
+	return txn.Errorf(errcode.Unavailable, "cannot read the log: %w", err)
+}
 
 func tooSlow() error {
-	return refusal(codes.ResourceExhausted, "SLOW_READER", "the client is reading events too slowly; resume from the position of the last event")
+	return reasonError(codes.ResourceExhausted, "SLOW_READER", "the client is reading events too slowly; resume from the position of the last event")
 }

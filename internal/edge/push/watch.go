@@ -27,8 +27,8 @@ const (
 	ReasonNoOutcome = "NO_OUTCOME"
 )
 
-// refusal returns a gRPC status error with reason in its ErrorInfo.
-func refusal(code codes.Code, reason, message string) error {
+// reasonError returns a gRPC status error with reason in its ErrorInfo.
+func reasonError(code codes.Code, reason, message string) error {
 	st, err := status.New(code, message).WithDetails(&errdetails.ErrorInfo{Reason: reason, Domain: errreason.Domain})
 	if err != nil {
 		return status.Error(code, message)
@@ -76,7 +76,7 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 	if err != nil {
 		return nil, err
 	}
-	known, err := h.transactions.recallUntil(ctx, id, time.Now(), func(known []*entry) bool {
+	known, err := h.transactions.scanUntil(ctx, id, time.Now(), func(known []*entry) bool {
 		return slices.ContainsFunc(known, (*entry).last) && (hasFirst(known) || time.Since(id.Time()) > lateRecords)
 	})
 	if err != nil {
@@ -99,12 +99,12 @@ const lateRecords = time.Second
 
 func hasFirst(known []*entry) bool { return slices.ContainsFunc(known, (*entry).first) }
 
-// recallUntil repeats recall until enough returns true, or until records sent at the time sent must
+// scanUntil repeats scan until enough returns true, or until records sent at the time sent must
 // have reached the log.
-func (h *transactions) recallUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*entry) bool) ([]*entry, error) {
+func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*entry) bool) ([]*entry, error) {
 	for pause := lateRecords / 16; ; pause *= 2 {
 		last := time.Since(sent) > lateRecords || pause >= lateRecords // sent may come from another node's clock
-		known, err := h.recall(ctx, id)
+		known, err := h.scan(ctx, id)
 		if err != nil || last || enough(known) {
 			return known, err
 		}
@@ -129,8 +129,8 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 		Partition
 		offset int64
 	}
-	seen := map[place]bool{} // the feed may deliver records that recall already returned
-	tell := func(entries []*entry) error {
+	seen := map[place]bool{} // the feed may deliver records that scan already returned
+	publish := func(entries []*entry) error {
 		for _, e := range entries {
 			at := place{e.at, e.offset}
 			if seen[at] {
@@ -142,8 +142,8 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 					return err
 				}
 			}
-			if t.unheard {
-				return refusal(codes.FailedPrecondition, ReasonNoOutcome,
+			if t.noReplyTo {
+				return reasonError(codes.FailedPrecondition, ReasonNoOutcome,
 					"the transaction was submitted without a waiting caller, so its outcome is not recorded; subscribe to its instances instead")
 			}
 		}
@@ -152,18 +152,18 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 	known := entries(recent)
 	if !hasFirst(known) {
 		var err error
-		if known, err = h.recallUntil(ctx, t.id, t.id.Time(), hasFirst); err != nil {
+		if known, err = h.scanUntil(ctx, t.id, t.id.Time(), hasFirst); err != nil {
 			return err
 		}
 		if !hasFirst(known) {
-			return h.withoutBeginning(t, known, send)
+			return h.withoutFirstRecord(t, known, send)
 		}
 	}
 	if err := h.expired(known); err != nil {
 		return err
 	}
 	for {
-		if err := tell(known); err != nil || t.ended {
+		if err := publish(known); err != nil || t.ended {
 			return err
 		}
 		more, err := h.wait(ctx, w)
@@ -174,7 +174,7 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 	}
 }
 
-func entries(list []*remembered) (out []*entry) {
+func entries(list []*cachedRecord) (out []*entry) {
 	for _, r := range list {
 		if e := decode(r.Record, r.response); e != nil {
 			out = append(out, e)
@@ -183,22 +183,22 @@ func entries(list []*remembered) (out []*entry) {
 	return out
 }
 
-// withoutBeginning handles a transaction whose first record is not in the log. It sends the outcome
+// withoutFirstRecord handles a transaction whose first record is not in the log. It sends the outcome
 // if there is one, and otherwise returns an error.
-func (h *transactions) withoutBeginning(t *track, known []*entry, send func(*edgev1.TransactionEvent) error) error {
+func (h *transactions) withoutFirstRecord(t *track, known []*entry, send func(*edgev1.TransactionEvent) error) error {
 	for _, e := range known {
 		if e.last() {
 			return send(t.outcome(e)[0])
 		}
 	}
-	if time.Since(t.id.Time()) > h.kept {
+	if time.Since(t.id.Time()) > h.retention {
 		return errExpired()
 	}
-	return refusal(codes.NotFound, ReasonUnknown, "transaction "+t.id.String()+" not found")
+	return reasonError(codes.NotFound, ReasonUnknown, "transaction "+t.id.String()+" not found")
 }
 
 func errExpired() error {
-	return refusal(codes.NotFound, ReasonExpired,
+	return reasonError(codes.NotFound, ReasonExpired,
 		"the transaction is older than the retention time of outcomes; request its status to see whether it is still pending")
 }
 
@@ -212,7 +212,7 @@ func (h *transactions) expired(known []*entry) error {
 	for _, e := range known {
 		deadline = max(deadline, e.visit.GetTxn().GetDeadlineMs())
 	}
-	if time.Since(time.UnixMilli(deadline)) > h.kept {
+	if time.Since(time.UnixMilli(deadline)) > h.retention {
 		return errExpired()
 	}
 	return nil

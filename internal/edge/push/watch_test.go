@@ -22,16 +22,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// told is a server stream that passes sent events to a channel.
-type told[E any] struct {
+// eventStream is a server stream that passes sent events to a channel.
+type eventStream[E any] struct {
 	grpc.ServerStream
 	ctx    context.Context //nolint:containedctx // what Context returns
 	events chan *E
 }
 
-func (s told[E]) Context() context.Context { return s.ctx }
+func (s eventStream[E]) Context() context.Context { return s.ctx }
 
-func (s told[E]) Send(e *E) error {
+func (s eventStream[E]) Send(e *E) error {
 	select {
 	case s.events <- e:
 		return nil
@@ -40,7 +40,7 @@ func (s told[E]) Send(e *E) error {
 	}
 }
 
-func (s told[E]) SendMsg(m any) error {
+func (s eventStream[E]) SendMsg(m any) error {
 	if p, ok := m.(*edge.Prepared); ok {
 		m = p.Message()
 	}
@@ -65,20 +65,20 @@ func newService(t testing.TB, log *fakeLog, change func(*push.Config)) *push.Ser
 	return s
 }
 
-// watching is a running Watch call.
-type watching struct {
+// watchCall is a running Watch call.
+type watchCall struct {
 	t      *testing.T
 	events chan *edgev1.TransactionEvent
 	done   chan error
 	stop   context.CancelFunc
 }
 
-func watch(t *testing.T, s *push.Service, in *edgev1.WatchRequest) *watching {
+func watch(t *testing.T, s *push.Service, in *edgev1.WatchRequest) *watchCall {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	w := &watching{t: t, events: make(chan *edgev1.TransactionEvent), done: make(chan error, 1), stop: cancel}
+	w := &watchCall{t: t, events: make(chan *edgev1.TransactionEvent), done: make(chan error, 1), stop: cancel}
 	go func() {
-		w.done <- s.Watch(in, told[edgev1.TransactionEvent]{ctx: ctx, events: w.events})
+		w.done <- s.Watch(in, eventStream[edgev1.TransactionEvent]{ctx: ctx, events: w.events})
 		close(w.events)
 	}()
 	t.Cleanup(cancel)
@@ -86,7 +86,7 @@ func watch(t *testing.T, s *push.Service, in *edgev1.WatchRequest) *watching {
 }
 
 // want receives events and compares their short forms with list.
-func (w *watching) want(list ...string) {
+func (w *watchCall) want(list ...string) {
 	w.t.Helper()
 	for _, want := range list {
 		select {
@@ -102,7 +102,7 @@ func (w *watching) want(list ...string) {
 
 // ends checks that the watch ends with code and reason. A watch that delivered the outcome ends
 // with codes.OK.
-func (w *watching) ends(code codes.Code, reason string) {
+func (w *watchCall) ends(code codes.Code, reason string) {
 	w.t.Helper()
 	select {
 	case e := <-w.events:
@@ -216,7 +216,7 @@ func TestWatchOutOfOrder(t *testing.T) {
 	for _, order := range [][]int{{0, 1, 2, 3}, {3, 2, 1, 0}, {1, 2, 0, 3}, {2, 0, 3, 1}, {0, 3, 2, 1}} {
 		log := newLog()
 		s := newService(t, log, nil)
-		watches := []*watching{}
+		watches := []*watchCall{}
 		log.visit(t, 0, newTour(rkcyv1.Mode_MODE_ISOLATED).visit(1, 0, 0))
 		for _, i := range order {
 			records[i](log)
@@ -342,7 +342,7 @@ func TestWatchWaitsForCopies(t *testing.T) {
 func TestWatchRefused(t *testing.T) {
 	log := newLog()
 	s := newService(t, log, nil)
-	ask := func(id string) *watching { return watch(t, s, &edgev1.WatchRequest{TxnId: id}) }
+	ask := func(id string) *watchCall { return watch(t, s, &edgev1.WatchRequest{TxnId: id}) }
 	ask("x").ends(codes.InvalidArgument, "INVALID_ARGUMENT")
 	ask(txn.NewID().String()).ends(codes.NotFound, push.ReasonUnknown)
 	expired := txn.NewID()
@@ -371,7 +371,7 @@ func TestWatchMadeUpIDs(t *testing.T) {
 		s := newService(t, log, nil)
 		defer s.Close()
 		log.endless = 4
-		var madeUp []*watching
+		var madeUp []*watchCall
 		for range log.endless {
 			id := txn.NewID()
 			copy(id[:6], idAt(time.Now().Add(-50*time.Minute)))
@@ -397,17 +397,17 @@ func TestWatchMadeUpIDs(t *testing.T) {
 // A watch fails if the brokers are unavailable at the start, but survives a later outage.
 func TestWatchWithoutLog(t *testing.T) {
 	log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
-	log.away = errAway
+	log.unavailable = errBrokersDown
 	s := newService(t, log, nil)
 	watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()}).ends(codes.Unavailable, "UNAVAILABLE")
 	log.mu.Lock()
-	log.away = nil
+	log.unavailable = nil
 	log.mu.Unlock()
 	log.visit(t, 0, x.visit(1, 0, 0))
 	w := watch(t, s, &edgev1.WatchRequest{TxnId: x.id.String()})
 	w.want("ACCEPTED 1.1 x y z")
 	log.mu.Lock()
-	log.away = errAway
+	log.unavailable = errBrokersDown
 	close(log.moved) // make Follow return
 	log.moved = make(chan struct{})
 	log.mu.Unlock()
@@ -415,13 +415,13 @@ func TestWatchWithoutLog(t *testing.T) {
 		time.Sleep(time.Millisecond)
 	}
 	log.mu.Lock()
-	log.away = nil
+	log.unavailable = nil
 	log.mu.Unlock()
 	log.answer(t, x.answer(1, nil))
 	w.want("STEP_DONE 1.2 x@1", "STEP_DONE 1.3 y@2", "STEP_DONE 1.4 z@3", "COMMITTED 1.65535 x@1 y@2 z@3")
 	w.ends(codes.OK, "")
 	// Not started.
-	if err := push.New(push.Config{}).Watch(&edgev1.WatchRequest{TxnId: x.id.String()}, told[edgev1.TransactionEvent]{ctx: t.Context()}); txn.CodeOf(err) != errcode.Unavailable {
+	if err := push.New(push.Config{}).Watch(&edgev1.WatchRequest{TxnId: x.id.String()}, eventStream[edgev1.TransactionEvent]{ctx: t.Context()}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("not started: %v", err)
 	}
 }

@@ -2,14 +2,14 @@ package resultcache
 
 // bounded is a map of limited size that evicts entries in insertion order.
 type bounded[K comparable, V any] struct {
-	most  int
-	m     map[K]V
-	ring  []K
-	older int
+	limit      int
+	m          map[K]V
+	ring       []K
+	oldestSlot int
 }
 
-func newBounded[K comparable, V any](most int) bounded[K, V] {
-	return bounded[K, V]{most: most, m: map[K]V{}}
+func newBounded[K comparable, V any](limit int) bounded[K, V] {
+	return bounded[K, V]{limit: limit, m: map[K]V{}}
 }
 
 func (b *bounded[K, V]) get(k K) (V, bool) {
@@ -19,12 +19,12 @@ func (b *bounded[K, V]) get(k K) (V, bool) {
 
 func (b *bounded[K, V]) put(k K, v V) {
 	if _, has := b.m[k]; !has {
-		if len(b.ring) < b.most {
+		if len(b.ring) < b.limit {
 			b.ring = append(b.ring, k)
 		} else {
-			delete(b.m, b.ring[b.older])
-			b.ring[b.older] = k
-			b.older = (b.older + 1) % b.most
+			delete(b.m, b.ring[b.oldestSlot])
+			b.ring[b.oldestSlot] = k
+			b.oldestSlot = (b.oldestSlot + 1) % b.limit
 		}
 	}
 	b.m[k] = v

@@ -32,7 +32,7 @@ const (
 // use.
 type Cache struct {
 	now   func() time.Time
-	most  int64                       // memory limit in bytes
+	limit int64                       // memory limit in bytes
 	store atomic.Pointer[store.Store] // nil without a disk store
 
 	mu sync.Mutex
@@ -51,9 +51,9 @@ type endedAt struct {
 }
 
 // New returns a cache that keeps up to most bytes in memory.
-func New(now func() time.Time, most int64) *Cache {
+func New(now func() time.Time, limit int64) *Cache {
 	return &Cache{
-		now: now, most: most, ended: map[txn.ID][]byte{}, running: newBounded[txn.ID, struct{}](resultsRunning),
+		now: now, limit: limit, ended: map[txn.ID][]byte{}, running: newBounded[txn.ID, struct{}](resultsRunning),
 		waiters: map[txn.ID][]chan *rkcyv1.Response{},
 	}
 }
@@ -79,7 +79,7 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 	}
 	raw, err := proto.Marshal(response)
 	if err == nil {
-		r.keep(id, raw)
+		r.save(id, raw)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +94,7 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 	r.ended[id] = raw
 	r.queue = append(r.queue, endedAt{id, r.now()})
 	r.bytes += int64(len(raw)) + resultOverhead
-	for len(r.queue) > 0 && (r.bytes > r.most || r.now().Sub(r.queue[0].time) > resultAge) {
+	for len(r.queue) > 0 && (r.bytes > r.limit || r.now().Sub(r.queue[0].time) > resultAge) {
 		oldest := r.queue[0].id
 		r.bytes -= int64(len(r.ended[oldest])) + resultOverhead
 		delete(r.ended, oldest)
@@ -114,7 +114,7 @@ func (r *Cache) Find(id txn.ID) *rkcyv1.Response {
 	raw, ok := r.ended[id]
 	r.mu.Unlock()
 	if !ok {
-		return r.kept(id)
+		return r.load(id)
 	}
 	return responseOf(raw, id)
 }
@@ -133,16 +133,16 @@ func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() e
 	if found := r.Find(id); found != nil {
 		return found, nil
 	}
-	answer, stop := r.await(id)
+	responseCh, stop := r.await(id)
 	defer stop()
-	if answer == nil {
+	if responseCh == nil {
 		return r.Find(id), nil // it may have finished since the first lookup
 	}
 	if err := known(); err != nil || !wait {
 		return nil, err
 	}
 	select {
-	case response := <-answer:
+	case response := <-responseCh:
 		return response, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -151,7 +151,7 @@ func (r *Cache) Result(ctx context.Context, id txn.ID, wait bool, known func() e
 
 // await returns a channel that receives the response of a running transaction, or nil if the
 // transaction is not known to be running. The caller must call stop.
-func (r *Cache) await(id txn.ID) (answer <-chan *rkcyv1.Response, stop func()) {
+func (r *Cache) await(id txn.ID) (responseCh <-chan *rkcyv1.Response, stop func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if _, ok := r.running.get(id); !ok {

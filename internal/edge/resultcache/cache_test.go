@@ -18,8 +18,8 @@ func end(id txn.ID) *rkcyv1.Response {
 
 // The cache stays within its memory limit and keeps the newest responses.
 func TestResultsAreBounded(t *testing.T) {
-	const most, many = 4 << 20, 200_000
-	r := New(time.Now, most)
+	const limit, many = 4 << 20, 200_000
+	r := New(time.Now, limit)
 	live := func() int64 {
 		runtime.GC()
 		runtime.GC() // sweep the garbage that the first cycle found
@@ -39,10 +39,10 @@ func TestResultsAreBounded(t *testing.T) {
 	}
 	// Allow for the ring of submitted IDs.
 	const ids = 16 * resultsRunning * 5 / 4
-	if grew, may := live()-before, int64(most+most/4+ids); grew > may {
+	if grew, may := live()-before, int64(limit+limit/4+ids); grew > may {
 		t.Errorf("%d results of %d bytes take %d bytes, at most %d are allowed", len(r.ended), r.bytes, grew, may)
 	}
-	if len(r.ended) != len(r.queue) || r.bytes > most || r.bytes < most-1024 {
+	if len(r.ended) != len(r.queue) || r.bytes > limit || r.bytes < limit-1024 {
 		t.Errorf("%d results, %d in the queue, %d bytes", len(r.ended), len(r.queue), r.bytes)
 	}
 	if got := r.Find(last); !proto.Equal(got, end(last)) {

@@ -60,15 +60,15 @@ func (r *Cache) CloseStore(logger *slog.Logger) {
 	}
 }
 
-// keep writes a serialized response to the disk store, if there is one.
-func (r *Cache) keep(id txn.ID, raw []byte) {
+// save writes a serialized response to the disk store, if there is one.
+func (r *Cache) save(id txn.ID, raw []byte) {
 	if s := r.store.Load(); s != nil {
 		s.Put(id[:], raw)
 	}
 }
 
-// kept returns a response from the disk store, or nil.
-func (r *Cache) kept(id txn.ID) *rkcyv1.Response {
+// load returns a response from the disk store, or nil.
+func (r *Cache) load(id txn.ID) *rkcyv1.Response {
 	s := r.store.Load()
 	if s == nil {
 		return nil

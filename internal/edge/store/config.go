@@ -49,17 +49,17 @@ func (c Config) WithDefaults() Config {
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Dir == "" {
-		faults = append(faults, errors.New("a directory is required"))
+		errs = append(errs, errors.New("a directory is required"))
 	}
 	if c.MaxBytes < MinBytes {
-		faults = append(faults, fmt.Errorf("size limit of %d bytes is below the minimum of %d", c.MaxBytes, MinBytes))
+		errs = append(errs, fmt.Errorf("size limit of %d bytes is below the minimum of %d", c.MaxBytes, MinBytes))
 	}
 	if c.MaxAge < MinAge {
-		faults = append(faults, fmt.Errorf("maximum age of %v is below the minimum of %v", c.MaxAge, MinAge))
+		errs = append(errs, fmt.Errorf("maximum age of %v is below the minimum of %v", c.MaxAge, MinAge))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "store: %w", err)
 	}
 	return nil

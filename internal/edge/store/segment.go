@@ -112,7 +112,7 @@ func (s *Store) write() {
 func (s *Store) writeBatch(batch []put) {
 	if s.dir.full() { // Badger would write to a sparse file whose blocks cannot be allocated
 		s.dropped.Add(uint64(len(batch)))
-		s.fault("write", errors.New("the disk is almost full"))
+		s.recordError("write", errors.New("the disk is almost full"))
 		return
 	}
 	s.mu.RLock()
@@ -125,14 +125,14 @@ func (s *Store) writeBatch(batch []put) {
 		key := keyOf(number, p.key)
 		if err := w.SetEntry(badger.NewEntry(key, p.value).WithTTL(s.cfg.MaxAge)); err != nil {
 			s.dropped.Add(uint64(len(batch)))
-			s.fault("write", err)
+			s.recordError("write", err)
 			return
 		}
 		bytes += int64(len(key)+len(p.value)) + entryOverhead
 	}
 	if err := w.Flush(); err != nil {
 		s.dropped.Add(uint64(len(batch)))
-		s.fault("write", err)
+		s.recordError("write", err)
 		return
 	}
 	s.written.Add(uint64(len(batch)))
@@ -163,7 +163,7 @@ func (s *Store) evict() {
 		s.segments = append([]segment(nil), s.segments[1:]...)
 		s.mu.Unlock()
 		if err := s.db.DropPrefix(prefixOf(oldest.number)); err != nil {
-			s.fault("write", err) // the entries still expire through their TTL
+			s.recordError("write", err) // the entries still expire through their TTL
 		}
 		s.evicted.Add(uint64(oldest.bytes)) //nolint:gosec // not negative
 	}

@@ -39,7 +39,7 @@ type Stats struct {
 // Store is an open store. Its methods are safe for concurrent use.
 type Store struct {
 	cfg  Config
-	dir  *folder
+	dir  *directory
 	db   *badger.DB
 	puts chan put
 	done chan struct{}
@@ -48,17 +48,17 @@ type Store struct {
 	closed   bool
 	segments []segment // oldest first; writes go to the last one
 
-	hits, misses, written, dropped, evicted, faults atomic.Uint64
-	told                                            atomic.Int64 // time of the last logged error, in Unix ms
+	hits, misses, written, dropped, evicted, failures atomic.Uint64
+	lastLogged                                        atomic.Int64 // time of the last logged error, in Unix ms
 }
 
 type put struct {
 	key, value []byte
 }
 
-// queued is the capacity of the write queue. When the queue is full, Put drops values instead of
+// queueSize is the capacity of the write queue. When the queue is full, Put drops values instead of
 // blocking.
-const queued = 4096
+const queueSize = 4096
 
 // Open opens the store in cfg.Dir, creating the directory if necessary. It fails with
 // errcode.FailedPrecondition if the directory is unusable or locked by another process. A corrupt
@@ -68,11 +68,11 @@ func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	dir, err := lockFolder(cfg.Dir)
+	dir, err := lockDirectory(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{cfg: cfg, dir: dir, puts: make(chan put, queued), done: make(chan struct{})}
+	s := &Store{cfg: cfg, dir: dir, puts: make(chan put, queueSize), done: make(chan struct{})}
 	if err := s.open(); err != nil {
 		return nil, errors.Join(err, dir.unlock())
 	}
@@ -91,7 +91,7 @@ func (s *Store) open() error {
 			return txn.Errorf(errcode.FailedPrecondition, "store: %s cannot be used: %w", s.cfg.Dir, reason)
 		}
 	}
-	aside, err := s.dir.putAside(s.cfg.now())
+	aside, err := s.dir.moveAside(s.cfg.now())
 	if err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "store: %s is damaged (%w) and cannot be moved aside: %w", s.cfg.Dir, reason, err)
 	}
@@ -176,7 +176,7 @@ func (s *Store) Get(key []byte) (value []byte, ok bool) {
 	}
 	defer func() {
 		if p := recover(); p != nil { // Badger panics on a corrupt table
-			s.fault("read", fmt.Errorf("panic: %v", p))
+			s.recordError("read", fmt.Errorf("panic: %v", p))
 			value, ok = nil, false
 		}
 		if ok {
@@ -201,7 +201,7 @@ func (s *Store) Get(key []byte) (value []byte, ok bool) {
 		return nil
 	})
 	if err != nil {
-		s.fault("read", err)
+		s.recordError("read", err)
 		return nil, false
 	}
 	return value, ok
@@ -222,11 +222,11 @@ func (s *Store) Each(f func(key, value []byte) bool) error {
 			if !ok {
 				continue
 			}
-			goOn := true
-			if err := it.Item().Value(func(v []byte) error { goOn = f(key, v); return nil }); err != nil {
+			more := true
+			if err := it.Item().Value(func(v []byte) error { more = f(key, v); return nil }); err != nil {
 				return fmt.Errorf("store: %w", err)
 			}
-			if !goOn {
+			if !more {
 				return nil
 			}
 		}
@@ -240,7 +240,7 @@ func (s *Store) Stats() Stats {
 	defer s.mu.RUnlock()
 	out := Stats{
 		Hits: s.hits.Load(), Misses: s.misses.Load(), Written: s.written.Load(), Dropped: s.dropped.Load(),
-		Evicted: s.evicted.Load(), Faults: s.faults.Load(),
+		Evicted: s.evicted.Load(), Faults: s.failures.Load(),
 	}
 	for _, g := range s.segments {
 		out.Bytes += g.bytes
@@ -248,14 +248,14 @@ func (s *Store) Stats() Stats {
 	return out
 }
 
-// fault counts a failed operation and logs at most one failure per minute. A failed read also flags
+// recordError counts a failed operation and logs at most one failure per minute. A failed read also flags
 // the database, so that the next Open replaces it.
-func (s *Store) fault(what string, err error) {
-	s.faults.Add(1)
+func (s *Store) recordError(what string, err error) {
+	s.failures.Add(1)
 	if what == "read" {
 		_ = s.dir.mark("a read failed: " + err.Error())
 	}
-	if last, now := s.told.Load(), time.Now().UnixMilli(); now-last > 60_000 && s.told.CompareAndSwap(last, now) {
+	if last, now := s.lastLogged.Load(), time.Now().UnixMilli(); now-last > 60_000 && s.lastLogged.CompareAndSwap(last, now) {
 		s.cfg.Logger.Warn("edge store operation failed; falling back to the log", "what", what, "error", err)
 	}
 }

@@ -283,7 +283,7 @@ func TestDamaged(t *testing.T) {
 	if err != nil || len(files) < 4 {
 		t.Fatalf("%v, %v", files, err)
 	}
-	begunAnew := 0
+	resets := 0
 	for _, file := range files {
 		for how, damage := range map[string]func([]byte) []byte{
 			"cut":     func(b []byte) []byte { return b[:len(b)/2] },
@@ -327,7 +327,7 @@ func TestDamaged(t *testing.T) {
 				s.Put([]byte("new"), []byte("v"))
 				await(t, "nothing is written", func() bool { return s.Stats().Written == 1 })
 				if aside, _ := filepath.Glob(filepath.Join(dir, "damaged-*")); len(aside) == 1 {
-					begunAnew++
+					resets++
 					if !strings.Contains(log.String(), "was damaged and has been reset") || !strings.Contains(log.String(), "reason=") {
 						t.Errorf("the reset was not logged: %s", log.String())
 					}
@@ -335,7 +335,7 @@ func TestDamaged(t *testing.T) {
 			})
 		}
 	}
-	if begunAnew == 0 {
+	if resets == 0 {
 		t.Error("no damage was detected in any case")
 	}
 	// A database flagged as suspect is not opened again, and only one damaged database is kept.

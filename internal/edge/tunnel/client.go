@@ -52,8 +52,8 @@ const (
 	// keepaliveTime is the ping interval on a silent connection. It is the minimum that gRPC
 	// allows.
 	keepaliveTime = 10 * time.Second
-	// shortestPause and longestPause bound the backoff after a call times out.
-	shortestPause, longestPause = 250 * time.Millisecond, 8 * time.Second
+	// minBackoff and maxBackoff bound the backoff after a call times out.
+	minBackoff, maxBackoff = 250 * time.Millisecond, 8 * time.Second
 	// maxMessageBytes exceeds the largest possible response message: a nearly full chunk plus an
 	// instance of the maximum size.
 	maxMessageBytes = 16 << 20
@@ -101,8 +101,8 @@ func (c *Client) Forget(id string) {
 	}
 }
 
-// errAway returns the error for an unavailable node. Callers fall back to the log.
-func errAway(id string, why any) *txn.Error {
+// errUnavailable returns the error for an unavailable node. Callers fall back to the log.
+func errUnavailable(id string, why any) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "node %s is unavailable: %v", id, why)
 }
 
@@ -111,20 +111,20 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, errAway(id, "this node is shutting down")
+		return nil, errUnavailable(id, "this node is shutting down")
 	}
 	if p := c.peers[id]; p != nil {
 		if time.Now().Before(p.until) {
-			return nil, errAway(id, "backing off after a timeout")
+			return nil, errUnavailable(id, "backing off after a timeout")
 		}
 		return edgev1.NewTunnelServiceClient(p.conn), nil
 	}
 	addr, ok := c.find(id)
 	switch {
 	case !ok:
-		return nil, errAway(id, "it has left the cluster")
+		return nil, errUnavailable(id, "it has left the cluster")
 	case !c.tls && !onLoopback(addr):
-		return nil, errAway(id, "it is on another machine, and this node has no certificate")
+		return nil, errUnavailable(id, "it is on another machine, and this node has no certificate")
 	}
 	conn, err := grpc.NewClient(scheme+":///"+id,
 		grpc.WithResolvers(nodes{c.find}), grpc.WithTransportCredentials(c.creds), grpc.WithDisableServiceConfig(),
@@ -137,7 +137,7 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 		}),
 	)
 	if err != nil {
-		return nil, errAway(id, err)
+		return nil, errUnavailable(id, err)
 	}
 	c.peers[id] = &peer{conn: conn}
 	return edgev1.NewTunnelServiceClient(conn), nil
@@ -146,10 +146,10 @@ func (c *Client) peer(id string) (edgev1.TunnelServiceClient, error) {
 // outcome updates a node's backoff from the result of a call, and converts err to a txn.Error.
 func (c *Client) outcome(id string, err error) error {
 	code := status.Code(err)
-	silent := code == codes.DeadlineExceeded
+	timedOut := code == codes.DeadlineExceeded
 	c.mu.Lock()
-	if p := c.peers[id]; p != nil && silent {
-		p.pause = min(max(2*p.pause, shortestPause), longestPause)
+	if p := c.peers[id]; p != nil && timedOut {
+		p.pause = min(max(2*p.pause, minBackoff), maxBackoff)
 		p.until = time.Now().Add(p.pause/2 + rand.N(p.pause)) //nolint:gosec // jitter
 	} else if p != nil && err == nil {
 		p.pause = 0
@@ -159,7 +159,7 @@ func (c *Client) outcome(id string, err error) error {
 	case err == nil:
 		return nil
 	case code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled:
-		return errAway(id, status.Convert(err).Message())
+		return errUnavailable(id, status.Convert(err).Message())
 	}
 	return txn.Errorf(edge.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
 }
@@ -236,7 +236,7 @@ func (c *Client) Result(ctx context.Context, id string, t txn.ID, wait bool, kno
 		case errors.Is(err, io.EOF):
 			return nil, c.outcome(id, nil)
 		case err != nil && ctx.Err() != nil: // a slow transaction does not mean a slow node, so do not back off
-			return nil, errAway(id, ctx.Err())
+			return nil, errUnavailable(id, ctx.Err())
 		case err != nil:
 			return nil, c.outcome(id, err)
 		case out.GetResponse() != nil:

@@ -57,7 +57,7 @@ func (c Config) secured() bool { return c.CertFile != "" }
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	files := 0
 	for _, f := range []string{c.CertFile, c.KeyFile, c.CAFile} {
 		if f != "" {
@@ -65,24 +65,24 @@ func (c Config) Validate() error {
 		}
 	}
 	if files != 0 && files != 3 {
-		faults = append(faults, errors.New("the certificate, key and CA files must be set together"))
+		errs = append(errs, errors.New("the certificate, key and CA files must be set together"))
 	}
 	if c.Name == "" {
-		faults = append(faults, errors.New("a name is required"))
+		errs = append(errs, errors.New("a name is required"))
 	}
 	if c.MaxInFlight < 0 || c.MaxAnswerBytes < 0 || c.Drain < 0 {
-		faults = append(faults, errors.New("MaxInFlight, MaxAnswerBytes and Drain must not be negative"))
+		errs = append(errs, errors.New("MaxInFlight, MaxAnswerBytes and Drain must not be negative"))
 	}
 	host, _, err := net.SplitHostPort(c.Listen)
 	switch ip := net.ParseIP(host); {
 	case err != nil || ip == nil:
-		faults = append(faults, fmt.Errorf("listen: %q is not IP:port", c.Listen))
+		errs = append(errs, fmt.Errorf("listen: %q is not IP:port", c.Listen))
 	case ip.IsUnspecified():
-		faults = append(faults, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
+		errs = append(errs, fmt.Errorf("listen: %s is a wildcard address; use an address at which other nodes can reach this machine", host))
 	case files == 0 && !ip.IsLoopback():
-		faults = append(faults, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
+		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "tunnel: %w", err)
 	}
 	return nil

@@ -76,12 +76,12 @@ func (i *identity) client() *tls.Config {
 			if len(s.PeerCertificates) == 0 {
 				return errors.New("the node presented no certificate")
 			}
-			between := x509.NewCertPool()
+			intermediates := x509.NewCertPool()
 			for _, c := range s.PeerCertificates[1:] {
-				between.AddCert(c)
+				intermediates.AddCert(c)
 			}
 			_, err := s.PeerCertificates[0].Verify(x509.VerifyOptions{
-				Roots: i.files.Get().pool, Intermediates: between, DNSName: i.name,
+				Roots: i.files.Get().pool, Intermediates: intermediates, DNSName: i.name,
 				KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 			})
 			return err

@@ -282,10 +282,10 @@ func TestSubmitSharesCalls(t *testing.T) {
 
 // After a timeout, the client backs off from a node and then calls it again.
 func TestSilentNode(t *testing.T) {
-	var silent atomic.Bool
-	silent.Store(true)
+	var hang atomic.Bool
+	hang.Store(true)
 	addr, _ := serve(t, Config{}, fake{read: func(ctx context.Context, r Read) ([]Answer, error) {
-		if silent.Load() {
+		if hang.Load() {
 			<-t.Context().Done() // ignore the call's deadline
 		}
 		return found(r.Keys), nil
@@ -302,7 +302,7 @@ func TestSilentNode(t *testing.T) {
 	if err := ask(100 * time.Millisecond); txn.CodeOf(err) != errcode.Unavailable {
 		t.Fatal(err)
 	}
-	silent.Store(false)
+	hang.Store(false)
 	if err := ask(time.Minute); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), "backing off") {
 		t.Errorf("no backoff after a timeout: %v", err)
 	}
@@ -315,16 +315,16 @@ func TestSilentNode(t *testing.T) {
 	}
 }
 
-// heard is a server stream that records the results sent.
-type heard struct {
+// recordingStream is a server stream that records the results sent.
+type recordingStream struct {
 	grpc.ServerStream
 	ctx context.Context //nolint:containedctx // as streams have
 	got []*edgev1.TunnelReadAnswer
 }
 
-func (h *heard) Context() context.Context { return h.ctx }
+func (h *recordingStream) Context() context.Context { return h.ctx }
 
-func (h *heard) Send(out *edgev1.TunnelReadResponse) error {
+func (h *recordingStream) Send(out *edgev1.TunnelReadResponse) error {
 	h.got = append(h.got, out.GetAnswers()...)
 	return nil
 }
@@ -340,7 +340,7 @@ func TestWaitEndsInTime(t *testing.T) {
 		}
 		return []Answer{{Err: txn.Errorf(errcode.DeadlineExceeded, "not applied in time")}}, nil
 	}}}
-	stream := &heard{ctx: ctx}
+	stream := &recordingStream{ctx: ctx}
 	err := s.Read(&edgev1.TunnelReadRequest{Keys: []string{"k"}}, stream)
 	if err != nil || len(stream.got) != 1 || txn.CodeOf(protocol.ErrorFromProto(stream.got[0].GetError())) != errcode.DeadlineExceeded {
 		t.Errorf("%v, %v", stream.got, err)

@@ -48,12 +48,12 @@ func (c Config) WithDefaults() Config {
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Router == nil {
-		faults = append(faults, errors.New("activity: Router is missing"))
+		errs = append(errs, errors.New("activity: Router is missing"))
 	}
 	if c.History < 0 || c.MaxRecords < 0 || c.MaxTransactions < 0 || c.Idle < 0 {
-		faults = append(faults, errors.New("activity: History, MaxRecords, MaxTransactions and Idle must not be negative"))
+		errs = append(errs, errors.New("activity: History, MaxRecords, MaxTransactions and Idle must not be negative"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

@@ -44,10 +44,10 @@ type entry struct {
 	ended    time.Time
 	attempt  uint32
 	// waits maps the transaction's live state records to the state that each implies.
-	waits  map[liveKey]string
-	went   bool // a wait ended after memory.before, so a response would have been seen
-	places []place
-	lost   bool // some locations were dropped because of maxPlaces
+	waits   map[liveKey]string
+	resumed bool // a wait ended after memory.before, so a response would have been seen
+	places  []place
+	lost    bool // some locations were dropped because of maxPlaces
 	// frozen is the transaction's state when the entry was copied for a trace.
 	frozen string
 }

@@ -28,8 +28,8 @@ type Journal struct {
 	memory *memory
 	// begun is closed once memory is set.
 	begun chan struct{}
-	// caught is closed once memory has caught up with the log.
-	caught chan struct{}
+	// caughtUp is closed once memory has caught up with the log.
+	caughtUp chan struct{}
 }
 
 // NewJournal returns an empty journal. Call Run to start it.
@@ -38,7 +38,7 @@ func NewJournal(cfg Config) (*Journal, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	return &Journal{cfg: cfg, wake: make(chan struct{}, 1), begun: make(chan struct{}), caught: make(chan struct{})}, nil
+	return &Journal{cfg: cfg, wake: make(chan struct{}, 1), begun: make(chan struct{}), caughtUp: make(chan struct{})}, nil
 }
 
 // Run follows the log whenever there have been recent requests, until ctx is done or reading fails.
@@ -67,10 +67,10 @@ func (j *Journal) wanted() bool {
 	return time.Since(j.used) < j.cfg.Idle
 }
 
-// patience is the longest that a request waits for the journal to catch up.
-const patience = 2 * time.Second
+// maxCatchUpWait is the longest that a request waits for the journal to catch up.
+const maxCatchUpWait = 2 * time.Second
 
-// ask wakes the journal and waits up to patience for it to catch up with the log.
+// ask wakes the journal and waits up to maxCatchUpWait for it to catch up with the log.
 func (j *Journal) ask(ctx context.Context) {
 	j.mu.Lock()
 	j.used = time.Now()
@@ -80,7 +80,7 @@ func (j *Journal) ask(ctx context.Context) {
 	case j.wake <- struct{}{}:
 	default:
 	}
-	limit := time.NewTimer(patience)
+	limit := time.NewTimer(maxCatchUpWait)
 	defer limit.Stop()
 	select {
 	case <-begun:
@@ -90,10 +90,10 @@ func (j *Journal) ask(ctx context.Context) {
 		return
 	}
 	j.mu.Lock()
-	caught := j.caught
+	caughtUp := j.caughtUp
 	j.mu.Unlock()
 	select {
-	case <-caught:
+	case <-caughtUp:
 	case <-ctx.Done():
 	case <-limit.C:
 	}
@@ -107,7 +107,7 @@ func (j *Journal) read(ctx context.Context, fn func(m *memory, loading bool)) {
 	defer j.mu.Unlock()
 	loading := true
 	select {
-	case <-j.caught:
+	case <-j.caughtUp:
 		loading = false
 	default:
 	}
@@ -128,7 +128,7 @@ func (j *Journal) follow(ctx context.Context) error {
 	j.mu.Unlock()
 	defer func() {
 		j.mu.Lock()
-		j.memory, j.begun, j.caught = nil, make(chan struct{}), make(chan struct{})
+		j.memory, j.begun, j.caughtUp = nil, make(chan struct{}), make(chan struct{})
 		j.mu.Unlock()
 	}()
 	reader, err := kafka.NewReader(j.cfg.Log)
@@ -160,9 +160,9 @@ func (j *Journal) follow(ctx context.Context) error {
 	next := map[kafka.TopicPartition]int64{}
 	j.mu.Lock()
 	for tp, at := range s.from {
-		next[tp] = max(at, s.until[tp], j.memory.taken[tp])
+		next[tp] = max(at, s.until[tp], j.memory.nextOffset[tp])
 	}
-	close(j.caught)
+	close(j.caughtUp)
 	j.mu.Unlock()
 	if err := reader.FollowMany(ctx, next, nil, j.take); err != nil {
 		return fmt.Errorf("activity: %w", err)
@@ -241,9 +241,9 @@ func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.Top
 // not in the history.
 const lookupAhead = 5_000
 
-// around is the margin before a transaction's start and after its end within which lookup scans for
+// lookupMargin is the margin before a transaction's start and after its end within which lookup scans for
 // its records.
-const around = 5 * time.Second
+const lookupMargin = 5 * time.Second
 
 // lookup scans the log for a transaction that is not in memory, and returns nil if it finds no
 // record. It uses the partitions and end time in past if the history has the transaction, and
@@ -251,7 +251,7 @@ const around = 5 * time.Second
 func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, past *history.Ended) (*entry, error) {
 	began := id.Time().Add(-time.Minute)
 	if past.State != "" {
-		began = id.Time().Add(-around)
+		began = id.Time().Add(-lookupMargin)
 	}
 	s, _, err := j.since(ctx, began)
 	if err == nil && past.State != "" {
@@ -318,7 +318,7 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 		return err
 	}
 	defer admin.Close()
-	until, err := admin.OffsetsSince(ctx, slices.Collect(maps.Keys(touched)), past.Ended.Add(around))
+	until, err := admin.OffsetsSince(ctx, slices.Collect(maps.Keys(touched)), past.Ended.Add(lookupMargin))
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}

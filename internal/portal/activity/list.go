@@ -80,8 +80,8 @@ func errorText(e *entry) string {
 // list returns the page of transactions that f selects, with counts by state.
 func (m *memory) list(f *filter) *adminv1.ListActivityResponse {
 	out := &adminv1.ListActivityResponse{Counts: map[string]int64{}, SinceMs: m.before.UnixMilli()}
-	if m.forgotten.After(m.before) {
-		out.SinceMs = m.forgotten.UnixMilli()
+	if m.newestEvicted.After(m.before) {
+		out.SinceMs = m.newestEvicted.UnixMilli()
 	}
 	for _, s := range admin.States() {
 		out.Counts[s] = 0

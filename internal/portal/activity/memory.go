@@ -37,14 +37,14 @@ type memory struct {
 	// before is the time since which all responses have been read. An older transaction with no
 	// response and no live state record may have finished unobserved.
 	before time.Time
-	// forgotten is the submit time of the newest evicted transaction.
-	forgotten time.Time
-	// gone holds the IDs of recently evicted finished transactions, so that a late record does not
+	// newestEvicted is the submit time of the newest evicted transaction.
+	newestEvicted time.Time
+	// evicted holds the IDs of recently evicted finished transactions, so that a late record does not
 	// make one appear to be running again.
-	gone      map[txn.ID]bool
-	goneOrder []txn.ID
-	// taken is the next offset of each partition.
-	taken map[kafka.TopicPartition]int64
+	evicted      map[txn.ID]bool
+	evictedOrder []txn.ID
+	// nextOffset is the next offset of each partition.
+	nextOffset map[kafka.TopicPartition]int64
 	// cut marks the response partitions that were limited to MaxRecords, until their first record
 	// is read.
 	cut   map[kafka.TopicPartition]bool
@@ -56,12 +56,12 @@ type memory struct {
 func newMemory(limit int, since time.Time, cut map[kafka.TopicPartition]bool) *memory {
 	return &memory{
 		max: limit, entries: map[txn.ID]*entry{}, live: map[liveKey]*entry{}, newest: map[kafka.TopicPartition]*order.State{}, rates: newRates(), before: since,
-		gone: map[txn.ID]bool{}, taken: map[kafka.TopicPartition]int64{}, cut: cut, words: map[string]string{}, watchers: map[*watcher]bool{},
+		evicted: map[txn.ID]bool{}, nextOffset: map[kafka.TopicPartition]int64{}, cut: cut, words: map[string]string{}, watchers: map[*watcher]bool{},
 	}
 }
 
-// word interns s.
-func (m *memory) word(s string) string {
+// intern interns s.
+func (m *memory) intern(s string) string {
 	if known, ok := m.words[s]; ok {
 		return known
 	}
@@ -74,12 +74,12 @@ func (m *memory) word(s string) string {
 
 // take applies a record to the index. Duplicates are ignored.
 func (m *memory) take(r kafka.Record) {
-	r.Topic = m.word(r.Topic)
+	r.Topic = m.intern(r.Topic)
 	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-	if r.Offset < m.taken[tp] {
+	if r.Offset < m.nextOffset[tp] {
 		return
 	}
-	m.taken[tp] = r.Next()
+	m.nextOffset[tp] = r.Next()
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok || kind != topology.KindState && !m.once.Take(&r) {
 		return
@@ -136,10 +136,10 @@ func (m *memory) visit(e *entry, v *rkcyv1.Visit) {
 	if n := len(v.GetTxn().GetSteps()); n > e.stepCount {
 		e.stepCount, e.steps = n, make([]step, 0, min(n, maxSteps))
 		for _, s := range v.GetTxn().GetSteps()[:min(n, maxSteps)] {
-			e.steps = append(e.steps, step{concern: m.word(s.GetConcern()), command: m.word(s.GetCommand()), key: s.GetKey()})
+			e.steps = append(e.steps, step{concern: m.intern(s.GetConcern()), command: m.intern(s.GetCommand()), key: s.GetKey()})
 		}
 		e.saga = v.GetTxn().GetMode() == rkcyv1.Mode_MODE_SAGA
-		e.request, e.caller = m.word(v.GetTxn().GetRequest()), m.word(v.GetTxn().GetCaller())
+		e.request, e.caller = m.intern(v.GetTxn().GetRequest()), m.intern(v.GetTxn().GetCaller())
 		m.submitted(e, v.GetTxn().GetSubmitTimeMs())
 	}
 }
@@ -174,7 +174,7 @@ func (m *memory) state(r kafka.Record, tp kafka.TopicPartition) {
 		delete(e.waits, key)
 		delete(m.live, key)
 		m.mark(e)
-		e.went = e.went || r.Time.After(m.before)
+		e.resumed = e.resumed || r.Time.After(m.before)
 		if len(r.Value) == 0 {
 			e.at(r)
 		}
@@ -231,14 +231,14 @@ func (m *memory) response(r kafka.Record, response *rkcyv1.Response, tp kafka.To
 }
 
 // note adds r's location to the entry of the transaction with ID raw, creating the entry if
-// necessary. It returns nil if the ID is invalid or in gone.
+// necessary. It returns nil if the ID is invalid or in evicted.
 func (m *memory) note(raw []byte, r kafka.Record) *entry {
 	id, err := protocol.IDFromBytes(raw)
 	if err != nil {
 		return nil
 	}
 	e := m.entries[id]
-	if e == nil && m.gone[id] {
+	if e == nil && m.evicted[id] {
 		return nil
 	}
 	if e == nil {
@@ -262,7 +262,7 @@ func (m *memory) noteKnown(raw []byte, r kafka.Record) {
 // lost reports whether a transaction has probably finished with a response that is older than the
 // range read.
 func (m *memory) lost(e *entry) bool {
-	return !e.answered && e.submitted.Before(m.before) && len(e.waits) == 0 && !e.went
+	return !e.answered && e.submitted.Before(m.before) && len(e.waits) == 0 && !e.resumed
 }
 
 // stateOf returns an entry's state, or admin.StateUnknown if it is lost.
@@ -280,10 +280,10 @@ func (m *memory) forget() {
 		return
 	}
 	all := m.all()
-	for _, whatever := range []bool{false, true} {
+	for _, anyState := range []bool{false, true} {
 		for i := len(all) - 1; i >= 0 && len(m.entries) > m.max; i-- {
 			e := all[i]
-			if m.entries[e.id] == nil || !whatever && !e.over() && !m.lost(e) {
+			if m.entries[e.id] == nil || !anyState && !e.over() && !m.lost(e) {
 				continue
 			}
 			delete(m.entries, e.id)
@@ -293,22 +293,22 @@ func (m *memory) forget() {
 			if e.over() {
 				m.leave(e.id)
 			}
-			if e.submitted.After(m.forgotten) {
-				m.forgotten = e.submitted
+			if e.submitted.After(m.newestEvicted) {
+				m.newestEvicted = e.submitted
 			}
 		}
 	}
 	m.sorted = nil
 }
 
-// leave adds an evicted finished transaction to gone.
+// leave adds a finished transaction to evicted.
 func (m *memory) leave(id txn.ID) {
-	if len(m.goneOrder) >= 10*m.max {
-		delete(m.gone, m.goneOrder[0])
-		m.goneOrder = m.goneOrder[1:]
+	if len(m.evictedOrder) >= 10*m.max {
+		delete(m.evicted, m.evictedOrder[0])
+		m.evictedOrder = m.evictedOrder[1:]
 	}
-	m.gone[id] = true
-	m.goneOrder = append(m.goneOrder, id)
+	m.evicted[id] = true
+	m.evictedOrder = append(m.evictedOrder, id)
 }
 
 // all returns the entries, newest first. The caller must not modify the slice.

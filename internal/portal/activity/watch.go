@@ -24,9 +24,9 @@ type watcher struct {
 	changed map[txn.ID]*entry
 	// missed counts the transactions dropped from changed because it overflowed.
 	missed int
-	// told holds the last state reported for each transaction. When it is full, it replaces older,
+	// reported holds the last state reported for each transaction. When it is full, it replaces older,
 	// which bounds the size of both.
-	told, older map[txn.ID]string
+	reported, older map[txn.ID]string
 	// awaited holds the transactions whose steps are not known yet, because their first visit is in
 	// a partition that has not been read that far. They are held back for one poll.
 	awaited map[txn.ID]bool
@@ -40,7 +40,7 @@ func newWatcher(in *adminv1.WatchActivityRequest, now time.Time) (*watcher, erro
 	if len(f.states) == 0 {
 		f.states = slices.DeleteFunc(admin.States(), func(s string) bool { return s == admin.StateRunning })
 	}
-	w := &watcher{filter: f, since: now, changed: map[txn.ID]*entry{}, told: map[txn.ID]string{}, awaited: map[txn.ID]bool{}}
+	w := &watcher{filter: f, since: now, changed: map[txn.ID]*entry{}, reported: map[txn.ID]string{}, awaited: map[txn.ID]bool{}}
 	if ms := in.GetSinceMs(); ms > 0 {
 		w.since = time.UnixMilli(ms)
 	}
@@ -79,10 +79,10 @@ func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 			continue
 		}
 		delete(w.awaited, e.id)
-		if len(w.told) >= 10*m.max {
-			w.told, w.older = map[txn.ID]string{}, w.told
+		if len(w.reported) >= 10*m.max {
+			w.reported, w.older = map[txn.ID]string{}, w.reported
 		}
-		w.told[e.id] = state
+		w.reported[e.id] = state
 		late := begun && e.submitted.Before(w.since) && e.ended.Before(w.since)
 		if !late && w.filter.matches(e) && slices.Contains(w.filter.states, state) {
 			out = append(out, activityOf(e, state))
@@ -103,7 +103,7 @@ func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 
 // last returns the last state reported for a transaction.
 func (w *watcher) last(id txn.ID) string {
-	if s := w.told[id]; s != "" {
+	if s := w.reported[id]; s != "" {
 		return s
 	}
 	return w.older[id]

@@ -35,12 +35,12 @@ func follower(t *testing.T, m *memory, states ...string) func() (words []string,
 func TestWatch(t *testing.T) {
 	const most = 100
 	l, m := newLogbook(), newMemory(most, start.Add(-time.Hour), nil)
-	taken := 0
+	nextOffset := 0
 	take := func() {
-		for _, r := range l.records[taken:] {
+		for _, r := range l.records[nextOffset:] {
 			m.take(r)
 		}
-		taken = len(l.records)
+		nextOffset = len(l.records)
 	}
 	next := follower(t, m, admin.StateCommitted, admin.StateRefused, admin.StateParked)
 	first := transaction(l.now, 1, "first")

@@ -53,21 +53,21 @@ type Config struct {
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.MetricsListen != "" {
 		if _, _, err := net.SplitHostPort(c.MetricsListen); err != nil {
-			faults = append(faults, fmt.Errorf("metrics address %q is not host:port", c.MetricsListen))
+			errs = append(errs, fmt.Errorf("metrics address %q is not host:port", c.MetricsListen))
 		}
 	}
 	if c.OTLPEndpoint != "" {
 		if _, err := c.endpoint(); err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		}
 	}
 	if !(c.TraceRatio >= 0 && c.TraceRatio <= 1) {
-		faults = append(faults, fmt.Errorf("trace ratio %v is not between 0 and 1", c.TraceRatio))
+		errs = append(errs, fmt.Errorf("trace ratio %v is not between 0 and 1", c.TraceRatio))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func (c Config) endpoint() (string, error) {
@@ -221,13 +221,13 @@ func (p *Provider) Addr() string { return p.addr }
 func (p *Provider) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 3*time.Second)
 	defer cancel()
-	var faults []error
+	var errs []error
 	for _, f := range p.close {
 		if err := f(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // quietExporter logs only the first of a series of export failures, and the recovery, so that an
@@ -236,8 +236,8 @@ type quietExporter struct {
 	sdktrace.SpanExporter
 	logger *slog.Logger
 
-	mu   sync.Mutex
-	away bool
+	mu      sync.Mutex
+	failing bool
 }
 
 // ExportSpans implements sdktrace.SpanExporter.
@@ -245,12 +245,12 @@ func (e *quietExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOn
 	err := e.SpanExporter.ExportSpans(ctx, spans)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err != nil && !e.away {
+	if err != nil && !e.failing {
 		e.logger.Warn("cannot export traces; dropping them until the collector is reachable", "error", err)
 	}
-	if err == nil && e.away {
+	if err == nil && e.failing {
 		e.logger.Info("trace export has recovered")
 	}
-	e.away = err != nil
+	e.failing = err != nil
 	return nil //nolint:nilerr // logged above; the SDK would report it to a global logger
 }

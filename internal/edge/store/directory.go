@@ -18,9 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// folder is a store's directory. It contains "lock", which the owning process locks; "data-1", the
+// directory is a store's directory. It contains "lock", which the owning process locks; "data-1", the
 // database; and possibly "suspect", which holds the reason why the database must not be opened.
-type folder struct {
+type directory struct {
 	path string
 	lock *os.File
 }
@@ -40,8 +40,8 @@ func options(dir string, logger *slog.Logger) badger.Options {
 		WithLogger(badgerLogger{logger})
 }
 
-// lockFolder creates the directory if necessary and locks it.
-func lockFolder(path string) (*folder, error) {
+// lockDirectory creates the directory if necessary and locks it.
+func lockDirectory(path string) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: %w", err)
 	}
@@ -53,22 +53,24 @@ func lockFolder(path string) (*folder, error) {
 		_ = lock.Close()
 		return nil, txn.Errorf(errcode.FailedPrecondition, "store: directory %s is in use by another process; stop that process or choose another directory", path)
 	}
-	return &folder{path: path, lock: lock}, nil
+	return &directory{path: path, lock: lock}, nil
 }
 
-func (f *folder) unlock() error { return f.lock.Close() }
+func (f *directory) unlock() error { return f.lock.Close() }
 
-func (f *folder) data() string { return filepath.Join(f.path, "data-1") }
+func (f *directory) data() string { return filepath.Join(f.path, "data-1") }
 
-func (f *folder) suspect() string { return filepath.Join(f.path, "suspect") }
+func (f *directory) suspect() string { return filepath.Join(f.path, "suspect") }
 
 // mark flags the database as suspect, so that the next Open discards it.
-func (f *folder) mark(reason string) error { return os.WriteFile(f.suspect(), []byte(reason), 0o600) }
+func (f *directory) mark(reason string) error {
+	return os.WriteFile(f.suspect(), []byte(reason), 0o600)
+}
 
-func (f *folder) unmark() error { return os.Remove(f.suspect()) }
+func (f *directory) unmark() error { return os.Remove(f.suspect()) }
 
 // suspicion returns the reason passed to mark, or nil if the database is not flagged.
-func (f *folder) suspicion() error {
+func (f *directory) suspicion() error {
 	reason, err := os.ReadFile(f.suspect())
 	if err != nil {
 		return nil //nolint:nilerr // no flag file
@@ -76,9 +78,9 @@ func (f *folder) suspicion() error {
 	return errors.New(string(reason))
 }
 
-// putAside renames the database to make room for a new one, and returns the new path. Only the most
+// moveAside renames the database to make room for a new one, and returns the new path. Only the most
 // recent damaged database is kept for inspection.
-func (f *folder) putAside(now time.Time) (string, error) {
+func (f *directory) moveAside(now time.Time) (string, error) {
 	old, err := filepath.Glob(filepath.Join(f.path, "damaged-*"))
 	if err != nil {
 		return "", err
@@ -100,7 +102,7 @@ func (f *folder) putAside(now time.Time) (string, error) {
 
 // full reports whether the disk has too little free space for the files that Badger may create at
 // any time.
-func (f *folder) full() bool {
+func (f *directory) full() bool {
 	var disk syscall.Statfs_t
 	if err := syscall.Statfs(f.path, &disk); err != nil {
 		return false // let Badger report the underlying problem
@@ -115,21 +117,21 @@ func outOfSpace(err error) bool {
 // badgerLogger forwards Badger's log messages at debug level, since few of them matter.
 type badgerLogger struct{ logger *slog.Logger }
 
-func (l badgerLogger) say(format string, args ...any) {
+func (l badgerLogger) debugf(format string, args ...any) {
 	l.logger.Debug("store", "text", strings.TrimSpace(fmt.Sprintf(format, args...)))
 }
 
 // Errorf implements badger.Logger. Badger also returns these errors from its calls.
-func (l badgerLogger) Errorf(format string, args ...any) { l.say(format, args...) }
+func (l badgerLogger) Errorf(format string, args ...any) { l.debugf(format, args...) }
 
 // Warningf implements badger.Logger.
-func (l badgerLogger) Warningf(format string, args ...any) { l.say(format, args...) }
+func (l badgerLogger) Warningf(format string, args ...any) { l.debugf(format, args...) }
 
 // Infof implements badger.Logger.
-func (l badgerLogger) Infof(format string, args ...any) { l.say(format, args...) }
+func (l badgerLogger) Infof(format string, args ...any) { l.debugf(format, args...) }
 
 // Debugf implements badger.Logger.
-func (l badgerLogger) Debugf(format string, args ...any) { l.say(format, args...) }
+func (l badgerLogger) Debugf(format string, args ...any) { l.debugf(format, args...) }
 
 // verify checks every table of a closed database. Badger reads tables on background goroutines,
 // where a corrupt table would crash the process.
