@@ -152,7 +152,7 @@ add new: {"id":"new"}`
 
 // Exactly one of several concurrent replacements wins, even if later versions are published before
 // a loser checks.
-func TestReplaceAtTheSameTime(t *testing.T) {
+func TestConcurrentReplaceHasOneWinner(t *testing.T) {
 	log, names := world(t)
 	d := limits(t)
 	for round := range 3 {
@@ -278,7 +278,7 @@ func TestFollow(t *testing.T) {
 	}
 }
 
-func TestNotSetUp(t *testing.T) {
+func TestReadFailsWithoutTopicOrBroker(t *testing.T) {
 	log := kafkatest.Config(t)
 	names := platformfile.Config{File: &platformv1.File{Name: new(kafkatest.Name("nowhere"))}}.Names()
 	_, err := configset.PrepareReplace(t.Context(), log, names, limits(t), nil)

@@ -69,7 +69,7 @@ func laughs(n int) string {
 }
 
 // Every error is reported with its line number.
-func TestParseFaults(t *testing.T) {
+func TestParseReportsEveryError(t *testing.T) {
 	d := limits(t)
 	for name, c := range map[string]struct {
 		file, text string

@@ -15,7 +15,7 @@ import (
 )
 
 // Each transaction is stored exactly once, even as recorders start and stop.
-func TestRecorders(t *testing.T) {
+func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 	t.Parallel()
 	table, pool := open(t)
 	log, topic := kafkatest.Config(t), kafkatest.Name("response")

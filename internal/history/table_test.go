@@ -187,7 +187,7 @@ func TestSearch(t *testing.T) {
 }
 
 // A resent response is stored once, and a saga's final outcome replaces its stuck entry.
-func TestWriteAgain(t *testing.T) {
+func TestWriteDeduplicatesResentResponses(t *testing.T) {
 	table, _ := open(t)
 	one, two := history.IDAt(time.Now(), 1), history.IDAt(time.Now(), 2)
 	stuck := trade(t, two, "", "a", "b", &rkcyv1.Error{Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}})

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/reload"
 )
 
-func TestFiles(t *testing.T) {
+func TestGetReloadsChangedFiles(t *testing.T) {
 	dir := t.TempDir()
 	one, two := filepath.Join(dir, "one"), filepath.Join(dir, "two")
 	write := func(path, text string) {

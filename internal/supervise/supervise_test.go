@@ -8,7 +8,7 @@ import (
 )
 
 // A failing part is restarted until the context is canceled.
-func TestSupervise(t *testing.T) {
+func TestRunRestartsUntilCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	runs := 0
 	Run(ctx, slog.New(slog.DiscardHandler), "part", func(context.Context) error {

@@ -118,7 +118,7 @@ func FuzzKnownAndSame(f *testing.F) {
 }
 
 // Decoded slices alias the input, but appending to them cannot overwrite it.
-func TestUnmarshalShares(t *testing.T) {
+func TestChangeAliasesInput(t *testing.T) {
 	raw := marshal(t, change())
 	c, err := wire.Change(raw)
 	if err != nil {

@@ -116,7 +116,7 @@ func TestBatchFillsMasks(t *testing.T) {
 
 // A long file is sent in several batches. With --mode stop, no batch is sent after a failure, but
 // every request still gets a result line.
-func TestLongBatch(t *testing.T) {
+func TestLongFileIsSplitIntoBatches(t *testing.T) {
 	s, sent := batchServer(t)
 	lines := make([]string, 1203)
 	for i := range lines {

@@ -3,7 +3,7 @@ package edgecmd
 import "testing"
 
 // A command's summary is a single line, however long its comment is.
-func TestBrief(t *testing.T) {
+func TestBriefReturnsFirstSentence(t *testing.T) {
 	for comment, want := range map[string]string{
 		"Creates a player.":                                   "Creates a player",
 		"Exchanges money in one isolated\ntransaction.":       "Exchanges money in one isolated transaction",

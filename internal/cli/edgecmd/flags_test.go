@@ -11,7 +11,7 @@ import (
 )
 
 // Without an explicit address, requests go to the edge that Config.Nearby returns.
-func TestEdgeNearby(t *testing.T) {
+func TestNearbyEdgeIsDefault(t *testing.T) {
 	service := labService(t)
 	s := serve(t, service)
 	var away error

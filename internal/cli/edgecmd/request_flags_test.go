@@ -6,7 +6,7 @@ import (
 )
 
 // The precondition and async flags become request metadata.
-func TestWishes(t *testing.T) {
+func TestRequestFlagsBecomeMetadata(t *testing.T) {
 	s := serve(t, rpg())
 	for _, c := range []struct {
 		args             []string

@@ -9,7 +9,7 @@ import (
 )
 
 // Response headers are printed, and replace the body if the transaction is pending.
-func TestWishesTell(t *testing.T) {
+func TestRequestOptionsReportHeaders(t *testing.T) {
 	left := metadata.Pairs("rkcy-txn-id", "t-1", "location", "/v1/txns/t-1", "preference-applied", "respond-async")
 	for name, c := range map[string]struct {
 		requestOptions requestOptions

@@ -8,7 +8,7 @@ import (
 	"unicode"
 )
 
-func TestRequests(t *testing.T) {
+func TestArgumentsBuildRequest(t *testing.T) {
 	game, things := rpg(), labService(t)
 	s, l := serve(t, game), serve(t, things)
 	for _, c := range []struct{ line, method, want string }{
@@ -89,7 +89,7 @@ func sameJSON(t *testing.T, a, b string) bool {
 }
 
 // Every invalid argument is reported with its name and the valid values, and nothing is sent.
-func TestFaults(t *testing.T) {
+func TestInvalidArgumentsAreReported(t *testing.T) {
 	const player = "id, username, active, limits_id"
 	const trade = "lhs, lhs.character_id, lhs.currency.gold, lhs.currency.faction_0, lhs.currency.faction_1, lhs.currency.faction_2, lhs.items, " +
 		"rhs, rhs.character_id, rhs.currency.gold, rhs.currency.faction_0, rhs.currency.faction_1, rhs.currency.faction_2, rhs.items, mode"

@@ -25,7 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 )
 
-func TestAnswers(t *testing.T) {
+func TestResponseOutputIsEscaped(t *testing.T) {
 	s := serve(t, rpg())
 	s.answer = func(method string, _ proto.Message) (proto.Message, error) {
 		if method == "ReadPlayer" {
@@ -78,7 +78,7 @@ func printableOnly(t *testing.T, text string) {
 }
 
 // Covers the field types that the rpg example does not use.
-func TestAnswerForms(t *testing.T) {
+func TestResponseOutputCoversAllFieldTypes(t *testing.T) {
 	things := labService(t)
 	s := serve(t, things)
 	md := things.Methods().ByName("MakeThing").Output()
@@ -130,7 +130,7 @@ colors:
 }
 
 // A response may exceed gRPC's default limit of 4 MiB.
-func TestBigAnswer(t *testing.T) {
+func TestResponseAboveGRPCDefaultLimit(t *testing.T) {
 	s := serve(t, rpg())
 	s.answer = func(string, proto.Message) (proto.Message, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 6<<20)}, nil
@@ -177,7 +177,7 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-func TestRefusalText(t *testing.T) {
+func TestErrorOutputShowsDetails(t *testing.T) {
 	s := serve(t, rpg())
 	s.answer = func(string, proto.Message) (proto.Message, error) {
 		return nil, refusal(t, codes.FailedPrecondition, "gold: 5 < 7\x1b[2J", &errdetails.ErrorInfo{
@@ -252,7 +252,7 @@ func TestAddress(t *testing.T) {
 	}
 }
 
-func TestServerAway(t *testing.T) {
+func TestUnreachableServerExitsUnavailable(t *testing.T) {
 	const addr = "127.0.0.1:9" // never assigned to a test server
 	o := command(t.Context(), rpg(), nil, "edge", "read", "player", "id=p", "--edge", addr)
 	if o.code != 4 || !strings.HasPrefix(o.err, "UNAVAILABLE: ") ||
@@ -303,7 +303,7 @@ func TestServerAway(t *testing.T) {
 }
 
 // Outgoing metadata in the context is sent with the request.
-func TestMetadata(t *testing.T) {
+func TestContextMetadataIsSent(t *testing.T) {
 	s := serve(t, rpg())
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "x-request-id", "r1")
 	if o := command(ctx, rpg(), nil, "edge", "read", "player", "id=p", "--edge", s.addr); o.code != 0 {
@@ -319,7 +319,7 @@ func TestMetadata(t *testing.T) {
 	}
 }
 
-func TestInterrupt(t *testing.T) {
+func TestInterruptCancelsCall(t *testing.T) {
 	s := serve(t, rpg())
 	ctx, cancel := context.WithCancel(t.Context())
 	release := make(chan struct{})

@@ -169,7 +169,7 @@ func TestOwnershipSpreads(t *testing.T) {
 	eventually(t, "c does not know of a", owner(c, "small", 0, "a"))
 }
 
-func TestForgedNodeIsRefused(t *testing.T) {
+func TestForgedNodeIsRejected(t *testing.T) {
 	keys, err := ParseKeys([]byte("# the key\n" + NewKey() + "\n"))
 	if err != nil {
 		t.Fatal(err)
@@ -231,7 +231,7 @@ func (fixedMeta) LocalState(bool) []byte            { return []byte("[]") }
 func (fixedMeta) MergeRemoteState(_ []byte, _ bool) {}
 
 // Client addresses set after joining reach the other nodes.
-func TestServe(t *testing.T) {
+func TestServeAnnouncesClientAddresses(t *testing.T) {
 	a := mustOpen(t, Config{ID: "a"})
 	b := mustOpen(t, Config{ID: "b"})
 	if err := b.Join([]string{a.Self().Addr}); err != nil {
@@ -307,7 +307,7 @@ func TestConfigIsChecked(t *testing.T) {
 }
 
 // Memberlist's timers can fire after shutdown, which must not produce log output.
-func TestClosedClusterIsSilent(t *testing.T) {
+func TestClosedClusterLogsNothing(t *testing.T) {
 	var said strings.Builder
 	c, err := open(t, Config{Logger: slog.New(slog.NewTextHandler(&said, nil))})
 	if err != nil {

@@ -56,7 +56,7 @@ func TestRoundTrip(t *testing.T) {
 }
 
 // A JSON frame cannot carry a protobuf body.
-func TestBodyOfTheOtherEncoding(t *testing.T) {
+func TestJSONFrameRejectsProtobufBody(t *testing.T) {
 	if data, err := frame.JSON.Marshal(&edgev1.Answer{Outcome: &edgev1.Answer_Body{Body: []byte{0x0a, 1}}}); err == nil {
 		t.Errorf("%s", data)
 	}

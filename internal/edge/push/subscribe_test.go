@@ -165,7 +165,7 @@ func TestSubscribe(t *testing.T) {
 
 // Changes included in the initial read are neither delivered nor counted as missed, even if they
 // were coalesced with later changes.
-func TestSubscribeReadsWhileItChanges(t *testing.T) {
+func TestSubscribeSkipsChangesInInitialRead(t *testing.T) {
 	for name, test := range map[string]struct {
 		changes []uint64 // versions written during the read; 0 is a deletion
 		read    uint64
@@ -201,7 +201,7 @@ func TestSubscribeReadsWhileItChanges(t *testing.T) {
 }
 
 // A duplicate or late change does not replace a newer one.
-func TestSubscribeAgain(t *testing.T) {
+func TestSubscribeIgnoresDuplicateChanges(t *testing.T) {
 	log, now := newLog(), &state{version: 1}
 	s := newService(t, log, func(c *push.Config) { c.Current = now.read })
 	w := subscribe(t, s, &edgev1.SubscribeRequest{Concern: "a", Key: "k"})
@@ -250,7 +250,7 @@ func TestSubscribeSlowReader(t *testing.T) {
 }
 
 // With many subscribers, changes are coalesced and events report the number skipped.
-func TestSubscribePace(t *testing.T) {
+func TestSubscribeCoalescesAboveRateLimit(t *testing.T) {
 	log, now := newLog(), &state{}
 	s := newService(t, log, func(c *push.Config) {
 		c.Current = now.read
@@ -293,7 +293,7 @@ func TestSubscribePace(t *testing.T) {
 	}
 }
 
-func TestSubscribeRefused(t *testing.T) {
+func TestSubscribeRejectsInvalidRequests(t *testing.T) {
 	log, now := newLog(), &state{}
 	s := newService(t, log, func(c *push.Config) {
 		c.Current = now.read
@@ -341,7 +341,7 @@ func TestSubscribeRefused(t *testing.T) {
 
 // A subscription ends when its instance moves, even if other subscriptions start before the feed
 // notices, or if the move happens while it is starting.
-func TestSubscribeMoved(t *testing.T) {
+func TestSubscribeEndsWhenInstanceMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
 		s := newService(t, log, nil)
@@ -373,7 +373,7 @@ func TestSubscribeMoved(t *testing.T) {
 
 // Catch-up reads are limited in duration and concurrency. A client that is too far behind must
 // start over; the others get the changes they missed.
-func TestSubscribeFarBehind(t *testing.T) {
+func TestSubscribeLimitsCatchUpReads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, now := newLog(), &state{}
 		s := newService(t, log, func(c *push.Config) { c.Current = now.read })

@@ -275,7 +275,7 @@ func TestWatchSaga(t *testing.T) {
 }
 
 // A transaction that is no longer in memory is read from the log.
-func TestWatchFromTheLog(t *testing.T) {
+func TestWatchScansLogForOldTransaction(t *testing.T) {
 	for name, ended := range map[string]bool{"ended": true, "running": false} {
 		t.Run(name, func(t *testing.T) {
 			log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
@@ -317,7 +317,7 @@ func idAt(at time.Time) []byte {
 }
 
 // A caller may learn a transaction's ID before its records reach the log.
-func TestWatchWaitsForCopies(t *testing.T) {
+func TestWatchWaitsForLateRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
 		s := newService(t, log, nil)
@@ -339,7 +339,7 @@ func TestWatchWaitsForCopies(t *testing.T) {
 	})
 }
 
-func TestWatchRefused(t *testing.T) {
+func TestWatchRejectsUnknownAndExpiredTransactions(t *testing.T) {
 	log := newLog()
 	s := newService(t, log, nil)
 	ask := func(id string) *watchCall { return watch(t, s, &edgev1.WatchRequest{TxnId: id}) }
@@ -365,7 +365,7 @@ func TestWatchRefused(t *testing.T) {
 }
 
 // Watches of fabricated IDs cannot starve other watches, because each scan of the log times out.
-func TestWatchMadeUpIDs(t *testing.T) {
+func TestWatchOfFabricatedIDTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := newLog()
 		s := newService(t, log, nil)
@@ -395,7 +395,7 @@ func TestWatchMadeUpIDs(t *testing.T) {
 }
 
 // A watch fails if the brokers are unavailable at the start, but survives a later outage.
-func TestWatchWithoutLog(t *testing.T) {
+func TestWatchDuringBrokerOutage(t *testing.T) {
 	log, x := newLog(), newTour(rkcyv1.Mode_MODE_ISOLATED)
 	log.unavailable = errBrokersDown
 	s := newService(t, log, nil)

@@ -58,7 +58,7 @@ func TestResultsAreBounded(t *testing.T) {
 }
 
 // An expired response is evicted when the next one is added.
-func TestResultsAge(t *testing.T) {
+func TestResultsExpire(t *testing.T) {
 	now := time.Unix(1000, 0)
 	r := New(func() time.Time { return now }, 1<<20)
 	old, next := txn.NewID(), txn.NewID()

@@ -89,7 +89,7 @@ func fill(t *testing.T, s *Store, begin, n int) {
 	}
 }
 
-func TestKeepsOverRestart(t *testing.T) {
+func TestValuesSurviveRestart(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "made", "by", "open")
 	s, err := Open(Config{Dir: dir})
 	if err != nil {
@@ -199,7 +199,7 @@ func TestBoundedByAge(t *testing.T) {
 	await(t, "expired values were not evicted", func() bool { _, ok := again.Get([]byte("k")); return !ok })
 }
 
-func TestOneProcess(t *testing.T) {
+func TestOpenFailsWhileLocked(t *testing.T) {
 	dir := t.TempDir()
 	open(t, Config{Dir: dir})
 	if _, err := Open(Config{Dir: dir}); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "another process") {
@@ -207,7 +207,7 @@ func TestOneProcess(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestOpenRejectsInvalidConfig(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -225,7 +225,7 @@ func TestRefusals(t *testing.T) {
 }
 
 // The store is usable after a process is killed while writing to it.
-func TestKilled(t *testing.T) {
+func TestStoreSurvivesKill(t *testing.T) {
 	dir := t.TempDir()
 	program, err := os.Executable()
 	if err != nil {
@@ -262,7 +262,7 @@ func TestKilled(t *testing.T) {
 }
 
 // However its files are damaged, the store opens, returns no wrong values and accepts writes.
-func TestDamaged(t *testing.T) {
+func TestOpenRecoversFromDamagedFiles(t *testing.T) {
 	made := t.TempDir()
 	s, err := Open(Config{Dir: made})
 	if err != nil {

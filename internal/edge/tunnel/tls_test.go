@@ -38,7 +38,7 @@ func (a *authority) node(file, name string) Config {
 // Nodes with certificates for the same platform from the same CA can call each other. Both client
 // and server reject a peer with no certificate, or with one for another platform or from another
 // CA.
-func TestOnlyNodesCall(t *testing.T) {
+func TestTLSAcceptsOnlyNodesOfSamePlatform(t *testing.T) {
 	ours, theirs := newAuthority(t), newAuthority(t)
 	asked := 0
 	h := fake{read: func(_ context.Context, r Read) ([]Answer, error) { asked++; return found(r.Keys), nil }}

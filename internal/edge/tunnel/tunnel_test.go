@@ -281,7 +281,7 @@ func TestSubmitSharesCalls(t *testing.T) {
 }
 
 // After a timeout, the client backs off from a node and then calls it again.
-func TestSilentNode(t *testing.T) {
+func TestClientBacksOffAfterTimeout(t *testing.T) {
 	var hang atomic.Bool
 	hang.Store(true)
 	addr, _ := serve(t, Config{}, fake{read: func(ctx context.Context, r Read) ([]Answer, error) {
@@ -330,7 +330,7 @@ func (h *recordingStream) Send(out *edgev1.TunnelReadResponse) error {
 }
 
 // The handler's deadline is earlier than the caller's, so the caller gets the handler's error.
-func TestWaitEndsInTime(t *testing.T) {
+func TestHandlerDeadlinePrecedesCallers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	last, _ := ctx.Deadline()
@@ -384,7 +384,7 @@ func TestReconnect(t *testing.T) {
 	}
 }
 
-func TestServerIsBounded(t *testing.T) {
+func TestServerLimitsCallsAndRecoversPanics(t *testing.T) {
 	entered, release := make(chan struct{}, 1), make(chan struct{})
 	addr, _ := serve(t, Config{MaxInFlight: 1}, fake{read: func(_ context.Context, r Read) ([]Answer, error) {
 		switch r.Concern {
@@ -431,7 +431,7 @@ func (l *liar) Read(_ *edgev1.TunnelReadRequest, s grpc.ServerStreamingServer[ed
 	return s.Send(&edgev1.TunnelReadResponse{Answers: l.answers})
 }
 
-func TestClientChecksAnswers(t *testing.T) {
+func TestClientRejectsMismatchedResults(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

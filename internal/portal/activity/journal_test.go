@@ -60,7 +60,7 @@ func newJournal(t *testing.T, cfg Config) (*Journal, *Service, kafka.Config, *to
 }
 
 // A journal reads only on demand, frees its memory when idle, and starts over on the next request.
-func TestIdle(t *testing.T) {
+func TestJournalStopsWhenIdle(t *testing.T) {
 	j, s, log, router := newJournal(t, Config{Idle: 300 * time.Millisecond})
 	producer, err := kafka.NewProducer(log)
 	if err != nil {
@@ -112,7 +112,7 @@ func TestIdle(t *testing.T) {
 }
 
 // Without brokers, a request returns promptly with Loading set, and no goroutines leak.
-func TestNoBroker(t *testing.T) {
+func TestListReportsLoadingWithoutBroker(t *testing.T) {
 	ignore := goleak.IgnoreCurrent()
 	router := topology.NewRouter(&rkcyv1.PlatformConfig{Name: "p", Environment: "e", EdgeSlots: 1, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 1, Generation: 1}}})
 	j, err := NewJournal(Config{Log: kafka.Config{Bootstrap: "127.0.0.1:1"}, Router: router})

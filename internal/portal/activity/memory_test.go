@@ -224,7 +224,7 @@ func TestSnapshotEndsWaits(t *testing.T) {
 }
 
 // A late state record does not revive a wait that has ended.
-func TestLateState(t *testing.T) {
+func TestLateStateRecordIsIgnored(t *testing.T) {
 	l := newLogbook()
 	a := transaction(start, 1, "a")
 	l.state(0, "pa", parked(a, nil))
@@ -252,7 +252,7 @@ func TestLateState(t *testing.T) {
 
 // If older responses were skipped, transactions from that period are not listed as running. They
 // are listed only if they have a live state record.
-func TestBeforeTheMemory(t *testing.T) {
+func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 	l := newLogbook()
 	old, waiting, young := transaction(start, 1, "old"), transaction(start, 2, "waiting"), transaction(start.Add(time.Minute), 3, "young")
 	l.visit(old, 0, 1) // its response was skipped
@@ -276,7 +276,7 @@ func TestBeforeTheMemory(t *testing.T) {
 
 // Under steady load, the process topics are read from further back than the responses. Transactions
 // whose responses were skipped are evicted before those with a response.
-func TestForgetWithoutAnswers(t *testing.T) {
+func TestEvictionPrefersSkippedResponses(t *testing.T) {
 	const most = 100
 	l := newLogbook()
 	for n := range 10 * most {
@@ -302,7 +302,7 @@ func TestForgetWithoutAnswers(t *testing.T) {
 }
 
 // A transaction that resumes after a long wait counts as running until its response is read.
-func TestWaitEndsBeforeTheAnswer(t *testing.T) {
+func TestResumedTransactionCountsAsRunning(t *testing.T) {
 	l := newLogbook()
 	waits := transaction(start.Add(-2*time.Hour), 1, "waits")
 	l.state(0, "p", parked(waits, nil))
@@ -317,7 +317,7 @@ func TestWaitEndsBeforeTheAnswer(t *testing.T) {
 }
 
 // The memory is bounded. Finished transactions are evicted first, oldest first.
-func TestForget(t *testing.T) {
+func TestEvictionPrefersFinishedTransactions(t *testing.T) {
 	const most = 100
 	l := newLogbook()
 	for n := range 10 * most {

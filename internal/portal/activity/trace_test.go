@@ -16,7 +16,7 @@ import (
 )
 
 // When records of several transactions share an offset, each trace shows only its own.
-func TestTraceOfPacked(t *testing.T) {
+func TestTraceOfAggregatedRecord(t *testing.T) {
 	_, s, log, router := newJournal(t, Config{})
 	producer, err := kafka.NewProducer(log)
 	if err != nil {
@@ -62,7 +62,7 @@ func TestTraceOfPacked(t *testing.T) {
 
 // A transaction whose response was skipped is reported as unknown, not running. While the journal
 // is loading, a trace fails instead of reporting an unknown state.
-func TestTraceWithoutAnswer(t *testing.T) {
+func TestTraceWithoutResponse(t *testing.T) {
 	j, s, log, router := newJournal(t, Config{MaxRecords: 5})
 	producer, err := kafka.NewProducer(log)
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-func TestRefusals(t *testing.T) {
+func TestStartRejectsInvalidConfig(t *testing.T) {
 	for want, cfg := range map[string]Config{
 		"host:port":           {MetricsListen: "here"},
 		"neither host:port":   {OTLPEndpoint: "ftp://x:1"},
@@ -38,7 +38,7 @@ func TestRefusals(t *testing.T) {
 }
 
 // A loopback listener rejects foreign host names, which prevents DNS rebinding.
-func TestOnlyNamesOfThisMachine(t *testing.T) {
+func TestLoopbackRejectsForeignHostNames(t *testing.T) {
 	p, err := Start(t.Context(), Config{MetricsListen: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
