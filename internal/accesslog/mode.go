@@ -1,5 +1,5 @@
-// Package accesslog has the setting of which requests an edge logs. Those who
-// check it and those who go by it are in packages that do not know each other.
+// Package accesslog parses the setting that selects which requests an edge logs. It is a separate
+// package because both the edge and the configuration checks need it.
 package accesslog
 
 import (
@@ -8,17 +8,17 @@ import (
 	"strings"
 )
 
-// Mode says which requests get a line.
+// Mode selects the requests to log.
 type Mode struct {
-	// Default: nothing was said.
+	// Default is true if the setting was empty.
 	Default bool
-	// Failed: those that fail.
+	// Failed enables logging of failed requests.
 	Failed bool
-	// Every: one in so many of those that succeed; 0: none.
+	// Every logs one in this many successful requests; 0 logs none.
 	Every uint64
 }
 
-// Parse reads off, failed, all, 1/N, or nothing.
+// Parse parses "off", "failed", "all", "1/N" or the empty string.
 func Parse(text string) (Mode, error) {
 	switch text {
 	case "":

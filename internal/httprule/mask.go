@@ -13,18 +13,21 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 )
 
-// Mask is the update mask of a request: the fields of its resource that change.
+// Mask describes the update mask of a request message.
 type Mask struct {
-	Field, Resource protoreflect.FieldDescriptor
-	// Keys are the fields of the resource that say which instance is meant, and do not
-	// change: those that are part of a path.
+	// Field is the request's google.protobuf.FieldMask field.
+	Field protoreflect.FieldDescriptor
+	// Resource is the request's message field that the mask applies to.
+	Resource protoreflect.FieldDescriptor
+	// Keys lists the resource's fields that appear in an HTTP path. They identify the instance, so
+	// they are never added to the mask.
 	Keys []string
 }
 
 var maskName = (*fieldmaskpb.FieldMask)(nil).ProtoReflect().Descriptor().FullName()
 
-// MaskOf returns the mask of a method; nil if its request has none, or if it is not
-// clear what it is about.
+// MaskOf returns the mask of a method's request. It returns nil unless the request has a FieldMask
+// and exactly one other singular message field.
 func MaskOf(method protoreflect.MethodDescriptor) *Mask {
 	m := &Mask{}
 	for i := range method.Input().Fields().Len() {
@@ -51,15 +54,15 @@ func MaskOf(method protoreflect.MethodDescriptor) *Mask {
 	return m
 }
 
-// Fill lets a request without a mask change exactly the fields that its JSON names. In
-// protobuf a field that is to be zero looks like one that was left out.
+// Fill sets an empty mask to the resource fields that are present in the JSON request body. After
+// decoding, a field set to zero is indistinguishable from an omitted one.
 func (m *Mask) Fill(in proto.Message, body []byte) {
 	if m == nil || !m.empty(in) {
 		return
 	}
 	var request map[string]json.RawMessage
 	if json.Unmarshal(body, &request) != nil {
-		return // whoever decodes it says so
+		return // the decoder reports the error
 	}
 	for _, name := range []string{m.Resource.TextName(), m.Resource.JSONName()} {
 		if resource, ok := request[name]; ok {
@@ -74,14 +77,15 @@ func (m *Mask) empty(in proto.Message) bool {
 	return mask.Get(pathsOf(mask)).List().Len() == 0
 }
 
-// Name sets the mask to the fields that the JSON of the resource names.
+// Name sets the mask to the fields that are present in the resource's JSON.
 func (m *Mask) Name(in proto.Message, resource []byte) {
 	if paths := Named(resource, m.Resource.Message()); paths != nil {
 		m.Set(in, paths)
 	}
 }
 
-// Named returns the paths of the fields that the JSON of a message names, nil if it is none.
+// Named returns the paths of the fields present in a message's JSON, or nil if the JSON is not an
+// object.
 func Named(resource []byte, md protoreflect.MessageDescriptor) []string {
 	var object map[string]any
 	if json.Unmarshal(resource, &object) != nil {
@@ -90,7 +94,7 @@ func Named(resource []byte, md protoreflect.MessageDescriptor) []string {
 	return named([]string{}, "", object, md)
 }
 
-// Set sets the mask, but for the keys.
+// Set sets the mask to paths, omitting m.Keys.
 func (m *Mask) Set(in proto.Message, paths []string) {
 	request := in.ProtoReflect()
 	request.Clear(m.Field)
@@ -106,8 +110,8 @@ func pathsOf(mask protoreflect.Message) protoreflect.FieldDescriptor {
 	return mask.Descriptor().Fields().ByName("paths")
 }
 
-// named appends the paths of the fields that an object has. Lists and maps are named
-// as a whole. An object in it that is empty names nothing.
+// named appends the paths of the fields in object, descending into nested messages. A list or map
+// is a single path. An empty nested message adds no path.
 func named(paths []string, prefix string, object map[string]any, md protoreflect.MessageDescriptor) []string {
 	for _, name := range slices.Sorted(maps.Keys(object)) {
 		fd := jsonfield.Of(md, name)

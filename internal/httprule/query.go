@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/fieldmaskpb"
 )
 
-// find follows a path of names, with dots between them, to a field.
+// find resolves a dotted path to a singular field and the message that contains it.
 func find(m protoreflect.Message, path string) (protoreflect.Message, protoreflect.FieldDescriptor, error) {
 	names := strings.Split(path, ".")
 	for i, name := range names {
@@ -31,7 +31,7 @@ func find(m protoreflect.Message, path string) (protoreflect.Message, protorefle
 	return nil, nil, fmt.Errorf("%q is no path", path)
 }
 
-// addQuery puts the fields of a message that are set into a query.
+// addQuery adds the populated fields of m to query.
 func addQuery(query url.Values, prefix string, m protoreflect.Message) (err error) {
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		name := prefix + fd.TextName()
@@ -61,7 +61,7 @@ func addQuery(query url.Values, prefix string, m protoreflect.Message) (err erro
 	return err
 }
 
-// inOneWord tells the messages whose JSON is a string, a number or a boolean.
+// inOneWord reports whether d is a well-known type whose JSON form is a scalar.
 func inOneWord(d protoreflect.MessageDescriptor) bool {
 	switch d.FullName() {
 	case "google.protobuf.Timestamp", "google.protobuf.Duration", "google.protobuf.FieldMask",
@@ -73,14 +73,14 @@ func inOneWord(d protoreflect.MessageDescriptor) bool {
 	}
 }
 
-// text writes a value as paths and queries have it.
+// text formats a value for use in a URL path or query.
 func text(fd protoreflect.FieldDescriptor, v protoreflect.Value) (string, error) {
 	switch {
 	case fd.Message() != nil && !inOneWord(fd.Message()):
 		return "", fmt.Errorf("%s is a message, which a path or query cannot have there", fd.FullName())
 	case fd.Message() != nil:
 		if mask, ok := v.Message().Interface().(*fieldmaskpb.FieldMask); ok {
-			return strings.Join(mask.GetPaths(), ","), nil // not in camel case, as JSON has it
+			return strings.Join(mask.GetPaths(), ","), nil // the JSON form would use camel case
 		}
 		raw, err := protojson.Marshal(v.Message().Interface())
 		if err != nil {

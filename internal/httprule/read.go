@@ -23,16 +23,16 @@ import (
 // Received is an HTTP request whose path matches a rule.
 type Received struct {
 	URL *url.URL
-	// Path has the values of the variables, unescaped.
+	// Path holds the unescaped values of the path variables.
 	Path map[string]string
 	Body []byte
-	// Unmarshal reads JSON into a message.
+	// Unmarshal decodes JSON into a message.
 	Unmarshal func([]byte, proto.Message) error
 }
 
-// Read fills the request of a method: the reverse of Request. It refuses, with a txn.Error,
-// what would be left out or contradicts itself. mask is that of the method, nil if there is
-// none.
+// Read decodes an HTTP request into in; it is the inverse of Request. It returns a txn.Error for
+// input that would otherwise be ignored, and for a path and body that disagree. mask is the
+// method's update mask, or nil.
 func (r *Rule) Read(in proto.Message, from Received, mask *Mask) error {
 	m := in.ProtoReflect()
 	if err := r.checkQuery(m.Descriptor(), from.URL); err != nil {
@@ -104,13 +104,13 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 		return txn.Errorf(errcode.Internal, "%s has no field %s", m.Descriptor().FullName(), r.Body)
 	case fd.Message() != nil && !fd.IsList() && !fd.IsMap():
 		return refuse(from.Unmarshal(from.Body, m.Mutable(fd).Message().Interface()))
-	default: // JSON has lists and plain values within an object only
+	default: // protojson decodes lists and scalars only inside an object
 		return refuse(from.Unmarshal(slices.Concat([]byte(`{"`+r.Body+`":`), body, []byte("}")), m.Interface()))
 	}
 }
 
-// checkQuery refuses parameters that the request does not have: a typing error would
-// otherwise ask for everything.
+// checkQuery rejects unknown query parameters. Otherwise a misspelled filter would silently match
+// everything.
 func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 	if u.RawQuery == "" {
 		return nil
@@ -120,7 +120,7 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 		r.parameters(known, md, "", 0)
 	}
 	for key := range u.Query() {
-		name, _, _ := strings.Cut(key, "[") // of a map
+		name, _, _ := strings.Cut(key, "[") // map fields are written as name[key]
 		if known[canonical(md, name)] {
 			continue
 		}
@@ -134,9 +134,9 @@ func (r *Rule) checkQuery(md protoreflect.MessageDescriptor, u *url.URL) error {
 	return nil
 }
 
-// parameters adds the names of the fields that the query may have.
+// parameters adds the valid query parameter names to known.
 func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescriptor, prefix string, depth int) {
-	const deepest = 5 // messages may have fields of their own kind
+	const deepest = 5 // messages may be recursive
 	for i := range md.Fields().Len() {
 		fd := md.Fields().Get(i)
 		name := prefix + fd.TextName()
@@ -150,8 +150,7 @@ func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescript
 	}
 }
 
-// canonical returns the path of a field as the .proto file has it; clients may use either
-// form of each name.
+// canonical rewrites a dotted path to use proto field names; clients may also use JSON names.
 func canonical(md protoreflect.MessageDescriptor, path string) string {
 	var names []string
 	for name := range strings.SplitSeq(path, ".") {
@@ -167,7 +166,7 @@ func canonical(md protoreflect.MessageDescriptor, path string) string {
 	return strings.Join(names, ".")
 }
 
-// fieldAt returns the field that a query parameter means, nil if it is not one.
+// fieldAt returns the field that a query parameter refers to, or nil.
 func fieldAt(md protoreflect.MessageDescriptor, path string) (fd protoreflect.FieldDescriptor) {
 	for name := range strings.SplitSeq(path, ".") {
 		if md == nil {
@@ -181,7 +180,8 @@ func fieldAt(md protoreflect.MessageDescriptor, path string) (fd protoreflect.Fi
 	return fd
 }
 
-// valueAt returns the field that a path with dots leads to; no descriptor if it is not set.
+// valueAt returns the value and descriptor of the field at a dotted path. The descriptor is nil if
+// the field is not set.
 func valueAt(m protoreflect.Message, path string) (protoreflect.Value, protoreflect.FieldDescriptor) {
 	name, rest, nested := strings.Cut(path, ".")
 	fd := m.Descriptor().Fields().ByTextName(name)
@@ -197,14 +197,14 @@ func valueAt(m protoreflect.Message, path string) (protoreflect.Value, protorefl
 
 var variable = regexp.MustCompile(`\{[^}]*\}`)
 
-// Order sorts rules so that the first one that matches a path is the one that is meant:
-// /x/new comes before /x/{id}:watch, and that before /x/{id}.
+// Order returns a sort key that puts more specific paths first: /x/new, then /x/{id}:watch, then
+// /x/{id}.
 func (r *Rule) Order() string {
 	const anything, end = "\uFFFE", "\uFFFF"
 	return variable.ReplaceAllLiteralString(r.Path, anything) + end
 }
 
-// Pattern matches the paths that the rule is for, as they are sent.
+// Pattern returns a regular expression that matches the rule's escaped paths.
 func (r *Rule) Pattern() *regexp.Regexp {
 	var b strings.Builder
 	rest := r.Path

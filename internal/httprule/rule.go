@@ -1,5 +1,5 @@
-// Package httprule makes the HTTP request that the google.api.http option of a method
-// asks for, as the gateway of an edge reads it:
+// Package httprule converts between request messages and HTTP requests, following a method's
+// google.api.http option:
 //
 //	rule, err := httprule.Of("/rpg.v1.RpgService/ReadPlayer")
 //	target, body, err := rule.Request(&rpgv1.ReadPlayerRequest{Id: "anna"}) // GET /v1/players/anna
@@ -19,21 +19,20 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// Rule is how a method is called by HTTP.
+// Rule is one HTTP binding of a method.
 type Rule struct {
-	// Verb is the method of HTTP.
+	// Verb is the HTTP method.
 	Verb string
-	// Path is the template, with fields of the request in braces.
+	// Path is the path template, with request fields in braces.
 	Path string
-	// Body is the field of the request that the body is: * for the whole request, ""
-	// if there is no body.
+	// Body names the request field that is sent as the body: "*" for the whole request, or "" for
+	// no body.
 	Body string
 
 	name, responseBody string
 }
 
-// Of reads the google.api.http option of a method, /package.Service/Method; its
-// additional bindings are other ways to the same.
+// Of returns the primary HTTP binding of a method, named as /package.Service/Method.
 func Of(method string) (*Rule, error) {
 	name := protoreflect.FullName(strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", "."))
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(name)
@@ -47,8 +46,7 @@ func Of(method string) (*Rule, error) {
 	return rules[0], nil
 }
 
-// All returns every way to call a method by HTTP: what its option says, and the
-// additional bindings.
+// All returns all HTTP bindings of a method, starting with the primary one.
 func All(method protoreflect.Descriptor) (out []*Rule) {
 	option, _ := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
 	for _, o := range append([]*annotations.HttpRule{option}, option.GetAdditionalBindings()...) {
@@ -74,7 +72,7 @@ func All(method protoreflect.Descriptor) (out []*Rule) {
 	return out
 }
 
-// Variables returns the fields of the request that are part of the path.
+// Variables returns the names of the request fields that appear in the path.
 func (r *Rule) Variables() (out []string) {
 	for _, part := range strings.Split(r.Path, "{")[1:] {
 		variable, _, _ := strings.Cut(part, "}")
@@ -84,7 +82,7 @@ func (r *Rule) Variables() (out []string) {
 	return out
 }
 
-// AnswerIn is the part of an answer that the body is.
+// AnswerIn returns the part of a response that is sent as the HTTP body (see response_body).
 func (r *Rule) AnswerIn(out proto.Message) proto.Message {
 	if r.responseBody == "" {
 		return out
@@ -97,7 +95,7 @@ func (r *Rule) AnswerIn(out proto.Message) proto.Message {
 	return m.Mutable(fd).Message().Interface()
 }
 
-// AnswerBody is AnswerIn for an answer in JSON.
+// AnswerBody is like AnswerIn for a response that is encoded as JSON.
 func (r *Rule) AnswerBody(answer []byte) ([]byte, error) {
 	if r.responseBody == "" {
 		return answer, nil
@@ -107,8 +105,8 @@ func (r *Rule) AnswerBody(answer []byte) ([]byte, error) {
 	return fields[r.responseBody], err
 }
 
-// Request puts the fields of a message where the rule wants them: into the path and
-// its query, or the body, JSON, which is nil if there is none.
+// Request encodes a request message as an HTTP path with query, and a JSON body. body is nil if the
+// rule has none.
 func (r *Rule) Request(in proto.Message) (target string, body []byte, err error) {
 	in = proto.Clone(in)
 	m := in.ProtoReflect()
@@ -141,8 +139,8 @@ func (r *Rule) Request(in proto.Message) (target string, body []byte, err error)
 	return target, body, nil
 }
 
-// fillPath replaces {field} and {field=pattern} with values, and takes the fields out
-// of the message.
+// fillPath replaces each {field} and {field=pattern} with the field's value, and clears the field
+// in m.
 func (r *Rule) fillPath(m protoreflect.Message) (string, error) {
 	var out strings.Builder
 	rest := r.Path

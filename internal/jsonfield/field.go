@@ -1,5 +1,5 @@
-// Package jsonfield finds the fields of a message in JSON, and numbers there that the
-// message would not keep.
+// Package jsonfield maps JSON members to protobuf fields, and detects JSON numbers that would lose
+// precision when decoded.
 package jsonfield
 
 import (
@@ -9,8 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Of returns the field that a name in JSON means, in either form that protojson reads;
-// nil if there is none.
+// Of returns the field with the given JSON name or proto name, or nil.
 func Of(md protoreflect.MessageDescriptor, name string) protoreflect.FieldDescriptor {
 	if fd := md.Fields().ByJSONName(name); fd != nil {
 		return fd
@@ -18,8 +17,8 @@ func Of(md protoreflect.MessageDescriptor, name string) protoreflect.FieldDescri
 	return md.Fields().ByTextName(name)
 }
 
-// Elements returns each value that JSON has for a field, those of a list or a map one by
-// one, and the field that describes them.
+// Elements returns the elements of a list, the values of a map, or a singular value by itself,
+// together with the field descriptor that applies to them.
 func Elements(fd protoreflect.FieldDescriptor, value any) (protoreflect.FieldDescriptor, []any) {
 	switch {
 	case fd.IsMap():

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// CheckNumbers returns an error that names the first field, in order of name, whose number
-// protojson would change without a word. A google.protobuf.Value, and so a Struct, holds
-// each number as a double: 9007199254740993 becomes 9007199254740992. Of a field that is a
-// float or a double, which are known to round, only whole numbers count.
+// CheckNumbers returns an error for the first field, in name order, whose number protojson would
+// silently round. For example, google.protobuf.Value and Struct store every number as a double, so
+// 9007199254740993 becomes 9007199254740992. Fields declared as float or double are expected to
+// round fractions, so only integers are checked there.
 func CheckNumbers(data []byte, md protoreflect.MessageDescriptor) error {
 	if !changesNumber(data) {
 		return nil
@@ -29,7 +29,7 @@ func CheckNumbers(data []byte, md protoreflect.MessageDescriptor) error {
 	return changedIn(tree, md, "")
 }
 
-// CheckText is CheckNumbers for the value of one field as a path or a query has it.
+// CheckText is like CheckNumbers for a single value from a URL path or query.
 func CheckText(fd protoreflect.FieldDescriptor, name, text string) error {
 	kind := fd.Kind()
 	if fd.Message() != nil {
@@ -43,8 +43,8 @@ func CheckText(fd protoreflect.FieldDescriptor, name, text string) error {
 	return changedFloat(json.Number(text), name, bitsOf(kind))
 }
 
-// changesNumber reports whether JSON has a number that a double changes, or a whole one that
-// a float does.
+// changesNumber reports whether data contains a number that would be rounded as a double, or an
+// integer that would be rounded as a float.
 func changesNumber(data []byte) bool {
 	for at := 0; at < len(data); at++ {
 		switch c := data[at]; {
@@ -72,19 +72,19 @@ func changesNumber(data []byte) bool {
 	return false
 }
 
-// asFloat returns what a float of 32 or 64 bits makes of a number, and whether that is the
-// same number: written with as many digits, it has the same ones.
+// asFloat parses text as a 32- or 64-bit float, and reports whether formatting the result with the
+// same precision gives the same digits.
 func asFloat(text string, bits int) (float64, bool) {
-	room := 15 // digits that a double always keeps
+	room := 15 // digits that a double always preserves
 	if bits == 32 {
-		room = 7 // of a whole number
+		room = 7 // digits of an integer that a float always preserves
 	}
 	if len(text) <= room && !strings.ContainsAny(text, "eE") {
 		return 0, true
 	}
 	f, err := strconv.ParseFloat(text, bits)
 	if err != nil {
-		return f, true // refused where it is read
+		return f, true // the decoder rejects it
 	}
 	want := digits(text)
 	return f, want == digits(strconv.FormatFloat(f, 'e', max(len(want)-1, 0), 64))
@@ -94,7 +94,7 @@ func isWhole(text string) bool {
 	return strings.Trim(strings.TrimPrefix(text, "-"), "0123456789") == ""
 }
 
-// bitsOf returns the size of a float; 0: the field is none.
+// bitsOf returns the size of a floating-point kind in bits, or 0 for other kinds.
 func bitsOf(kind protoreflect.Kind) int {
 	switch kind {
 	case protoreflect.DoubleKind:
@@ -106,7 +106,7 @@ func bitsOf(kind protoreflect.Kind) int {
 	}
 }
 
-// digits returns those of a number that count.
+// digits returns the significant digits of a number.
 func digits(text string) string {
 	if i := strings.IndexAny(text, "eE"); i >= 0 {
 		text = text[:i]
@@ -114,7 +114,7 @@ func digits(text string) string {
 	return strings.Trim(strings.NewReplacer("-", "", ".", "").Replace(text), "0")
 }
 
-// changedIn looks at the JSON of a message.
+// changedIn checks the numbers in the decoded JSON of a message.
 func changedIn(tree any, md protoreflect.MessageDescriptor, path string) error {
 	switch md.FullName() {
 	case "google.protobuf.Value", "google.protobuf.Struct", "google.protobuf.ListValue":
@@ -180,7 +180,7 @@ func changedNumber(n json.Number, path string, bits int) error {
 	return err
 }
 
-// changedValue looks at JSON that is kept as it is, but for its numbers.
+// changedValue checks the numbers in the decoded JSON of a google.protobuf.Value.
 func changedValue(value any, path string) error {
 	switch v := value.(type) {
 	case json.Number:

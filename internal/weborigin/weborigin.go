@@ -1,6 +1,5 @@
-// Package weborigin knows how the origins of web pages are written (RFC 6454,
-// section 6.2), and by which names a page may reach the machine of its reader. It
-// imports nothing of the project.
+// Package weborigin validates web origins (RFC 6454, section 6.2) and recognizes host names that
+// refer to the local machine. It imports no other package of the project.
 package weborigin
 
 import (
@@ -16,11 +15,10 @@ func Valid(text string) bool {
 	return err == nil && u.Scheme != "" && u.Host != "" && u.Scheme+"://"+u.Host == text
 }
 
-// Local reports whether the host that a request is for, as name[:port], is a name of
-// this machine, or one of others. A server on loopback that asks nobody who he is
-// answers no other: the page of another site, whose name its owner lets point to
-// 127.0.0.1, could act through the reader's browser otherwise, and to the browser all
-// of it would be one origin.
+// Local reports whether host, a Host header of the form name[:port], is a loopback name or address,
+// or is listed in others. An unauthenticated server on loopback must reject all other hosts to
+// prevent DNS rebinding, in which an attacker points a domain at 127.0.0.1 so that the browser
+// treats the attacker's page and the server as the same origin.
 func Local(host string, others ...string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name

@@ -6,16 +6,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ConfigSet has the instances of all config Concerns as they were at one
-// moment. It is immutable.
+// ConfigSet is an immutable snapshot of the instances of all config Concerns.
 type ConfigSet struct {
-	// Version is that of the latest record that the set contains.
+	// Version is the version of the latest record in the snapshot.
 	Version uint64
 	sets    map[string]map[string]proto.Message
 }
 
-// With returns a set in which the instances of one config Concern are replaced.
-// They must not be changed afterwards.
+// With returns a copy of s, which may be nil, with the instances of one config Concern replaced.
+// The caller must not modify instances afterwards.
 func (s *ConfigSet) With(version uint64, concern string, instances map[string]proto.Message) *ConfigSet {
 	next := &ConfigSet{Version: version, sets: map[string]map[string]proto.Message{}}
 	if s != nil {
@@ -27,8 +26,8 @@ func (s *ConfigSet) With(version uint64, concern string, instances map[string]pr
 	return next
 }
 
-// ConfigOf returns an instance of a config Concern, a private copy; ok is false if
-// there is none.
+// ConfigOf returns a copy of an instance of a config Concern, and whether it exists. It panics if M
+// is the wrong type.
 func ConfigOf[M proto.Message](c Context, concern, key string) (m M, ok bool) {
 	if c.config == nil {
 		return m, false
@@ -43,13 +42,14 @@ func ConfigOf[M proto.Message](c Context, concern, key string) (m M, ok bool) {
 	return m, true
 }
 
-// ConfigDefinition describes a config Concern. The generator writes one.
+// ConfigDefinition describes a config Concern. It is normally generated.
 type ConfigDefinition struct {
-	// Name has the rules of Definition.Name.
+	// Name follows the same rules as Definition.Name.
 	Name string
-	// New returns an empty instance, KeyOf its key.
-	New   func() proto.Message
+	// New returns an empty instance.
+	New func() proto.Message
+	// KeyOf returns the key of an instance.
 	KeyOf func(proto.Message) string
-	// Validate, where set, may refuse an instance before it is published.
+	// Validate, if set, checks each instance before it is published.
 	Validate func(proto.Message) error
 }

@@ -14,8 +14,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// WithRelated returns a Context in which the instance has one more child, for
-// tests of handlers. child has what the relation copies.
+// WithRelated returns a Context in which the instance has an additional child, for testing
+// handlers. child holds the fields that the relation copies.
 func (c Context) WithRelated(concern, key string, child proto.Message) Context {
 	value, err := proto.Marshal(child)
 	if err != nil {
@@ -28,21 +28,20 @@ func (c Context) WithRelated(concern, key string, child proto.Message) Context {
 	return c
 }
 
-// WithEvents returns a Context that adds what is published to a list, for tests of handlers.
+// WithEvents returns a Context that appends published events to *events, for testing handlers.
 func (c Context) WithEvents(events *[]proto.Message) Context {
 	c.events = events
 	return c
 }
 
-// WithConfig returns a Context in which config Concerns have the given
-// instances, for tests of handlers.
+// WithConfig returns a Context that reads config Concerns from set, for testing handlers.
 func (c Context) WithConfig(set *ConfigSet) Context {
 	c.config = set
 	return c
 }
 
-// ConfigVersion returns the version of the configuration that the handler sees,
-// 0 if there is none.
+// ConfigVersion returns the version of the configuration that the handler sees, or 0 if there is
+// none.
 func (c Context) ConfigVersion() uint64 {
 	if c.config == nil {
 		return 0
@@ -50,9 +49,8 @@ func (c Context) ConfigVersion() uint64 {
 	return c.config.Version
 }
 
-// Context is what a handler may know besides its instance and payload. All of
-// it is fixed when the transaction is submitted, so running a step again gives
-// the same result.
+// Context holds a handler's inputs other than its instance and payload. A handler must use no
+// others, so that running a step again gives the same result.
 type Context struct {
 	txnID     txn.ID
 	concern   string
@@ -63,12 +61,13 @@ type Context struct {
 	events    *[]proto.Message
 }
 
-// NewContext makes a Context. children are sorted by Concern and key; tests can add them with WithRelated instead.
+// NewContext returns a Context. children must be sorted by Concern and key; tests can use
+// WithRelated instead.
 func NewContext(id txn.ID, concern, key string, effective time.Time, children ...*rkcyv1.RelatedInstance) Context {
 	return Context{txnID: id, concern: concern, key: key, effective: effective, related: children}
 }
 
-// TxnID returns the id of the transaction.
+// TxnID returns the ID of the transaction.
 func (c Context) TxnID() txn.ID { return c.txnID }
 
 // Concern returns the name of the Concern.
@@ -77,26 +76,24 @@ func (c Context) Concern() string { return c.concern }
 // Key returns the key of the instance.
 func (c Context) Key() string { return c.key }
 
-// EffectiveTime returns the time of submission, of a delayed transaction that of its
-// start, with a resolution of ms.
-// Handlers use it instead of the clock.
+// EffectiveTime returns the time at which the transaction was submitted or, if it was delayed, its
+// start time. The resolution is one millisecond. Handlers must use it instead of time.Now.
 func (c Context) EffectiveTime() time.Time { return c.effective }
 
-// Publish publishes an event to other programs, if and when the transaction commits: exactly once, and in
-// the order of the instance. Its message has the option (rkcy.v1.event), which names a Kafka topic. A command
-// that is read-only cannot publish.
+// Publish publishes an event for other programs when the transaction commits. Events are published
+// exactly once, and in order for each instance. The event's message type must have the
+// (rkcy.v1.event) option, which names its Kafka topic. Read-only commands cannot publish.
 func (c Context) Publish(event proto.Message) {
 	if c.events != nil {
 		*c.events = append(*c.events, proto.Clone(event))
 	}
 }
 
-// Related returns the children of the instance that are of a Concern, in order
-// of key, as the parent knows them: their key and the fields that the relation
-// copies, in a message of the child's type, which newChild makes.
+// Related returns the instance's children of the given Concern, in key order. Each is a message
+// created by newChild that contains only the child's key and the fields that the relation copies.
 //
-// A rule about them that a transaction relies on ("at most ten") belongs in a command that is not
-// read-only: others that only read the parent may add children at the same time.
+// Enforce a rule about children, such as "at most ten", in a command that is not read-only. A
+// read-only command takes a shared lock, so other transactions can add children concurrently.
 func Related[M proto.Message](c Context, concern string, newChild func() M) ([]M, error) {
 	var out []M
 	for _, r := range c.related {

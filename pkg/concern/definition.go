@@ -11,63 +11,66 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Definition describes a Concern. The generator writes one.
+// Definition describes a Concern. It is normally generated.
 type Definition struct {
-	// Name is used in topics and tables: [a-z][a-z0-9_]*, at most 64 bytes.
+	// Name is used in topic and table names. It must match [a-z][a-z0-9_]* and be at most 64 bytes.
 	Name string
 	// New returns an empty instance.
 	New func() proto.Message
 	// KeyOf returns the key field of an instance.
 	KeyOf func(proto.Message) string
-	// Commands are the Concern's own commands. create, read, update and delete
-	// are provided.
+	// Commands lists the Concern's commands, other than the built-in create, read, update and
+	// delete.
 	Commands []Command
-	// ValidateCreate, ValidateUpdate and ValidateDelete, where set, may refuse
-	// the provided commands. ValidateCreate and ValidateUpdate may also change
-	// the instance that is to be stored.
+	// ValidateCreate, if set, can reject a create command or modify the new instance.
 	ValidateCreate func(ctx Context, in proto.Message) error
+	// ValidateUpdate, if set, can reject an update command or modify after.
 	ValidateUpdate func(ctx Context, before, after proto.Message) error
+	// ValidateDelete, if set, can reject a delete command.
 	ValidateDelete func(ctx Context, before proto.Message) error
-	// Relations and Unique say what follows from a change of an instance.
+	// Relations lists the fields that refer to a parent instance.
 	Relations []Relation
-	Unique    []Unique
-	// References name the instances that one cannot be without.
+	// Unique lists the fields whose values must be unique across instances.
+	Unique []Unique
+	// References lists the other instances that must exist when an instance refers to them.
 	References []Reference
-	// Fit, where set, sees each instance that a command is about to store. It brings it into
-	// the form in which the table gives it back, and refuses what the table cannot hold.
+	// Fit, if set, is called for each instance that a command is about to store. It normalizes m to
+	// the value that the table would return, and fails if the table cannot store it.
 	Fit func(effective time.Time, m proto.Message) error
-	// Keep, where set, gives an instance the columns that other programs own as they were before, and
-	// refuses a command that had changed one. Either state is nil where there is no instance.
+	// Keep, if set, protects the columns that other programs own. It copies them from before to
+	// after, and fails if the command changed one. before or after is nil if the instance does not
+	// exist.
 	Keep func(after, before proto.Message) error
 
-	// Before: changes tell what was before, for consumers.
+	// Before includes the previous state in each change, for change handlers.
 	Before bool
-	// Topics are those that commands can publish events to; nil: to any.
+	// Topics lists the topics to which commands may publish events. If nil, any topic is allowed.
 	Topics []string
 
-	// Taken, where set, is what create says of an instance that exists.
+	// Taken, if set, returns the error for creating an instance that already exists.
 	Taken func(ctx Context) error
 }
 
-// Command is one of a Concern's own commands.
+// Command is an application-defined command of a Concern.
 type Command struct {
-	// Name is the rpc name.
+	// Name is the name of the rpc in the .proto file.
 	Name string
-	// ReadOnly commands do not change the instance; they take a shared hold.
+	// ReadOnly commands do not change the instance, and take a shared lock.
 	ReadOnly bool
-	// NewPayload and NewResult return empty messages.
+	// NewPayload returns an empty payload message.
 	NewPayload func() proto.Message
-	NewResult  func() proto.Message
-	// Run is the handler. instance is a private copy that it may change;
-	// changes made by a ReadOnly command are dropped.
+	// NewResult returns an empty result message.
+	NewResult func() proto.Message
+	// Run is the handler. instance is a private copy that it may modify. Changes made by a ReadOnly
+	// command are discarded.
 	Run func(ctx Context, instance, payload proto.Message) (result proto.Message, err error)
-	// Outside, where set, has the handler instead of Run: the command calls other services.
+	// Outside is set instead of Run for a command that makes an external call.
 	Outside *Outside
 }
 
 var validName = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
 
-// Validate reports every fault of the definition.
+// Validate returns an error that lists every problem with the definition.
 func (d Definition) Validate() error {
 	var faults []error
 	if !validName.MatchString(d.Name) {

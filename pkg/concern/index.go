@@ -15,42 +15,45 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Relation says that a field of a child has the key of a parent.
+// Relation declares that a field of a child instance holds the key of its parent.
 type Relation struct {
-	// Field is the name of the field, Parent that of the parent's Concern.
-	Field, Parent string
-	// ParentKey returns the field of a child; "" for a child without parent.
+	// Field is the name of the child's field.
+	Field string
+	// Parent is the name of the parent's Concern.
+	Parent string
+	// ParentKey returns the value of the field, or "" if the child has no parent.
 	ParentKey func(child proto.Message) string
-	// Copy returns a message of the child's type with what the parent's
-	// handlers may see of it.
+	// Copy returns a message of the child's type with only the fields that are visible to the
+	// parent's handlers.
 	Copy func(child proto.Message) proto.Message
-	// Fields, where set, has the numbers of the fields that ParentKey and Copy look at. A change of other
-	// fields then costs no copies.
+	// Fields, if set, lists the field numbers that ParentKey and Copy read. It avoids copying when
+	// only other fields change.
 	Fields []protowire.Number
 }
 
-// Unique says that no two instances have the same value of a field.
+// Unique declares that no two instances have the same value in a field.
 type Unique struct {
-	// Field is the name of the field, Index that of the Concern which has an
-	// instance for every value that is taken.
-	Field, Index string
-	// Value returns the field; "" is not checked.
+	// Field is the name of the field.
+	Field string
+	// Index is the name of the index Concern, which has one instance per reserved value.
+	Index string
+	// Value returns the value of the field. Empty values need not be unique.
 	Value func(proto.Message) string
 }
 
-// Reference says that an instance refers to another, which has to exist when it is changed to do
-// so. It does not keep the other from being deleted later.
+// Reference declares that an instance refers to another, which must exist when the reference is
+// set. Unlike a foreign key, it does not prevent the other from being deleted later.
 type Reference struct {
-	// Concern is that of the other instance.
+	// Concern is the name of the referenced instance's Concern.
 	Concern string
-	// Key returns the key of the other instance; "" for none.
+	// Key returns the key of the referenced instance, or "" if there is none.
 	Key func(proto.Message) string
 }
 
-// Normalize returns what unique values are compared by where their field says normalize:
-// Zoe, zoe and " ZOE " give the same, and so do the forms in which Unicode writes é. That is
-// NFKC, case folding, one space between words, and nothing that cannot be seen. Text of
-// which nothing would be left stays as it is.
+// Normalize returns the form in which the values of a unique field with the normalize option are
+// compared. "Zoe", "zoe" and " ZOE " have the same form, as do the different Unicode encodings of
+// "é". It applies NFKC and case folding, removes invisible characters, and trims and collapses
+// whitespace. If the result would be empty, it returns value unchanged.
 func Normalize(value string) string {
 	seen := strings.Map(func(r rune) rune {
 		if unicode.In(r, unicode.Cf, unicode.Variation_Selector) {
@@ -65,8 +68,7 @@ func Normalize(value string) string {
 	return out
 }
 
-// Definition returns the definition of the Concern that has an instance for
-// every value that is taken. Nobody but the platform visits it.
+// Definition returns the definition of the index Concern. Only the platform runs commands on it.
 func (u Unique) Definition() Definition {
 	return Definition{
 		Name:  u.Index,

@@ -10,21 +10,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Outside is how a command calls other services, which only a saga does. Zero values have defaults.
+// Outside configures a command that makes an external call. Only sagas can run such a command. A
+// zero field selects the default.
 type Outside struct {
-	// Within is how long the step is tried. Default txn.DefaultWithin.
+	// Within limits the total time for which the step is retried. Default txn.DefaultWithin.
 	Within time.Duration
-	// Timeout bounds one call. Default 10 s.
+	// Timeout limits the duration of one call. Default 10 s.
 	Timeout time.Duration
-	// Parallel bounds the calls that a process makes at a time. Default 20.
+	// Parallel limits the number of concurrent calls per process. Default 20.
 	Parallel int
-	// Call is the handler. It may block and is called again, also by another process, until it returns
-	// a result or an error that says no for good: errcode.InvalidArgument, NotFound, AlreadyExists, FailedPrecondition,
-	// PermissionDenied, Unauthenticated or Unimplemented, also those of gRPC. instance is a copy, whose changes are dropped.
+	// Call is the handler, and may block. It is retried, possibly by another process, until it
+	// returns a result or a permanent error. The permanent errors are errcode.InvalidArgument,
+	// NotFound, AlreadyExists, FailedPrecondition, PermissionDenied, Unauthenticated and
+	// Unimplemented, and their gRPC equivalents. instance is a copy; changes to it are discarded.
 	Call func(ctx Call, instance, payload proto.Message) (result proto.Message, err error)
 }
 
-// WithDefaults returns o with zero values replaced.
+// WithDefaults returns a copy of o with zero fields set to their defaults.
 func (o Outside) WithDefaults() Outside {
 	o.Within = cmp.Or(o.Within, txn.DefaultWithin)
 	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
@@ -32,8 +34,9 @@ func (o Outside) WithDefaults() Outside {
 	return o
 }
 
-// Call is the context of a handler that calls other services. It ends when the time for the call is
-// over, or the processor gives the instance up; then another one calls.
+// Call is the context of a handler that makes an external call. It is canceled when the call times
+// out, or when the processor loses the instance's partition, in which case the new owner retries
+// the call.
 type Call struct {
 	context.Context //nolint:containedctx // it is one
 	stepContext
@@ -41,26 +44,27 @@ type Call struct {
 	attempt     int
 }
 
-// NewCall makes a Call that does not end, unless its field Context is replaced. The arguments are what its
-// methods return.
+// NewCall returns a Call whose methods return the given values. Its Context field is
+// context.Background, and may be replaced.
 func NewCall(step Context, idempotencyKey, undoes string, attempt int) Call {
 	return Call{context.Background(), step, idempotencyKey, undoes, attempt}
 }
 
-// stepContext lets Call have the methods of Context.
+// stepContext lets Call embed this package's Context as well as context.Context.
 type stepContext = Context
 
-// Step returns what other handlers get, for functions that want it: children, config Concerns.
+// Step returns the step's Context, for functions such as Related and ConfigOf.
 func (c Call) Step() Context { return c.stepContext }
 
-// IdempotencyKey returns what tells the other service that it is the same call again. It stays the same
-// after errors, crashes, and moves to another process, and no other step has it.
+// IdempotencyKey returns a key with which the external service can recognize a repeated call. The
+// key is unique to the step, and stays the same across retries, crashes and takeovers.
 func (c Call) IdempotencyKey() string { return c.key }
 
-// Undoes returns the idempotency key of the step that this one is the compensation of; else "". Nobody
-// may know whether that call has had an effect, or will have one yet.
+// Undoes returns the idempotency key of the step that this call compensates, or "" if it is not a
+// compensation. The original call may have taken effect, may have failed, or may still be in
+// flight.
 func (c Call) Undoes() string { return c.undoes }
 
-// Attempt returns 1 for the first call, and one more after each that has failed. A process that has
-// taken over from another does not know of the call that was under way.
+// Attempt returns 1 plus the number of failed calls so far. After a takeover, the count does not
+// include the call that was in flight.
 func (c Call) Attempt() int { return c.attempt }

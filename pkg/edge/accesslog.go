@@ -23,8 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// accessLog writes a line for each request. There are no payloads in it, no
-// queries and no credentials.
+// accessLog logs one line per request. It never logs payloads, query strings or credentials.
 type accessLog struct {
 	logger *slog.Logger
 	level  slog.Level
@@ -44,12 +43,12 @@ func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
 	return l, nil
 }
 
-// on reports whether any line may be written.
+// on reports whether access logging is enabled at all.
 func (l *accessLog) on(ctx context.Context) bool {
 	return (l.mode.Failed || l.mode.Every > 0) && l.logger.Enabled(ctx, l.level)
 }
 
-// takes reports whether a request gets its line.
+// takes reports whether a finished request should be logged. It advances the sampling counter.
 func (l *accessLog) takes(failed bool) bool {
 	if failed {
 		return l.mode.Failed
@@ -57,19 +56,19 @@ func (l *accessLog) takes(failed bool) bool {
 	return l.mode.Every > 0 && (l.seen.Add(1)-1)%l.mode.Every == 0
 }
 
-// logEntry is what is found out about a request on its way, for its line. Its methods work
-// on nil, which is that of a request without a line.
+// logEntry collects the fields of a request's log line while the request runs. Its setters do
+// nothing on a nil entry, which is what a request has when logging is off.
 type logEntry struct {
 	mu        sync.Mutex
 	txnID     string
 	principal string
 	bytes     int
-	end       codes.Code // of a stream, whose HTTP status was sent at its beginning
+	end       codes.Code // final status of a stream, whose HTTP status was sent up front
 }
 
 type logEntryKey struct{}
 
-// begin returns a context of a request that has an entry, if there are lines.
+// begin attaches a new logEntry to ctx if logging is enabled.
 func (l *accessLog) begin(ctx context.Context) context.Context {
 	if !l.on(ctx) {
 		return ctx
@@ -115,7 +114,7 @@ func traceIDIn(traceparent string) string {
 	return ""
 }
 
-// intercept writes the line of a request over gRPC.
+// intercept logs a gRPC request.
 func (l *accessLog) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	start, ctx := time.Now(), l.begin(stream.Context())
 	setContext(stream, ctx)
@@ -128,7 +127,7 @@ func (l *accessLog) intercept(srv any, stream grpc.ServerStream, info *grpc.Stre
 	return err
 }
 
-// call writes the line of a request to a method: over gRPC, in a frame or in a batch.
+// call logs a method call that arrived over gRPC, in a WebSocket frame or in a batch.
 func (l *accessLog) call(ctx context.Context, protocol, method string, st *status.Status, start time.Time, traceID string) {
 	e := entryOf(ctx)
 	if e == nil || !l.takes(st.Code() != codes.OK) {
@@ -148,14 +147,14 @@ func (l *accessLog) call(ctx context.Context, protocol, method string, st *statu
 	l.write(ctx, e, bytes, start, from, traceID, slog.String("protocol", protocol), slog.String("method", method), slog.String("code", st.Code().String()))
 }
 
-// http writes the line of a request over HTTP.
+// http logs an HTTP request.
 func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 	e := entryOf(r.Context())
 	if e == nil {
 		return
 	}
 	code := w.code
-	if code == 0 { // nothing was written: net/http says so, or the connection is a WebSocket now
+	if code == 0 { // nothing was written: net/http sends 200, unless the connection was upgraded
 		code = http.StatusOK
 		if r.URL.Path == SocketPath {
 			code = http.StatusSwitchingProtocols

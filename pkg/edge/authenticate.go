@@ -22,37 +22,38 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Authenticator tells who calls. *auth.Authenticator is one. Its methods are
-// called concurrently.
+// Authenticator identifies callers. *auth.Authenticator implements it. Its methods are called
+// concurrently.
 type Authenticator interface {
-	// Authenticate returns a txn.Error for who is nobody.
+	// Authenticate returns the caller's principal, or a txn.Error if the caller cannot be
+	// identified.
 	Authenticate(ctx context.Context, c auth.Credentials) (auth.Principal, error)
-	// Now is the time by which principals expire.
+	// Now returns the current time, against which Principal.Expires is compared.
 	Now() time.Time
 }
 
-// apiKeyKey is the metadata, and on HTTP the header, of an API key.
+// apiKeyKey is the gRPC metadata key, and the HTTP header, that carries an API key.
 const apiKeyKey = "x-api-key"
 
-// bearerProtocol is before a token among the subprotocols that a WebSocket
-// offers: browsers can give no other credentials.
+// bearerProtocol prefixes a bearer token that is passed as a WebSocket subprotocol. Browsers cannot
+// set an Authorization header on a WebSocket handshake.
 const bearerProtocol = "rkcy.bearer." //nolint:gosec // no credentials, but what is before them
 
-// statusUnauthorized closes a WebSocket whose client has to show something new;
-// the code is registered for that.
+// statusUnauthorized is the IANA-registered close code for a WebSocket whose credentials are no
+// longer valid.
 const statusUnauthorized websocket.StatusCode = 3000
 
 var errCredentialsExpired = errors.New("the credentials have expired")
 
-// identity finds out who calls, and what they may do. Without an Authenticator, everybody
-// may do everything.
+// identity authenticates and authorizes callers. Without an Authenticator, it allows every request.
 type identity struct {
 	Authenticator
 	methods methodTable
 	faults  faults
 }
 
-// authenticate finds out who calls over gRPC.
+// authenticate is the interceptor that identifies gRPC callers. It ends a stream when the caller's
+// credentials expire.
 func (i *identity) authenticate(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if i.Authenticator == nil {
 		return next(srv, stream)
@@ -75,7 +76,7 @@ func (i *identity) authenticate(srv any, stream grpc.ServerStream, info *grpc.St
 	return err
 }
 
-// authorize lets only those call a method who may.
+// authorize is the interceptor that rejects callers whose role is too low for the method.
 func (i *identity) authorize(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if i.Authenticator == nil {
 		return next(srv, stream)
@@ -91,7 +92,7 @@ func (i *identity) authorize(srv any, stream grpc.ServerStream, info *grpc.Strea
 	return next(srv, stream)
 }
 
-// untilExpiry ends a stream when its caller has to show something new.
+// untilExpiry returns a context that is canceled when the caller's credentials expire.
 func (i *identity) untilExpiry(ctx context.Context) (context.Context, context.CancelFunc) {
 	p, ok := auth.PrincipalFrom(ctx)
 	if !ok || p.Expires.IsZero() {
@@ -100,8 +101,8 @@ func (i *identity) untilExpiry(ctx context.Context) (context.Context, context.Ca
 	return context.WithTimeoutCause(ctx, p.Expires.Sub(i.Now()), errCredentialsExpired)
 }
 
-// expiryOf returns a channel that says when the caller of a connection has to
-// show something new; nil: never. stop lets go of it.
+// expiryOf returns a channel that fires when the caller's credentials expire, or nil if they never
+// do. stop releases the timer.
 func (i *identity) expiryOf(ctx context.Context) (expired <-chan time.Time, stop func()) {
 	p, ok := auth.PrincipalFrom(ctx)
 	if !ok || p.Expires.IsZero() {
@@ -111,7 +112,7 @@ func (i *identity) expiryOf(ctx context.Context) (expired <-chan time.Time, stop
 	return timer.C, func() { timer.Stop() }
 }
 
-// rpcCredentials are those of a gRPC request.
+// rpcCredentials extracts the credentials of a gRPC request.
 func rpcCredentials(ctx context.Context) auth.Credentials {
 	c := auth.Credentials{
 		Authorization: metadata.ValueFromIncomingContext(ctx, "authorization"), APIKey: metadata.ValueFromIncomingContext(ctx, apiKeyKey),
@@ -124,8 +125,8 @@ func rpcCredentials(ctx context.Context) auth.Credentials {
 	return c
 }
 
-// httpCredentials are those of an HTTP request. For a WebSocket they may be
-// among the subprotocols.
+// httpCredentials extracts the credentials of an HTTP request, including a token in the
+// subprotocols of a WebSocket handshake.
 func httpCredentials(r *http.Request) auth.Credentials {
 	c := auth.Credentials{Authorization: r.Header.Values("Authorization"), APIKey: r.Header.Values(apiKeyKey)}
 	if r.TLS != nil {
@@ -148,8 +149,8 @@ func leaf(chains [][]*x509.Certificate) *x509.Certificate {
 	return chains[0][0]
 }
 
-// authenticated returns the request with who makes it in its context. What they
-// may do is seen when a method is called.
+// authenticated returns r with the caller's principal in its context. Authorization happens later,
+// when the method is called.
 func (i *identity) authenticated(r *http.Request) (*http.Request, *status.Status) {
 	if i.Authenticator == nil {
 		return r, nil
@@ -161,24 +162,24 @@ func (i *identity) authenticated(r *http.Request) (*http.Request, *status.Status
 	return r.WithContext(auth.WithPrincipal(r.Context(), p)), nil
 }
 
-// still returns what says whether a connection that was let in would be let in
-// now; its key may have been taken away.
+// still returns a function that reports whether the credentials of r are still valid for the same
+// principal and role. An API key can be revoked while a connection is open.
 func (i *identity) still(r *http.Request) func() bool {
 	if i.Authenticator == nil {
 		return func() bool { return true }
 	}
 	shown := httpCredentials(r)
 	was, _ := auth.PrincipalFrom(r.Context())
-	return func() bool { // which outlives the request
+	return func() bool { // outlives the request, so it cannot use its context
 		is, err := i.Authenticate(context.Background(), shown)
 		if txn.CodeOf(err) == errcode.Unavailable {
-			return true // nobody can be recognized at the moment
+			return true // the authenticator is unavailable; keep the connection
 		}
 		return err == nil && is.ID() == was.ID() && is.Role == was.Role
 	}
 }
 
-// authenticating refuses requests of nobody before their body is read.
+// authenticating rejects unauthenticated requests before their body is read.
 func (i *identity) authenticating(next http.Handler) http.Handler {
 	if i.Authenticator == nil {
 		return next
@@ -192,7 +193,7 @@ func (i *identity) authenticating(next http.Handler) http.Handler {
 		if p, ok := auth.PrincipalFrom(r.Context()); ok {
 			entryOf(r.Context()).setPrincipal(p)
 		}
-		if r.Method == http.MethodGet { // it may be a stream, and has no effects
+		if r.Method == http.MethodGet { // may be a stream, and is safe to interrupt
 			ctx, cancel := i.untilExpiry(r.Context())
 			defer cancel()
 			r = r.WithContext(ctx)

@@ -19,18 +19,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// BatchPath is where batches are posted over HTTP.
+// BatchPath is the HTTP path that accepts batches by POST.
 const BatchPath = "/v1/batch"
 
-// defaultParallel is how many items of a PARALLEL batch run at once, unless it
-// says.
+// defaultParallel is the concurrency of a PARALLEL batch that does not set max_parallel.
 const defaultParallel = 16
 
-// runBatch runs the items of a batch and returns one answer for each. The
-// caller holds one slot, which is that of the item that runs; items that run
-// beside it need slots of their own, and wait for each other where there are
-// none. So no item is refused because the edge is busy. A batch that does not
-// say how long it may take has timeout; 0: as long as ctx.
+// runBatch runs the items of a batch and returns one response per item. timeout applies if the
+// batch does not set one; 0 means that only ctx limits it.
+//
+// The caller must hold one request slot, which is enough to run the items sequentially. Each
+// additional worker needs another slot, and is started only if one is free. A busy edge therefore
+// slows a batch down but never rejects its items.
 func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, timeout time.Duration) (*edgev1.BatchResponse, *status.Status) {
 	parallel, st := c.checkBatch(b)
 	if st != nil {
@@ -66,7 +66,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 	return &edgev1.BatchResponse{RequestId: b.GetRequestId(), Results: run.answers}, nil
 }
 
-// checkBatch returns how many items may run at once.
+// checkBatch validates a batch and returns the number of items that may run concurrently.
 func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 	if st := checkRequestID(b.GetRequestId()); st != nil {
 		return 0, st
@@ -98,17 +98,16 @@ func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 	}
 }
 
-// batchRun is a batch that runs. Its items are taken in their order by one or
-// more workers.
+// batchRun is a batch in progress. One or more workers take its items in order.
 type batchRun struct {
 	calls   *calls
 	origin  origin
 	items   []*edgev1.Envelope
 	answers []*edgev1.Answer
-	stop    bool // after the first failure; one worker then
+	stop    bool // stop after the first failure; implies a single worker
 
 	next  atomic.Int64
-	bytes atomic.Int64 // of the answers
+	bytes atomic.Int64 // total size of the responses so far
 }
 
 func (r *batchRun) work(ctx context.Context) {
@@ -136,7 +135,7 @@ func (r *batchRun) work(ctx context.Context) {
 	}
 }
 
-// hindrance says why no item is begun any more, if so.
+// hindrance returns the error for the remaining items if no more may be started, and nil otherwise.
 func (r *batchRun) hindrance(ctx context.Context) *status.Status {
 	switch {
 	case ctx.Err() == nil:
@@ -152,8 +151,8 @@ func (r *batchRun) hindrance(ctx context.Context) *status.Status {
 	return nil
 }
 
-// checkBatchMetadata refuses what would have to mean that the batch has an effect as a
-// whole, or is about one instance.
+// checkBatchMetadata rejects an idempotency key or a precondition on the batch itself. A batch is
+// not atomic and does not address a single instance.
 func checkBatchMetadata(md metadata.MD) *status.Status {
 	if len(md.Get(IdempotencyKey)) > 0 {
 		return newStatus(codes.InvalidArgument, "", nil, "a batch has no idempotency key; give each item its own, in idempotency_key")
@@ -164,7 +163,7 @@ func checkBatchMetadata(md metadata.MD) *status.Status {
 	return nil
 }
 
-// batchService takes batches over gRPC.
+// batchService serves batches over gRPC.
 type batchService struct {
 	edgev1.UnimplementedBatchServiceServer
 	calls *calls
@@ -192,7 +191,7 @@ func (b batchService) Batch(ctx context.Context, in *edgev1.BatchRequest) (*edge
 	return out, nil
 }
 
-// serveBatch answers a batch that was posted, in the encoding that it came in.
+// serveBatch serves a batch over HTTP. The response uses the encoding of the request.
 func (g *gateway) serveBatch(w http.ResponseWriter, r *http.Request, in received) {
 	if r.Method != http.MethodPost {
 		notAllowed(w, r, []string{http.MethodPost})

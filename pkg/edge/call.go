@@ -18,12 +18,14 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Call runs a request that the platform makes itself, for a schedule for example. It is like
-// one of a client: the same interceptors see it, and the same limits hold. caller counts as
-// authenticated, also at an edge that authenticates nobody, so that an idempotency key is the
-// same at every edge. The body is JSON, or binary protobuf. It returns the ids of the
-// transactions that the request became, also with an error, which has a gRPC status. again says
-// that the same request, with the same key, may succeed later.
+// Call runs a request that originates in the platform, for example from a schedule. It passes the
+// same interceptors and limits as a client's request. caller is treated as authenticated even if
+// the edge has no Authenticator, so that an idempotency key has the same scope on every edge. The
+// body is JSON if asJSON is set, and binary protobuf otherwise.
+//
+// txnIDs is a comma-separated list of the transactions that the request ran; it may be set even if
+// err is not nil. err carries a gRPC status. again reports whether a retry with the same
+// idempotency key may succeed.
 func (s *Server) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
 	c := s.calls
 	ctx = auth.WithPrincipal(ctx, caller)
@@ -45,7 +47,8 @@ func (s *Server) Call(ctx context.Context, caller auth.Principal, asJSON bool, e
 	return txnIDs, repeatable(st), st.Err()
 }
 
-// repeatable says whether a request that has an idempotency key may succeed when it is sent again.
+// repeatable reports whether a failed request may succeed if it is retried with the same
+// idempotency key.
 func repeatable(st *status.Status) bool {
 	for _, d := range st.Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
@@ -57,14 +60,14 @@ func repeatable(st *status.Status) bool {
 	case codes.Unavailable, codes.Aborted, codes.Canceled, codes.DeadlineExceeded:
 		return true
 	case codes.ResourceExhausted:
-		return retryAfter(st) > 0 // what is too large stays so
+		return retryAfter(st) > 0 // an oversized request has no retry delay
 	default:
 		return false
 	}
 }
 
-// CheckCall says why Call cannot call a method of this program, package.Service/Method, as a
-// caller with the role submitter, or why a request in JSON is none of it.
+// CheckCall returns an error unless name (package.Service/Method) is a unary method of this program
+// that Call can invoke with the submitter role, and request is valid JSON input for it.
 func CheckCall(name string, request []byte) error {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(name, "/", ".")))
 	described, ok := d.(protoreflect.MethodDescriptor)

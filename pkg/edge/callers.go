@@ -24,44 +24,45 @@ import (
 )
 
 const (
-	callerPolicy = `"caller"` // in the headers of rate limits
-	// anyCaller is the entry for those that no other entry names.
+	callerPolicy = `"caller"` // policy name in the RateLimit headers
+	// anyCaller names the limit for callers that have no more specific one.
 	anyCaller = "*"
-	// otherCallers share limits: there are too many to know each.
+	// otherCallers is the account that new callers share once maxCallers are tracked.
 	otherCallers           = "others"
 	fewCallers, maxCallers = 1000, 100_000
 )
 
-// callers knows who uses a server, and keeps each within its limits.
+// callers tracks the usage of each caller and enforces per-caller limits.
 type callers struct {
 	now func() time.Time
 
 	mu      sync.Mutex
 	limits  map[string]*platformv1.CallerLimit
 	known   map[string]*caller
-	sweepAt int               // so many are known before those who do nothing are forgotten
-	refused map[string]uint64 // by entry
+	sweepAt int               // size of known at which idle callers are evicted
+	refused map[string]uint64 // rejected requests, by limit name
 }
 
 type caller struct {
-	limit  *platformv1.CallerLimit // nil: there is none
-	bucket *rate.Limiter           // nil: any rate
+	limit  *platformv1.CallerLimit // nil if no limit applies
+	bucket *rate.Limiter           // nil if the rate is unlimited
 	places map[*pool]int
-	// requests and refusals of about the last minute.
+	// requests and refused count admitted and rejected requests over about the last minute.
 	requests, refused recently
 }
 
-// pool is what callers share: requests in progress, WebSockets, or watches.
+// pool is a fixed number of slots that all callers share: for requests in flight, WebSockets or
+// watches. callers.mu guards its counters.
 type pool struct {
-	what string
-	max  int
-	full *status.Status // the answer when all places are taken
-	// shed counts those answers.
+	what  string
+	max   int
+	full  *status.Status // returned when every slot is taken
 	taken int
-	shed  uint64
+	// shed counts the requests rejected with full.
+	shed uint64
 }
 
-// recently counts what happened, and forgets it within minutes.
+// recently is a counter that decays exponentially with a time constant of one minute.
 type recently struct {
 	n  float64
 	at time.Time
@@ -78,7 +79,7 @@ func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers
 	return c
 }
 
-// limit replaces the limits. What callers have used up stays used.
+// limit replaces the limits. It does not reset the callers' usage.
 func (c *callers) limit(list []*platformv1.CallerLimit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -91,8 +92,8 @@ func (c *callers) limit(list []*platformv1.CallerLimit) {
 	}
 }
 
-// limitOf returns the most specific entry for a caller. The platform's own requests are not
-// limited by that for everybody.
+// limitOf returns the most specific limit for a caller, or nil. The "*" limit does not apply to the
+// platform's own schedules and sources.
 func (c *callers) limitOf(name string) *platformv1.CallerLimit {
 	kind, _, _ := strings.Cut(name, ":")
 	l := cmp.Or(c.limits[name], c.limits[kind+":"+anyCaller])
@@ -120,7 +121,7 @@ func (o *caller) goBy(l *platformv1.CallerLimit, now time.Time) {
 	o.bucket.SetBurstAt(now, burst)
 }
 
-// of returns what is known of a caller. mu is held.
+// of returns the state of a caller, creating it if necessary. c.mu must be held.
 func (c *callers) of(name string, now time.Time) *caller {
 	if own := c.known[name]; own != nil {
 		return own
@@ -140,7 +141,8 @@ func (c *callers) of(name string, now time.Time) *caller {
 	return own
 }
 
-// enter gives a caller a place for a request, or says why not.
+// enter takes a slot in p for the named caller. It returns an error status if the pool is full or
+// the caller is over its limit.
 func (c *callers) enter(p *pool, name string) (*caller, *status.Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,7 +163,8 @@ func (c *callers) enter(p *pool, name string) (*caller, *status.Status) {
 	return own, nil
 }
 
-// help gives a caller one more place for what it has begun, if there is one to spare.
+// help takes an extra slot for a request that was already admitted, and reports whether one was
+// available. It does not count against the caller's rate.
 func (c *callers) help(p *pool, own *caller) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -181,8 +184,8 @@ func (c *callers) leave(p *pool, own *caller) {
 	}
 }
 
-// charge counts further requests, which came with one that was let in. The caller may owe them:
-// then its next request is refused for longer.
+// charge counts n additional requests, such as the items of an admitted batch, against the caller's
+// rate. The token bucket may go negative, which delays the caller's next request.
 func (c *callers) charge(name string, n int) *caller {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,12 +209,12 @@ func (o *caller) spend(n int, now time.Time) {
 	}
 }
 
-// aboveShare reports whether a pool is nearly full, and the caller has its share of it.
+// aboveShare reports whether p is over three quarters full and the caller has used up its share.
 func (o *caller) aboveShare(p *pool) bool {
 	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.places[p] >= max(1, p.max*int(o.limit.GetShare())/100)
 }
 
-// hindrance says which limit of its own keeps a caller from a request.
+// hindrance returns an error status if the caller is over its share of p or over its rate.
 func (o *caller) hindrance(p *pool, now time.Time) *status.Status {
 	refuse := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
@@ -227,7 +230,7 @@ func (o *caller) hindrance(p *pool, now time.Time) *status.Status {
 	return nil
 }
 
-// wait returns how long it is until a caller may send a request.
+// wait returns the time until the caller's rate allows another request.
 func (o *caller) wait(now time.Time) time.Duration {
 	if o.bucket == nil {
 		return 0
@@ -236,7 +239,7 @@ func (o *caller) wait(now time.Time) time.Duration {
 	return time.Duration(math.Ceil(missing/float64(o.bucket.Limit())*1000)) * time.Millisecond
 }
 
-// describe adds the caller's rate to what clients are told of limits.
+// describe appends the caller's rate limit to the RateLimit headers.
 func (c *callers) describe(h http.Header, own *caller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -252,17 +255,21 @@ func (c *callers) describe(h http.Header, own *caller) {
 	h.Set(rateLimitHeader, h.Get(rateLimitHeader)+", "+left)
 }
 
-// CallerUse is what a caller does at a server.
+// CallerUse describes one caller's recent use of a server.
 type CallerUse struct {
-	// Caller is its tenant, itself or its address, as CallerLimit has it, and Limit the entry that it
-	// goes by, "" if there is none.
-	Caller, Limit string
-	// InFlight requests, and those of about the last minute that were let in, and were refused by
-	// the caller's limit.
-	InFlight, Requests, Refused int
+	// Caller is the tenant, principal or address, in the format of CallerLimit.caller.
+	Caller string
+	// Limit names the entry of Config.Callers that applies, or is empty if none does.
+	Limit string
+	// InFlight is the number of the caller's requests in progress.
+	InFlight int
+	// Requests is the number of requests admitted in about the last minute.
+	Requests int
+	// Refused is the number of requests that the caller's limit rejected in about the last minute.
+	Refused int
 }
 
-// Callers returns those who did most in the last minutes, at most n.
+// Callers returns up to n of the recently most active callers, busiest first.
 func (s *Server) Callers(n int) []CallerUse {
 	c := s.calls.limit.callers
 	c.mu.Lock()
@@ -290,8 +297,9 @@ func (s *Server) Callers(n int) []CallerUse {
 // LimitCallers replaces Config.Callers.
 func (s *Server) LimitCallers(limits []*platformv1.CallerLimit) { s.calls.limit.callers.limit(limits) }
 
-// accountOf names whom a request counts for: the tenant of who makes it, else himself, else the
-// address that it comes from. Of IPv6 that is a network, since each customer has a whole one.
+// accountOf returns the name that a request is charged to: the caller's tenant, else its principal,
+// else its address. IPv6 addresses are grouped by /64, because a customer typically has a whole
+// one.
 func accountOf(ctx context.Context, from string) string {
 	if p, ok := auth.PrincipalFrom(ctx); ok && p.Name != "" {
 		if p.Tenant != "" {

@@ -15,12 +15,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
 )
 
-// codec is gRPC's own, except that a request which cannot be decoded is the
-// client's fault, not an internal error. gRPC answers for itself when a codec
-// fails, so the codec must not: the failure is left in the request.
+// codec wraps gRPC's protobuf codec so that a malformed request fails with InvalidArgument instead
+// of Internal. gRPC sends its own status when a codec returns an error, so Unmarshal stores the
+// error in the request instead.
 type codec struct{ encoding.CodecV2 }
 
-// request is what our registrar asks gRPC to decode into.
+// request is the value that remoteStream passes to gRPC for decoding.
 type request struct {
 	target any
 	fault  error
@@ -54,8 +54,8 @@ func explain(data mem.BufferSlice, v any, err error) *status.Status {
 	if !ok {
 		return newStatus(codes.InvalidArgument, "", nil, "the request cannot be decoded: %v", err)
 	}
-	// The fast decoder of generated messages does not say where it failed; the
-	// reflective one does.
+	// The fast decoder for generated messages does not report where it failed; the reflective one
+	// does.
 	if slow := proto.Unmarshal(data.Materialize(), dynamicpb.NewMessage(m.ProtoReflect().Descriptor())); slow != nil {
 		err = slow
 	}
@@ -64,12 +64,11 @@ func explain(data mem.BufferSlice, v any, err error) *status.Status {
 
 var errNoMessage = errors.New("a stream sends what is no message")
 
-// Prepared is a message that many clients get. Handlers of streams send it like
-// any other; each encoding of it is made once, for all of them. The message must
-// not be changed.
+// Prepared is a message that is sent to many clients and encoded only once per encoding. A stream
+// handler passes it to SendMsg like any other message. It is safe for concurrent use.
 type Prepared struct {
 	message proto.Message
-	forms   [2]form // by frame.Codec
+	forms   [2]form // indexed by frame.Codec
 }
 
 type form struct {
@@ -78,10 +77,10 @@ type form struct {
 	err  error
 }
 
-// Prepare makes one of a message. Safe for concurrent use.
+// Prepare returns a Prepared for m. The caller must not modify m afterwards.
 func Prepare(m proto.Message) *Prepared { return &Prepared{message: m} }
 
-// Message returns the message.
+// Message returns the underlying message, which must not be modified.
 func (p *Prepared) Message() proto.Message { return p.message }
 
 func (p *Prepared) encoded(codec frame.Codec) ([]byte, error) {
@@ -90,7 +89,7 @@ func (p *Prepared) encoded(codec frame.Codec) ([]byte, error) {
 	return f.raw, f.err
 }
 
-// encodeBody writes what a method returned.
+// encodeBody encodes a response message.
 func encodeBody(codec frame.Codec, m proto.Message) ([]byte, error) {
 	if codec == frame.JSON {
 		return marshalJSON(m)
@@ -98,7 +97,7 @@ func encodeBody(codec frame.Codec, m proto.Message) ([]byte, error) {
 	return proto.Marshal(m)
 }
 
-// encodeAny writes what a stream sends.
+// encodeAny encodes a stream message, which is a proto.Message or a *Prepared.
 func encodeAny(codec frame.Codec, v any) ([]byte, error) {
 	if p, ok := v.(*Prepared); ok {
 		return p.encoded(codec)

@@ -19,110 +19,111 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Config configures a Server. The zero value of a field means its default.
+// Config configures a Server. A zero field selects the default.
 type Config struct {
-	// HTTPAddr and GRPCAddr are where to listen, as host:port. Port 0 picks a
-	// free one. Default: port 0 on the loopback interface.
-	HTTPAddr, GRPCAddr string
-	// MaxRequestBytes is the largest HTTP body, and the largest serialized
-	// message on gRPC. Default 1 MiB.
+	// HTTPAddr is the host:port on which to serve HTTP and WebSockets. Port 0 picks a free port.
+	// Default 127.0.0.1:0.
+	HTTPAddr string
+	// GRPCAddr is the host:port on which to serve gRPC. Default 127.0.0.1:0.
+	GRPCAddr string
+	// MaxRequestBytes limits the size of an HTTP body, a WebSocket message or a serialized gRPC
+	// request. Default 1 MiB.
 	MaxRequestBytes int
-	// MaxInFlight is how many requests are worked on at once, both protocols
-	// together; one more is refused with RESOURCE_EXHAUSTED. Default 4096.
+	// MaxInFlight limits concurrent requests across all protocols. Further requests fail with
+	// RESOURCE_EXHAUSTED. Default 4096.
 	MaxInFlight int
-	// Callers are the limits of each caller, see CallerLimit. What is "nearly full" is of
-	// MaxInFlight, MaxWatches and WebSocket.MaxConnections. Default: none.
+	// Callers sets per-caller limits; see CallerLimit. A caller's share applies separately to
+	// MaxInFlight, MaxWatches and WebSocket.MaxConnections. Default: no limits.
 	Callers []*platformv1.CallerLimit
-	// Clock is what rates are measured by. Default time.Now.
+	// Clock is the time source for rate limits. Default time.Now.
 	Clock func() time.Time
-	// DefaultTimeout is for requests that bring no deadline. Default 30 s.
+	// DefaultTimeout applies to requests that have no deadline. Default 30 s.
 	DefaultTimeout time.Duration
-	// DrainDelay is how long a server that is told to stop goes on accepting
-	// requests while its health says not serving, so that load balancers can
-	// notice. Default 0.
+	// DrainDelay is the time for which a stopping server keeps accepting requests while its health
+	// checks report not serving, so that load balancers can react. Default 0.
 	DrainDelay time.Duration
-	// DrainTimeout is how long accepted requests may take to finish after that.
-	// Default 10 s.
+	// DrainTimeout is the time that accepted requests have to finish after DrainDelay. Default 10
+	// s.
 	DrainTimeout time.Duration
-	// MaxBatchItems is how many items a batch may have. Its bytes are within
-	// MaxRequestBytes, as those of any request. Default 1000.
+	// MaxBatchItems limits the number of items in a batch. MaxRequestBytes limits its total size.
+	// Default 1000.
 	MaxBatchItems int
-	// MaxBatchAnswerBytes is how long the answers to a batch may become before
-	// its remaining items are not begun any more. Default 16 MiB.
+	// MaxBatchAnswerBytes limits the total size of the responses to a batch. Once it is exceeded,
+	// the remaining items fail without running. Default 16 MiB.
 	MaxBatchAnswerBytes int
-	// AllowedOrigins are those whose pages may call the edge from a browser, over
-	// HTTP and WebSocket, as scheme://host[:port], besides the edge's own. "*" is
-	// any. Cookies are not shared with them. Default: none besides the edge's own.
+	// AllowedOrigins lists the origins (scheme://host[:port]) from which browsers may call the edge
+	// over HTTP and WebSocket. "*" allows any origin. The edge's own origin is always allowed.
+	// Cross-origin requests with cookies are not supported.
 	AllowedOrigins []string
-	// Hosts are names that HTTP requests may be for, besides those of this machine and
-	// of AllowedOrigins, where the server listens on loopback and has no Authenticator.
-	// It refuses others there: they are those of pages that are not what they seem.
+	// Hosts lists additional values that are accepted in the Host header. To prevent DNS rebinding,
+	// a server that listens on loopback without an Authenticator accepts only local names, these
+	// hosts and the hosts in AllowedOrigins. Other servers ignore Hosts.
 	Hosts []string
 	// WebSocket configures connections to /v1/ws.
 	WebSocket WebSocketConfig
-	// RESTDisabled: the HTTP address has WebSockets, health and pages only, no paths
-	// of services, and no batches.
+	// RESTDisabled turns off the services' HTTP routes and HTTP batches. The HTTP address still
+	// serves WebSockets, health checks and static pages.
 	RESTDisabled bool
-	// MaxWatches is how many lasting streams there may be at once, all protocols
-	// together, and MaxWatchesPerConnection those of one connection. Defaults
-	// 10,000 and 100.
-	MaxWatches, MaxWatchesPerConnection int
-	// SlowReader is how long the client of a lasting stream may take nothing of
-	// what waits for it. It is cut off then. Default 30 s.
+	// MaxWatches limits the open watches (streams marked lasting) across all protocols. Default
+	// 10,000.
+	MaxWatches int
+	// MaxWatchesPerConnection limits the open watches on one connection. Default 100.
+	MaxWatchesPerConnection int
+	// SlowReader is the time for which a send on a watch may block before the server ends the
+	// watch. Default 30 s.
 	SlowReader time.Duration
-	// Keepalive says how long connections last.
+	// Keepalive configures pings and connection lifetimes for HTTP and gRPC.
 	Keepalive KeepaliveConfig
-	// AccessLog says which requests get a line in the log, at level Info:
-	// "off", "failed", "all", or "1/N": those that failed, and one in N of the others.
-	// Default: all, at level Debug.
+	// AccessLog selects the requests to log at level Info: "off", "failed", "all", or "1/N" for all
+	// failures and one in N successes. By default, all requests are logged at level Debug.
 	AccessLog string
-	// Wrap, where set, gets the handler of requests to services, and returns the one
-	// that is asked instead: for pages that are served beside them.
+	// Wrap, if set, is middleware around the HTTP handler for the services. Use it to serve
+	// additional pages on the same address.
 	Wrap func(api http.Handler) http.Handler
-	// Authenticator, where set, tells who calls; those who are nobody, or have too
-	// small a role, are refused. nil: whoever reaches the addresses may do all.
+	// Authenticator, if set, identifies callers. The server rejects a caller that cannot be
+	// identified or whose role is too low. If nil, anyone who can reach the server has full access.
 	Authenticator Authenticator
-	// Interceptors are around every method of the services, and StreamInterceptors
-	// around every stream, on each way in alike, an item of a batch being a request.
-	// The first is the outermost. They know who calls, get the request decoded, see
-	// the answer, and may refuse with a txn.Error. What is refused before, since its
-	// method is internal or its caller may not, does not reach them.
-	Interceptors       []grpc.UnaryServerInterceptor
+	// Interceptors wrap every unary method on every protocol; each item of a batch is a separate
+	// call. The first interceptor is the outermost. Interceptors run after authorization, so they
+	// never see calls to internal methods or from unauthorized callers. They have access to the
+	// principal, the decoded request and the response, and can reject a request by returning a
+	// txn.Error.
+	Interceptors []grpc.UnaryServerInterceptor
+	// StreamInterceptors is the equivalent of Interceptors for streaming methods.
 	StreamInterceptors []grpc.StreamServerInterceptor
-	// TrustedProxies are those whose X-Forwarded-For says where a request comes from,
-	// as addresses or ranges like 10.0.0.0/8; nobody else's does. See ClientAddr.
+	// TrustedProxies lists the addresses or CIDR ranges, such as 10.0.0.0/8, whose X-Forwarded-For
+	// header is trusted. The header is ignored from all other peers. See ClientAddr.
 	TrustedProxies []string
-	// TLS encrypts both addresses, where set.
+	// TLS, if set, enables TLS on both addresses.
 	TLS TLSConfig
-	// TracerProvider and MeterProvider, where set, are told of requests.
+	// TracerProvider, if set, receives a span for each request.
 	TracerProvider trace.TracerProvider
-	MeterProvider  metric.MeterProvider
-	Logger         *slog.Logger
+	// MeterProvider, if set, receives request metrics.
+	MeterProvider metric.MeterProvider
+	// Logger receives the access log and errors. By default they are discarded.
+	Logger *slog.Logger
 }
 
-// WebSocketConfig configures the connections that are WebSockets. A message is
-// within MaxRequestBytes, and a request on one counts for MaxInFlight, as those
-// of the other protocols.
+// WebSocketConfig configures WebSocket connections. Config.MaxRequestBytes and Config.MaxInFlight
+// apply to their requests too.
 type WebSocketConfig struct {
-	// Disabled: none is accepted.
+	// Disabled turns off the WebSocket endpoint.
 	Disabled bool
-	// MaxConnections is how many there may be at once. Default 10,000.
+	// MaxConnections limits the number of open WebSockets. Default 10,000.
 	MaxConnections int
-	// MaxInFlight is how many frames of one connection are worked on, or wait to
-	// be read by the client, at once. With as many the next is not read.
-	// Default 256.
+	// MaxInFlight limits the requests on one connection that are running or whose response has not
+	// been written yet. At the limit, the server stops reading from the connection. Default 256.
 	MaxInFlight int
-	// OutboxBytes is how long the answers may become that wait for the client to
-	// read them. With more the connection is closed, code 1013. Default 8 MiB.
+	// OutboxBytes limits the total size of the responses queued for one connection. If it is
+	// exceeded, the connection is closed with code 1013. Default 8 MiB.
 	OutboxBytes int
-	// PingInterval is how often it is tried whether the client is there.
-	// Default 30 s.
+	// PingInterval is the time between pings that check whether the client is alive. Default 30 s.
 	PingInterval time.Duration
-	// IdleTimeout is how long a connection may be without frames of the client
-	// and requests. It is closed then, code 1001. Default 10 min.
+	// IdleTimeout is the time after which a connection with no incoming frames and no pending
+	// requests is closed with code 1001. Default 10 min.
 	IdleTimeout time.Duration
-	// WriteTimeout is how long one frame may take to be sent, and a ping to be
-	// answered. Default 10 s.
+	// WriteTimeout limits the time to write one frame, and to receive the reply to a ping. Default
+	// 10 s.
 	WriteTimeout time.Duration
 }
 
@@ -148,7 +149,7 @@ func (c WebSocketConfig) withDefaults() WebSocketConfig {
 	return c
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.HTTPAddr == "" {
 		c.HTTPAddr = "127.0.0.1:0"
@@ -194,7 +195,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
 	var faults []error
 	for _, a := range []struct{ name, addr string }{{"HTTPAddr", c.HTTPAddr}, {"GRPCAddr", c.GRPCAddr}} {
@@ -241,14 +242,14 @@ func (c Config) Validate() error {
 
 // Service is one gRPC service with its HTTP mapping.
 type Service struct {
-	// Register adds the implementation, as protoc-gen-go-grpc generates it. HTTP reaches the
-	// methods that have an option google.api.http.
+	// Register registers the implementation, typically by calling the function generated by
+	// protoc-gen-go-grpc. Methods with a google.api.http option are also served over HTTP.
 	Register func(grpc.ServiceRegistrar)
-	// OpenAPI is the generated document of the HTTP mapping. Those of several services are
-	// merged. nil: the service is not described.
+	// OpenAPI is the service's generated OpenAPI document, or nil. The server merges the documents
+	// of all services and serves the result at /openapi.json.
 	OpenAPI []byte
-	// Pages are files for browsers, served below PagesPath, which is like "/name/".
-	// nil: there are none.
-	Pages     fs.FS
+	// Pages holds optional static files to serve under PagesPath, without authentication.
+	Pages fs.FS
+	// PagesPath is the URL prefix for Pages, in the form "/name/".
 	PagesPath string
 }

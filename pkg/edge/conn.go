@@ -15,40 +15,39 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// conn is one WebSocket. One goroutine reads and one writes; each request that
-// runs has its own.
+// conn is one WebSocket connection. It has a reader goroutine, a writer goroutine, and one
+// goroutine per running request.
 //
 //	reader ─► slot, goroutine ─► dispatch ─► outbox ─► writer
 //
-// A frame takes a place in room until its answer is written, so a client that
-// does not read is not read from either, and what waits for it is bounded in
-// number; the outbox bounds it in bytes.
+// Each frame holds a token in room until its response is written. The server therefore stops
+// reading from a client that does not read its responses, which bounds the number of queued
+// responses. OutboxBytes bounds their size.
 type conn struct {
 	server *sockets
 	ws     *websocket.Conn
 	origin origin
 	kind   websocket.MessageType
-	caller string // whom its requests count for
+	caller string // account that its requests are charged to
 	room   chan struct{}
-	wake   chan struct{} // tells the writer to look
-	// still says whether the client would be let in now.
+	wake   chan struct{} // wakes the writer
+	// still reports whether the client's credentials are still valid.
 	still func() bool
-	// held: the reader waits for room, so pongs are not seen.
+	// held is set while the reader waits for a token, during which it cannot see pongs.
 	held     atomic.Bool
-	frames   atomic.Uint64 // that were read
-	pinged   atomic.Uint64 // frames when a ping was due last
+	frames   atomic.Uint64 // number of frames read
+	pinged   atomic.Uint64 // value of frames at the last ping tick
 	requests sync.WaitGroup
 
 	mu          sync.Mutex
 	outbox      []outgoing
 	outboxBytes int
-	space       chan struct{} // closed when there is more in it; nil if nobody waits
-	// pending are requests and batches that are not answered yet, with what
-	// ends the wait for them.
+	space       chan struct{} // closed when outbox space is freed; nil if there are no waiters
+	// pending maps the ID of each unfinished request, batch or stream to its cancel function.
 	pending  map[string]context.CancelFunc
 	draining bool
 	end      *closing  // set once; nothing is sent after that
-	active   time.Time // when a frame came last, or an answer was ready
+	active   time.Time // time of the last request or response
 }
 
 func newConn(s *sockets, ws *websocket.Conn, o origin, caller string) *conn {
@@ -64,8 +63,8 @@ func newConn(s *sockets, ws *websocket.Conn, o origin, caller string) *conn {
 	}
 }
 
-// serve returns when the connection has ended and nothing of it runs any more.
-// ctx ends when accepted requests are to be cut off.
+// serve runs the connection until it has closed and all its goroutines have finished. Canceling ctx
+// aborts the running requests.
 func (c *conn) serve(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -75,13 +74,13 @@ func (c *conn) serve(ctx context.Context) {
 		c.write(ctx)
 	}()
 	c.read(ctx, written)
-	cancel() // nobody is there to be answered
+	cancel() // responses can no longer be delivered
 	<-written
 	c.requests.Wait()
 	_ = c.ws.CloseNow()
 }
 
-// read takes frames until the connection ends.
+// read handles incoming frames until the connection ends.
 func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 	for {
 		kind, data, err := c.ws.Read(ctx)
@@ -106,8 +105,8 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 	}
 }
 
-// take handles one frame. It has a place in room, which goes back when its
-// answer is written.
+// take handles one frame. The frame holds a token in room, which is released when its response is
+// written.
 func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte) {
 	if kind != c.kind {
 		c.refuse("", newStatus(codes.InvalidArgument, "", nil, "a %v message, which %s has none of", kind, c.origin.codec))
@@ -144,7 +143,7 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 	}
 }
 
-// begin runs a request or batch, if there is a slot for it.
+// begin starts a request or batch in a new goroutine, or rejects it if no slot is available.
 func (c *conn) begin(ctx context.Context, id string, run func(context.Context) *edgev1.ServerFrame) {
 	s := c.server
 	if id == "" {
@@ -192,7 +191,7 @@ func (c *conn) register(id string, cancel context.CancelFunc) *status.Status {
 	return nil
 }
 
-// cancel ends the wait for a request, whose answer is that of the cancel, too.
+// cancel cancels a pending request. If it succeeds, the cancel frame gets no separate response.
 func (c *conn) cancel(id string) {
 	c.mu.Lock()
 	cancel := c.pending[id]
@@ -209,10 +208,10 @@ func refusal(id string, st *status.Status) *edgev1.ServerFrame {
 	return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Answer{Answer: failed(id, st)}}
 }
 
-// refuse answers a frame that did not become a request.
+// refuse sends an error response to a frame that did not start a request.
 func (c *conn) refuse(id string, st *status.Status) {
 	if len(id) > maxRequestID {
-		id = "" // it is no id of a request
+		id = "" // too long to be a request ID; don't echo it
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -220,7 +219,7 @@ func (c *conn) refuse(id string, st *status.Status) {
 	c.send(refusal(id, st), c.leaveRoom)
 }
 
-// answer ends a request: it is pending until its answer is in the outbox.
+// answer queues the response to a request and removes the request from pending.
 func (c *conn) answer(id string, f *edgev1.ServerFrame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -229,8 +228,8 @@ func (c *conn) answer(id string, f *edgev1.ServerFrame) {
 	c.send(f, c.leaveRoom)
 }
 
-// send puts a frame into the outbox; written, where set, is called when it is. mu
-// is held.
+// send queues a frame. written, if not nil, is called after the frame is written. c.mu must be
+// held.
 func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 	if c.end != nil {
 		return
@@ -242,7 +241,7 @@ func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 	} else {
 		c.outbox = append(c.outbox, outgoing{data, written})
 		c.outboxBytes += len(data)
-		// A single answer may be of any length.
+		// A single response may exceed the limit.
 		if c.outboxBytes > c.server.cfg.WebSocket.OutboxBytes && len(c.outbox) > 1 {
 			c.end = &closing{websocket.StatusTryAgainLater, "answers are not read fast enough; repeat with the same keys, and watch from the last position"}
 			c.outbox, c.outboxBytes = nil, 0
@@ -252,7 +251,7 @@ func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 	c.look()
 }
 
-// look wakes the writer up.
+// look wakes the writer.
 func (c *conn) look() {
 	select {
 	case c.wake <- struct{}{}:
@@ -260,7 +259,7 @@ func (c *conn) look() {
 	}
 }
 
-// finish makes the writer end the connection.
+// finish makes the writer close the connection.
 func (c *conn) finish(code websocket.StatusCode, reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -10,19 +10,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// outgoing is a frame that waits for the client to read it.
+// outgoing is an encoded frame in the outbox.
 type outgoing struct {
 	data []byte
-	// written, where set, is called when it is.
+	// written, if not nil, is called after the frame is written.
 	written func()
 }
 
-// leaveRoom gives back the place of a frame that is answered.
+// leaveRoom releases the token that a frame holds in c.room.
 func (c *conn) leaveRoom() { <-c.room }
 
-// stream begins a lasting stream. It takes no place for requests, and none in
-// room: what waits for the client is one part of each stream, and how many streams
-// there are is limited.
+// stream starts a watch. A watch holds neither a request slot nor a token in room: it queues at
+// most one part at a time, and the number of watches has a separate limit.
 func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 	id := e.GetRequestId()
 	md, st := headersOf(c.origin, e)
@@ -66,7 +65,7 @@ func checkStreamID(id string) *status.Status {
 	return checkRequestID(id)
 }
 
-// finished ends a stream.
+// finished queues the final frame of a stream and removes the stream from pending.
 func (c *conn) finished(id string, f *edgev1.ServerFrame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -74,8 +73,8 @@ func (c *conn) finished(id string, f *edgev1.ServerFrame) {
 	c.send(f, nil)
 }
 
-// announcing makes the client learn the id of the transaction that a request
-// becomes, if it wants to.
+// announcing returns a context that sends the client an Accepted frame with the transaction ID on
+// submission, if the envelope requests it.
 func (c *conn) announcing(ctx context.Context, e *edgev1.Envelope) context.Context {
 	if !e.GetAccepted() {
 		return ctx
@@ -90,16 +89,16 @@ func (c *conn) announcing(ctx context.Context, e *edgev1.Envelope) context.Conte
 	})
 }
 
-// partStream is a stream in frames of a WebSocket. Its handler is its only user.
+// partStream sends the messages of a stream as WebSocket part frames. Only the stream's handler
+// uses it.
 type partStream struct {
 	*localStream
 	conn *conn
 	id   string
-	free chan struct{} // has one while a part waits for the client
+	free chan struct{} // holds a token while a part is queued
 }
 
-// SendMsg implements grpc.ServerStream. It returns once the part before this one
-// is written.
+// SendMsg implements grpc.ServerStream. It blocks until the previous part has been written.
 func (s *partStream) SendMsg(m any) error {
 	body, err := encodeAny(s.conn.origin.codec, m)
 	if err != nil {
@@ -117,8 +116,8 @@ func (s *partStream) SendMsg(m any) error {
 	return s.conn.part(s.Context(), outgoing{data: data, written: func() { <-s.free }})
 }
 
-// part puts a part into the outbox when half of it is free: the rest is for
-// answers.
+// part queues a part, waiting until it fits in half of OutboxBytes or the outbox is empty. The
+// other half is reserved for responses.
 func (c *conn) part(ctx context.Context, o outgoing) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,7 +145,7 @@ func (c *conn) part(ctx context.Context, o outgoing) error {
 	return nil
 }
 
-// freed tells those that wait for space. mu is held.
+// freed wakes the goroutines that wait for outbox space. c.mu must be held.
 func (c *conn) freed() {
 	if c.space != nil {
 		close(c.space)

@@ -8,8 +8,8 @@ import (
 	"github.com/coder/websocket"
 )
 
-// write sends what is in the outbox, pings, and ends the connection: when it is
-// told to, is idle, or drains and everything is answered.
+// write is the writer goroutine. It sends queued frames and pings. It closes the connection on
+// finish, on idle timeout, when the credentials expire, or when a drain has completed.
 func (c *conn) write(ctx context.Context) {
 	cfg := c.server.cfg.WebSocket
 	ping := time.NewTicker(cfg.PingInterval)
@@ -51,7 +51,7 @@ func (c *conn) flush(ctx context.Context) bool {
 	for {
 		frame, end := c.next()
 		if end != nil {
-			_ = c.ws.Close(end.code, end.reason) // bounded in time by the library
+			_ = c.ws.Close(end.code, end.reason) // the library applies a timeout
 			return false
 		}
 		if frame.data == nil {
@@ -70,7 +70,8 @@ func (c *conn) flush(ctx context.Context) bool {
 	}
 }
 
-// next returns the frame to write, or why the connection ends, or neither.
+// next returns the next frame to write, or the reason to close the connection. It returns neither
+// if the outbox is empty.
 func (c *conn) next() (outgoing, *closing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +82,7 @@ func (c *conn) next() (outgoing, *closing) {
 		return outgoing{}, c.end
 	}
 	if len(c.outbox) == 0 {
-		c.outbox = nil // let go of what a burst has made
+		c.outbox = nil // release the memory left by a burst
 		return outgoing{}, nil
 	}
 	frame := c.outbox[0]
@@ -92,7 +93,7 @@ func (c *conn) next() (outgoing, *closing) {
 	return frame, nil
 }
 
-// ping ends a connection that nobody is at the other end of.
+// ping closes the connection if the client is unresponsive or its credentials were revoked.
 func (c *conn) ping(ctx context.Context) {
 	if c.still != nil && !c.still() {
 		c.finish(statusUnauthorized, "the credentials are not accepted any more")
@@ -101,8 +102,8 @@ func (c *conn) ping(ctx context.Context) {
 	if c.held.Load() {
 		return // the pong would not be read
 	}
-	// A client that is sending is there. Its answer would have to wait until we have read what it
-	// sends, while we may wait for it to read our answers.
+	// A client that has sent frames since the last tick is alive. Pinging it could time out: its
+	// pong would queue behind its requests, and we may not read those until it reads our responses.
 	before := c.frames.Load()
 	if c.pinged.Swap(before) != before {
 		return
@@ -114,7 +115,8 @@ func (c *conn) ping(ctx context.Context) {
 	}
 }
 
-// idle ends a connection that is not used. It returns when to look again.
+// idle closes the connection if it has been idle for IdleTimeout. It returns the time until the
+// next check.
 func (c *conn) idle() time.Duration {
 	limit := c.server.cfg.WebSocket.IdleTimeout
 	c.mu.Lock()

@@ -19,26 +19,25 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// preflightAge is how long a browser may remember what it was allowed.
+// preflightAge is the time for which a browser may cache a preflight response.
 const preflightAge = 10 * time.Minute
 
-// origins are the pages of browsers that may call, and the names that they may do it by.
+// origins checks the Origin and Host headers of HTTP requests.
 type origins struct {
-	pages  []string // besides those of the edge itself; * is all
+	pages  []string // allowed origins besides the edge's own; "*" allows any
 	logger *slog.Logger
-	// local: only programs of this machine reach the HTTP address, and all of them may
-	// do all. Run sets it before it serves. hosts are the names that requests may be
-	// for then, besides those of this machine.
+	// local is set if the server listens on loopback without authentication, which enables the Host
+	// check. Run sets it before serving.
 	local bool
+	// hosts lists the names that the Host check accepts in addition to local ones.
 	hosts []string
-	// warnUnknownHost is for the first request that is for none of them.
+	// warnUnknownHost logs only the first request that fails the Host check.
 	warnUnknownHost sync.Once
 }
 
-// crossOrigin lets pages of the allowed origins call next from a browser. With
-// none, nothing is said about origins, and browsers keep answers from pages of
-// others. What has effects is refused then: a browser would send it, whatever
-// becomes of the answer.
+// crossOrigin adds CORS support for the allowed origins. It also rejects unsafe methods from all
+// other origins, because a browser may send such a request even though it hides the response from
+// the page.
 func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		safe := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
@@ -60,8 +59,8 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	}).Handler(next)
 }
 
-// allowed checks the page that a browser says it connects for. What is
-// not a browser says nothing.
+// allowed reports whether a request's Origin header is acceptable. Clients other than browsers send
+// none, and are always allowed.
 func (o *origins) allowed(origin, host string) bool {
 	if origin == "" {
 		return true
@@ -73,7 +72,7 @@ func (o *origins) allowed(origin, host string) bool {
 	return err == nil && u.Host != "" && strings.EqualFold(u.Host, host)
 }
 
-// allowedHosts are the names of Hosts and AllowedOrigins, and the one to listen at.
+// allowedHosts returns the host names in Hosts, HTTPAddr and AllowedOrigins.
 func (c Config) allowedHosts() []string {
 	names := slices.Clone(c.Hosts)
 	if host, _, err := net.SplitHostPort(c.HTTPAddr); err == nil && host != "" {
@@ -87,9 +86,9 @@ func (c Config) allowedHosts() []string {
 	return names
 }
 
-// misdirected refuses requests for names that are not this machine's, where that is
-// all that protects it; see weborigin.Local. A request without an Origin may be a
-// page's as well: browsers send none with a GET.
+// misdirected protects an unauthenticated loopback server from DNS rebinding by rejecting unknown
+// Host headers; see weborigin.Local. It also checks requests without an Origin, because browsers
+// omit that header from a same-origin GET.
 func (o *origins) misdirected(r *http.Request) *status.Status {
 	if !o.local || weborigin.Local(r.Host, o.hosts...) || slices.Contains(o.pages, "*") {
 		return nil
@@ -101,7 +100,7 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		"%q is not a name of this machine, where all may do all; add its origin to the allowed ones if it is meant to be", r.Host)
 }
 
-// forThisMachine is misdirected for requests that are no WebSockets.
+// forThisMachine applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.
 func (o *origins) forThisMachine(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if st := o.misdirected(r); st != nil {

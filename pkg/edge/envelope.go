@@ -22,19 +22,19 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// maxRequestID is the longest request id, in bytes.
+// maxRequestID is the maximum length of a request ID, in bytes.
 const maxRequestID = 128
 
-// origin is what is known of the connection that envelopes came on. Who the
-// client is follows from it alone.
+// origin describes the connection on which envelopes arrive. An envelope cannot override the
+// client's identity.
 type origin struct {
-	protocol string // for the log
+	protocol string // for the access log
 	codec    frame.Codec
 	header   metadata.MD
-	peer     net.Addr // nil: the context knows
+	peer     net.Addr // if nil, the peer is already in the context
 }
 
-// httpOrigin takes from a request what holds for all envelopes that it brings.
+// httpOrigin returns the origin shared by all envelopes that r carries.
 func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
 	o := origin{protocol: protocol, codec: codec, header: metadataOf(r.Header, false)}
 	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
@@ -43,8 +43,8 @@ func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
 	return o
 }
 
-// metadataOf returns the headers that reach a service. all: also those that are about a
-// single request.
+// metadataOf converts the forwarded headers to gRPC metadata. Per-request headers, such as
+// Idempotency-Key, are included only if all is set.
 func metadataOf(h http.Header, all bool) metadata.MD {
 	md := metadata.MD{}
 	if auth := h.Values("Authorization"); len(auth) > 0 {
@@ -58,13 +58,13 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 	return md
 }
 
-// dispatch runs the request of an envelope. The caller has taken a slot. There is always an
-// answer.
+// dispatch runs the request in an envelope and always returns a response. The caller must hold a
+// request slot.
 func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (answer *edgev1.Answer) {
 	ctx = c.access.begin(ctx)
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
 	defer func() {
-		if p := recover(); p != nil { // of the encoding; the method has its own
+		if p := recover(); p != nil { // from encoding; an interceptor recovers the method's panics
 			answer = failed(e.GetRequestId(), c.faults.panicked(ctx, name, p))
 		}
 		traceID := ""
@@ -104,7 +104,7 @@ func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.M
 	if st == nil {
 		st = checkRequestID(e.GetRequestId())
 	}
-	if st == nil && e.GetAccepted() { // of a frame it was seen to
+	if st == nil && e.GetAccepted() { // conn.announcing has cleared the flag wherever it is valid
 		st = newStatus(codes.InvalidArgument, "", nil, "accepted is for a request of a WebSocket that is no item of a batch")
 	}
 	if st != nil {
@@ -118,7 +118,7 @@ func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.M
 	return m, md, timeout, st
 }
 
-// decodeBody reads the request in an envelope.
+// decodeBody decodes the request body of an envelope into v.
 func decodeBody(codec frame.Codec, m *method, body []byte, v any) error {
 	in, ok := v.(proto.Message)
 	switch {
@@ -146,8 +146,7 @@ func checkRequestID(id string) *status.Status {
 	return nil
 }
 
-// headersOf returns the metadata of a request: the connection's, and what the
-// envelope may add to it.
+// headersOf returns a request's metadata: the connection's metadata plus the envelope's headers.
 func headersOf(o origin, e *edgev1.Envelope) (metadata.MD, *status.Status) {
 	md := o.header.Copy()
 	if md == nil {

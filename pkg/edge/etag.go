@@ -17,29 +17,28 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Names of metadata, and of headers of envelopes; on HTTP, headers of the same
-// names.
+// Conditional requests use these names as gRPC metadata keys, envelope headers and HTTP headers.
 const (
-	// ETagKey tells the version of the instance that a request was about.
+	// ETagKey is a response header with the version of the instance that the request addressed.
 	ETagKey = "etag"
-	// IfMatchKey makes a request be refused unless the instance has the version of
-	// one of the tags, or exists at all with *.
+	// IfMatchKey is a request header. The request fails unless the instance's version matches one
+	// of the tags or, for "*", the instance exists.
 	IfMatchKey = "if-match"
-	// IfNoneMatchKey makes a request that changes something be refused if the
-	// instance has the version of one of the tags, or exists at all with *. The
-	// answer to a read is left out if it is the one that a tag is of.
+	// IfNoneMatchKey is a request header. A write fails if the instance's version matches one of
+	// the tags or, for "*", the instance exists. A read returns "not modified" if the tag of its
+	// response matches.
 	IfNoneMatchKey = "if-none-match"
 )
 
-// tags is the value of If-Match or If-None-Match.
+// tags is a parsed If-Match or If-None-Match header.
 type tags struct {
-	any  bool // *
+	any  bool // the header is "*"
 	list []string
 }
 
-// An entity tag is a version in quotes, e.g. "3". That of an answer to a read has
-// a hash of the answer behind it, "3-5a0c…": an answer may tell more than the
-// instance, which has its version still when that changes.
+// makeTag returns an entity tag: the version in quotes, such as "3". For a read it appends a hash
+// of the response, as in "3-5a0c…", because the response may include other data that changes while
+// the instance's version stays the same.
 func makeTag(version uint64, read bool, answer proto.Message) (string, error) {
 	text := strconv.FormatUint(version, 10)
 	if read {
@@ -54,8 +53,8 @@ func makeTag(version uint64, read bool, answer proto.Message) (string, error) {
 	return `"` + text + `"`, nil
 }
 
-// versionIn returns the version in a tag of ours. Weak tags have none, since
-// If-Match compares strongly.
+// versionIn returns the version in a tag created by makeTag. It rejects weak tags, because If-Match
+// uses strong comparison.
 func versionIn(tag string) (uint64, bool) {
 	text, quoted := strings.CutPrefix(tag, `"`)
 	if !quoted {
@@ -66,7 +65,7 @@ func versionIn(tag string) (uint64, bool) {
 	return v, err == nil && v > 0
 }
 
-// parseTags reads the value of a header; nil if there is none.
+// parseTags parses an If-Match or If-None-Match header. It returns nil if the header is absent.
 func parseTags(name string, values []string) (*tags, error) {
 	if len(values) == 0 {
 		return nil, nil //nolint:nilnil // no header
@@ -108,7 +107,7 @@ func badTags(name, text string) error {
 	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; it is *, or tags in quotes with commas between, like "3"`, name, text)
 }
 
-// versions returns those of the tags that are ours.
+// versions returns the versions in the tags, skipping tags that makeTag cannot have created.
 func (t *tags) versions() (out []uint64) {
 	for _, tag := range t.list {
 		if v, ok := versionIn(tag); ok {
@@ -118,13 +117,13 @@ func (t *tags) versions() (out []uint64) {
 	return out
 }
 
-// names reports whether a tag is one of the list, as If-None-Match compares.
+// names reports whether tag matches, using the weak comparison of If-None-Match.
 func (t *tags) names(tag string) bool {
 	return t.any || slices.ContainsFunc(t.list, func(one string) bool { return strings.TrimPrefix(one, "W/") == tag })
 }
 
-// condition returns what is required of the instance that a transaction is about,
-// nil if nothing.
+// condition converts the request's conditional headers to a precondition on the transaction's
+// subject. It returns nil if there is none.
 func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	p := &txn.Precondition{}
 	switch {
@@ -138,7 +137,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		}
 	}
 	switch {
-	case o.none == nil || read: // a read is looked at when its answer is there
+	case o.none == nil || read: // for a read, tag checks If-None-Match against the response
 	case o.none.any:
 		p.Absent = true
 	default:
@@ -150,8 +149,8 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	return p, nil
 }
 
-// require lets the conditions of a request be part of its transaction: of every
-// one that only reads, and the first that may write.
+// require adds the request's precondition to b. It does so for each transaction of the request up
+// to and including the first one that may write.
 func (o *requestOptions) require(b *txn.Builder) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -170,7 +169,7 @@ func (o *requestOptions) require(b *txn.Builder) error {
 	return nil
 }
 
-// remember keeps which version the instance has that a transaction was about.
+// remember records the version of the transaction's subject for the ETag.
 func (o *requestOptions) remember(b *txn.Builder, r *txn.Result) {
 	if v := r.SubjectVersion(b); v > 0 {
 		o.mu.Lock()
@@ -179,7 +178,7 @@ func (o *requestOptions) remember(b *txn.Builder, r *txn.Result) {
 	}
 }
 
-// tag tells the client the version, and refuses an answer that it has.
+// tag sets the ETag header. It returns a "not modified" error if a read matches If-None-Match.
 func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -198,6 +197,5 @@ func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
 	return nil
 }
 
-// cachePolicy lets clients keep an answer that has a tag, and ask whether it is
-// still the one.
+// cachePolicy lets clients cache a response that has an ETag, but makes them revalidate it.
 const cachePolicy = "private, no-cache"

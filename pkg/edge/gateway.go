@@ -24,8 +24,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// forwarded are the request headers that reach a service as metadata.
-// Authorization always does.
+// forwarded maps the request headers that are passed to services to their metadata keys.
+// Authorization is always passed as well.
 var forwarded = map[string]string{
 	"Idempotency-Key": IdempotencyKey,
 	"Traceparent":     "traceparent",
@@ -36,20 +36,20 @@ var forwarded = map[string]string{
 	"Prefer":          PreferKey,
 }
 
-// ofRequest are those of them that are about a single request, so that a batch
-// or a WebSocket does not hand them down.
+// ofRequest holds the forwarded keys that apply to a single request. Envelopes do not inherit them
+// from their batch or WebSocket.
 var ofRequest = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
 
-// returned are the metadata of a service that reach the client as headers.
+// returned maps the response metadata keys that are passed to HTTP clients to their header names.
 var returned = map[string]string{
 	TxnIDKey:    "Rkcy-Txn-Id",
 	ReplayedKey: "Idempotent-Replayed",
-	// Of the instance that the request was about.
+	// The version of the instance that the request addressed.
 	ETagKey: "Etag",
-	// Of a request with preferences.
+	// Set in response to a Prefer header.
 	preferenceAppliedKey: "Preference-Applied",
 	LocationKey:          "Location",
-	// Of the trace that the request is part of.
+	// The trace that the request belongs to.
 	"traceparent": "Traceparent",
 }
 
@@ -58,12 +58,12 @@ type gateway struct {
 	*calls
 	sockets *sockets
 	serving func() bool
-	openapi func() []byte // nil: nothing is described
+	openapi func() []byte // nil if no service has an OpenAPI document
 	mux     *runtime.ServeMux
-	api     http.Handler // what is neither fixed nor a WebSocket
+	api     http.Handler // serves all paths except health, OpenAPI and WebSocket
 }
 
-// newGateway returns what serves HTTP once the methods are known.
+// newGateway returns the HTTP handler. All methods must already be registered.
 func newGateway(c *calls, s *sockets, services []Service, document func() []byte, serving func() bool) (*gateway, error) {
 	g := &gateway{calls: c, sockets: s, serving: serving, openapi: document}
 	var err error
@@ -80,19 +80,18 @@ func newGateway(c *calls, s *sockets, services []Service, document func() []byte
 	return g, nil
 }
 
-// newMux routes HTTP requests to methods, as their options google.api.http say.
+// newMux builds a router from the methods' google.api.http options.
 func (g *gateway) newMux() (*runtime.ServeMux, error) {
 	mux := runtime.NewServeMux(
 		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
-			fail(w, newStatus(codes.InvalidArgument, "", nil, "%s", err)) // of the path
+			fail(w, newStatus(codes.InvalidArgument, "", nil, "%s", err)) // the path is malformed
 		}),
 		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
 			g.bounded(w, r, func(received) { g.noRoute(w, r, code) })
 		}),
-		// Ids may contain any character. An escaped slash is part of one; only a
-		// plain slash divides the path.
+		// IDs may contain any character. Only an unescaped slash separates path segments.
 		runtime.WithUnescapingMode(runtime.UnescapingModeAllExceptReserved),
-		// A form that is posted must not turn into a GET.
+		// A form POST must not be treated as a GET.
 		runtime.WithDisablePathLengthFallback(),
 		runtime.WithDisableHTTPMethodOverride(),
 	)
@@ -111,7 +110,7 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 			}
 			for _, verb := range verbs {
 				if m.info.IsClientStream {
-					continue // HTTP has one request
+					continue // HTTP routes do not support client streaming
 				}
 				order := r.Order() + verb
 				if have, ok := routes[order]; ok {
@@ -121,7 +120,7 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 			}
 		}
 	}
-	// The router asks the last one first.
+	// The router tries the most recently added route first.
 	for _, order := range slices.Backward(slices.Sorted(maps.Keys(routes))) {
 		r := routes[order]
 		if err := mux.HandlePath(r.verb, r.rule.Path, g.route(r.m, r.rule)); err != nil {
@@ -131,7 +130,7 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 	return mux, errors.Join(faults...)
 }
 
-// route answers the requests of a rule.
+// route returns the handler for one HTTP rule of a method.
 func (g *gateway) route(m *method, rule *httprule.Rule) runtime.HandlerFunc {
 	read := func(r *http.Request, path map[string]string, body []byte) func(any) error {
 		return func(v any) error {
@@ -158,8 +157,8 @@ func (g *gateway) route(m *method, rule *httprule.Rule) runtime.HandlerFunc {
 	}
 }
 
-// serveMethod answers with what a method returns. It does not wait for a method that ignores
-// its deadline.
+// serveMethod calls a unary method and writes its response. If the method ignores its deadline,
+// serveMethod gives up after the grace period.
 func (g *gateway) serveMethod(w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error) {
 	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
@@ -225,7 +224,7 @@ func (g *gateway) noRoute(w http.ResponseWriter, r *http.Request, code int) {
 		fail(w, newStatus(codes.InvalidArgument, "", nil, "%q is not a valid path", r.URL.Path))
 	case code == http.StatusMethodNotAllowed && len(verbs) > 0:
 		notAllowed(w, r, verbs)
-	default: // also a field of the path that is empty, which the gateway takes for one
+	default: // includes an empty path variable, which grpc-gateway treats as a match
 		hint := "/openapi.json tells what is"
 		if g.cfg.RESTDisabled {
 			hint = "there are WebSockets at " + SocketPath
@@ -243,7 +242,7 @@ func notAllowed(w http.ResponseWriter, r *http.Request, allowed []string) {
 		newStatus(codes.Unimplemented, "", nil, "%s is not served at %q; allowed is %s", r.Method, r.URL.Path, list))
 }
 
-// fail answers with what a status maps to.
+// fail writes st as an HTTP error response.
 func fail(w http.ResponseWriter, st *status.Status) {
 	st = complete(st)
 	if st.Code() == codes.OK { // cannot happen; an error must not look like success
@@ -258,8 +257,8 @@ func fail(w http.ResponseWriter, st *status.Status) {
 	writeStatus(w, httpCode(st), st)
 }
 
-// writeStatus writes a google.rpc.Status as JSON. A client that has gone does
-// not care, so write errors are left alone.
+// writeStatus writes a google.rpc.Status as JSON. It ignores write errors, which mean that the
+// client has disconnected.
 func writeStatus(w http.ResponseWriter, code int, st *status.Status) {
 	body, err := protojson.Marshal(st.Proto())
 	var tidied bytes.Buffer

@@ -10,16 +10,15 @@ import (
 	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
 )
 
-// isBuiltin tells streams of the server from those of the application.
+// isBuiltin reports whether method is a health or reflection stream.
 func isBuiltin(method string) bool {
 	return method == healthv1.Health_Watch_FullMethodName ||
 		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
 		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
 }
 
-// endWithServer ends streams that would otherwise last as long as the client
-// likes (health watches, reflection) when the server drains. Streams of the
-// application are accepted work and may finish.
+// endWithServer ends health and reflection streams when the server drains; a client could otherwise
+// keep them open indefinitely. Application streams are allowed to finish.
 func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if !isBuiltin(info.FullMethod) {
 		return next(srv, stream)
@@ -51,14 +50,13 @@ func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.Str
 	}
 }
 
-// builtinStream remembers whether the last that a health watch was told is that
-// the server serves.
+// builtinStream tracks whether the last status sent on a health watch was SERVING.
 type builtinStream struct {
 	grpc.ServerStream
 
 	mu      sync.Mutex
 	serving bool
-	waiting chan struct{} // closed when serving turns false; nil if nobody waits
+	waiting chan struct{} // closed when serving becomes false; nil if there is no waiter
 }
 
 // SendMsg implements grpc.ServerStream.
@@ -66,7 +64,7 @@ func (s *builtinStream) SendMsg(m any) error {
 	r, ok := m.(*healthv1.HealthCheckResponse)
 	serving := r.GetStatus() == healthv1.HealthCheckResponse_SERVING
 	if ok && serving {
-		// The client may believe it before the call below returns.
+		// The client may receive the status before SendMsg returns.
 		s.mu.Lock()
 		s.serving = true
 		s.mu.Unlock()
@@ -84,8 +82,8 @@ func (s *builtinStream) SendMsg(m any) error {
 	return err
 }
 
-// notServing returns a channel that is closed once the client does not believe any
-// more that the server serves. Health must have said so before. One caller.
+// notServing returns a channel that is closed once the last status sent is not SERVING. Call it at
+// most once, after the health server has been shut down.
 func (s *builtinStream) notServing() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

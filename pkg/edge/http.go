@@ -19,12 +19,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// grace is how much longer than its handler a request lives, for the answer to
-// arrive.
+// grace is the extra time that a handler gets to return after its context ends.
 const grace = time.Second
 
-// writeGrace is how much longer than its request an answer may take to be
-// read.
+// writeGrace is the extra time that a client gets to read the response after the request's timeout.
 const writeGrace = 10 * time.Second
 
 // ServeHTTP implements http.Handler.
@@ -43,7 +41,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		default:
 			st := g.faults.panicked(r.Context(), r.Method+" "+r.URL.Path, p)
 			if out.code != 0 {
-				panic(http.ErrAbortHandler) // half an answer went out: cut it off
+				panic(http.ErrAbortHandler) // the response is partly written, so abort it
 			}
 			fail(out, st)
 		}
@@ -87,7 +85,7 @@ func serveFixed(w http.ResponseWriter, r *http.Request, body []byte) {
 	}
 }
 
-// serveAPI serves the paths of services, and batches.
+// serveAPI serves batches and the services' HTTP routes.
 func (g *gateway) serveAPI(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case g.cfg.RESTDisabled:
@@ -99,13 +97,14 @@ func (g *gateway) serveAPI(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// received is what bounded has read of a request.
+// received is the part of a request that bounded has read.
 type received struct {
 	body    []byte
-	timeout time.Duration // of the service
+	timeout time.Duration // timeout for the method call
 }
 
-// bounded bounds a request before anything is read or allocated for it.
+// bounded takes a request slot, sets deadlines, reads the size-limited body and calls next. It
+// admits the request before reading or allocating anything for it.
 func (g *gateway) bounded(w http.ResponseWriter, r *http.Request, next func(received)) {
 	caller, st := g.limit.callers.enter(g.limit.pool, accountOf(r.Context(), r.RemoteAddr))
 	g.limit.describe(w.Header(), caller, st)
@@ -123,17 +122,17 @@ func (g *gateway) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 		fail(w, st)
 		return
 	}
-	// Slow senders and slow readers hold a slot no longer than that. To wait long for
-	// the answer is no reason to wait long for the request.
+	// The deadlines limit how long a slow client can hold a slot. A long timeout extends only the
+	// time for the response, not the time to send the request.
 	control := http.NewResponseController(w)
 	_ = control.SetReadDeadline(time.Now().Add(min(timeout, g.cfg.DefaultTimeout)))
-	_ = control.SetWriteDeadline(time.Now().Add(timeout + writeGrace)) // until the next request
+	_ = control.SetWriteDeadline(time.Now().Add(timeout + writeGrace)) // applies until the next request
 	body, st := g.readBody(w, r)
 	if st != nil {
 		w.Header().Set("Connection", "close")
 		fail(w, st)
-		// The rest of the body may be on its way. A client that is cut off while
-		// it sends might never read the answer.
+		// Drain the rest of the body. A client that is disconnected while it is still sending might
+		// never read the response.
 		_ = control.Flush()
 		_ = control.SetReadDeadline(time.Now().Add(grace))
 		_, _ = io.CopyN(io.Discard, r.Body, 8*int64(g.cfg.MaxRequestBytes))
@@ -143,7 +142,7 @@ func (g *gateway) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 	next(received{body, timeout})
 }
 
-// readBody reads at most MaxRequestBytes.
+// readBody reads the request body, and fails if it exceeds MaxRequestBytes.
 func (g *gateway) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *status.Status) {
 	limit := int64(g.cfg.MaxRequestBytes)
 	if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" {
@@ -170,7 +169,7 @@ func tooLarge(limit int64) *status.Status {
 		"the request is larger than %d bytes, the limit of this edge", limit)
 }
 
-// checkRequest refuses what metadata and messages could not carry.
+// checkRequest rejects a URL or header that is not valid in a protobuf message or gRPC metadata.
 func checkRequest(r *http.Request) *status.Status {
 	if st := checkURL(r.URL); st != nil {
 		return st
@@ -185,7 +184,7 @@ func checkRequest(r *http.Request) *status.Status {
 	return nil
 }
 
-// checkURL refuses what could not be carried in a protobuf string.
+// checkURL rejects a malformed query, and invalid UTF-8, which protobuf strings cannot hold.
 func checkURL(u *url.URL) *status.Status {
 	if !utf8.ValidString(u.Path) {
 		return newStatus(codes.InvalidArgument, "", nil, "the path is not valid UTF-8")
@@ -208,7 +207,7 @@ var timeoutUnits = map[byte]time.Duration{
 	'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
 }
 
-// timeoutIn returns the timeout that a request asks for, or missing.
+// timeoutIn returns the timeout in the Grpc-Timeout header, or missing if the header is absent.
 func timeoutIn(h http.Header, missing time.Duration) (time.Duration, *status.Status) {
 	text := h.Get("Grpc-Timeout")
 	if text == "" {
@@ -238,13 +237,12 @@ func parseTimeout(text string) (time.Duration, error) {
 	return 0, fmt.Errorf("grpc-timeout %q is not valid; it is 1 to 8 digits, more than 0, and a unit of H, M, S, m, u, n", text)
 }
 
-// recorder remembers what was answered, and adds what every answer has.
+// recorder records the status and size of a response, and adds the default headers.
 type recorder struct {
 	http.ResponseWriter
 	code  int
 	bytes int
-	// trace is the traceparent of the request, which it gets back unless somebody
-	// has made another one.
+	// trace is the request's traceparent. It is echoed in the response unless the handler sets one.
 	trace string
 	entry *logEntry
 }
@@ -278,7 +276,7 @@ func (w *recorder) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 // Flush implements http.Flusher.
 func (w *recorder) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
 
-// recorderOf returns the recorder behind what a handler writes to, or nil.
+// recorderOf returns the recorder that w wraps, or nil.
 func recorderOf(w http.ResponseWriter) *recorder {
 	for {
 		switch at := w.(type) {

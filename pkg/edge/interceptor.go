@@ -17,10 +17,10 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// longestTimeout is the longest that a client may ask for.
+// longestTimeout is the maximum timeout that a client may request.
 const longestTimeout = 24 * time.Hour
 
-// calls runs the methods of the services, whatever way their requests come.
+// calls runs the services' methods for all protocols.
 type calls struct {
 	cfg       Config
 	methods   methodTable
@@ -33,12 +33,12 @@ type calls struct {
 	access    *accessLog
 }
 
-// intercept puts the interceptors around a method, the first being the outermost. All of
-// them are of streams, also around methods with one request: so they run before the request
-// is read. What needs the request comes behind them, see unary.
+// intercept builds the interceptor chains of a method, outermost first. Even unary methods use
+// stream interceptors, because these run before the request is read. Interceptors that need the
+// request run after them; see unary.
 //
-// A call in this process comes from HTTP, which has authenticated its client, has a slot
-// and a deadline, and writes the access log.
+// The in-process chain is shorter, because the HTTP layer has already authenticated the client,
+// taken a slot and set a deadline, and it writes the access log itself.
 func (c *calls) intercept(m *method) {
 	inProcess := []grpc.StreamServerInterceptor{c.telemetry.intercept, c.faults.recover, c.identity.authorize, c.limit.intercept}
 	overGRPC := []grpc.StreamServerInterceptor{
@@ -68,12 +68,12 @@ func chain(list []grpc.StreamServerInterceptor, info *grpc.StreamServerInfo, end
 	return end
 }
 
-// unary calls a method that has one request and one answer. The interceptors around it get
-// the request decoded.
+// unary adapts a unary method to a stream handler, and wraps it in the interceptors that need the
+// decoded request.
 func (c *calls) unary(m *method) grpc.StreamHandler {
 	list := append([]grpc.UnaryServerInterceptor{c.requestOptions}, c.cfg.Interceptors...)
 	if m.name == edgev1.BatchService_Batch_FullMethodName {
-		list = nil // its items are requests, and it is none
+		list = nil // each item is intercepted, but not the batch itself
 	}
 	return func(srv any, stream grpc.ServerStream) error {
 		ctx := stream.Context()
@@ -92,7 +92,7 @@ func (c *calls) unary(m *method) grpc.StreamHandler {
 	}
 }
 
-// chainUnary makes one interceptor of several, nil of none.
+// chainUnary combines interceptors into one. It returns nil for an empty list.
 func chainUnary(list []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	if len(list) == 0 {
 		return nil
@@ -106,7 +106,8 @@ func chainUnary(list []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor 
 	}
 }
 
-// recover turns panics and errors into what a client may know.
+// recover is the interceptor that converts panics and errors to statuses that are safe to send to a
+// client.
 func (f faults) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 	ctx := stream.Context()
 	defer func() {
@@ -126,8 +127,8 @@ func (f faults) panicked(ctx context.Context, what string, p any) *status.Status
 	return newStatus(codes.Internal, "", map[string]string{errdetail.ErrorID: id}, "internal error")
 }
 
-// deadline bounds requests over gRPC. A client that gives up at the same moment as the
-// method would never learn the transaction's id, so the method gives up a little earlier.
+// deadline sets the timeout of a unary gRPC request. The method times out slightly before the
+// client does, so that the client still receives the error with the transaction ID.
 func (c *calls) deadline(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if info.IsClientStream || info.IsServerStream {
 		return next(srv, stream)

@@ -21,11 +21,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/suggest"
 )
 
-// jsonpb is grpc-gateway's encoding, with the names of the .proto file and the fields that
-// are not set.
+// jsonpb is the JSON encoding. It uses the field names of the .proto file and includes unset
+// fields.
 var jsonpb = runtime.JSONPb{MarshalOptions: protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}}
 
-// marshalJSON writes a message without spaces: protojson puts some in or not, as the program was built.
+// marshalJSON encodes m as compact JSON. The whitespace in protojson's output varies between
+// builds.
 func marshalJSON(m proto.Message) ([]byte, error) {
 	raw, err := jsonpb.Marshal(m)
 	if err != nil {
@@ -37,8 +38,8 @@ func marshalJSON(m proto.Message) ([]byte, error) {
 	return compact.Bytes(), err
 }
 
-// unmarshalJSON reads a message, whose names may be of either form. It refuses fields that
-// do not exist, and numbers that would be changed.
+// unmarshalJSON decodes a message, accepting both proto and JSON field names. It rejects unknown
+// fields and numbers that would lose precision.
 func unmarshalJSON(data []byte, m proto.Message) error {
 	if !utf8.Valid(data) {
 		return fmt.Errorf("the body is not valid UTF-8 (at byte %d)", invalidAt(data))
@@ -79,12 +80,11 @@ func invalidAt(data []byte) int {
 	return at
 }
 
-// unknownField looks for the first field, in order of name, that the message
-// does not have.
+// unknownField returns an error for the first unknown field in tree, in name order, or nil.
 func unknownField(tree any, md protoreflect.MessageDescriptor, path string) error {
 	object, ok := tree.(map[string]any)
 	if !ok || md.FullName().Parent() == "google.protobuf" {
-		return nil // those have a JSON form of their own
+		return nil // well-known types have special JSON forms
 	}
 	for _, name := range slices.Sorted(maps.Keys(object)) {
 		fd := jsonfield.Of(md, name)
@@ -109,8 +109,8 @@ func unknownField(tree any, md protoreflect.MessageDescriptor, path string) erro
 	return nil
 }
 
-// protobuf's messages begin with "proto:" and a space that is sometimes a
-// non-breaking one, so that nobody relies on their text.
+// protoPrefix matches the "proto:" prefix of protobuf errors. The library sometimes follows it with
+// a non-breaking space to discourage callers from depending on the text.
 var protoPrefix = regexp.MustCompile(`^proto:[\s\x{a0}]*(syntax error )?`)
 
 func tidy(message string) string {

@@ -9,23 +9,26 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// KeepaliveConfig says how long connections last. Those of WebSockets have
-// settings of their own.
+// KeepaliveConfig configures pings and lifetimes of HTTP and gRPC connections. For WebSockets, see
+// WebSocketConfig.
 type KeepaliveConfig struct {
-	// HTTPIdle is how long an HTTP connection may be without requests. Default
-	// 2 min.
+	// HTTPIdle is the time after which an HTTP connection without requests is closed. Default 2
+	// min.
 	HTTPIdle time.Duration
-	// PingInterval is how long a connection of HTTP/2 or gRPC may be silent before
-	// it is tried whether the client is there, and PingTimeout how long the answer
-	// may take. Defaults 1 min and 20 s.
-	PingInterval, PingTimeout time.Duration
-	// MinPing is how often a gRPC client may ping at most. One that pings more often
-	// is told so (ENHANCE_YOUR_CALM) and cut off. Default 10 s.
+	// PingInterval is the time after which the server pings a silent HTTP/2 or gRPC connection.
+	// Default 1 min.
+	PingInterval time.Duration
+	// PingTimeout is the time to wait for the reply to a ping. Default 20 s.
+	PingTimeout time.Duration
+	// MinPing is the minimum interval between a gRPC client's pings. A client that pings more often
+	// is disconnected with ENHANCE_YOUR_CALM. Default 10 s.
 	MinPing time.Duration
-	// MaxAge is how long a gRPC connection lasts: its client is told to open another
-	// one, so that clients spread over edges that come later, and what runs on it has
-	// MaxAgeGrace to end. Defaults 0, for ever, and DefaultTimeout.
-	MaxAge, MaxAgeGrace time.Duration
+	// MaxAge is the age at which a gRPC client is asked to reconnect, which spreads clients over
+	// newly started edges. Default 0, meaning no limit.
+	MaxAge time.Duration
+	// MaxAgeGrace is the time that running calls have to finish after MaxAge. Default
+	// Config.DefaultTimeout.
+	MaxAgeGrace time.Duration
 }
 
 func (c KeepaliveConfig) withDefaults(timeout time.Duration) KeepaliveConfig {
@@ -43,7 +46,7 @@ func (c KeepaliveConfig) withDefaults(timeout time.Duration) KeepaliveConfig {
 	return c
 }
 
-// validate reports every fault.
+// validate returns an error that lists every invalid field.
 func (c KeepaliveConfig) validate() error {
 	var faults []error
 	for _, d := range []struct {
@@ -60,7 +63,7 @@ func (c KeepaliveConfig) validate() error {
 	return errors.Join(faults...)
 }
 
-// grpc returns the options of a gRPC server.
+// grpc returns the corresponding gRPC server options.
 func (c KeepaliveConfig) grpc() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: c.MinPing, PermitWithoutStream: true}),
@@ -70,8 +73,8 @@ func (c KeepaliveConfig) grpc() []grpc.ServerOption {
 	}
 }
 
-// http sets up an HTTP server, which speaks HTTP/1.1 and HTTP/2: what a client
-// chooses while it agrees upon TLS, or without TLS what it begins with.
+// http configures web to serve HTTP/1.1 and HTTP/2. Clients select HTTP/2 by ALPN with TLS, and by
+// prior knowledge without.
 func (c KeepaliveConfig) http(web *http.Server, encrypted bool) {
 	web.IdleTimeout = c.HTTPIdle
 	web.Protocols = new(http.Protocols)

@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// Headers that tell clients of the limit before they meet it, of the IETF draft
+// These headers advertise limits before a client reaches them. They follow the IETF draft
 // "RateLimit header fields for HTTP" (draft-ietf-httpapi-ratelimit-headers-10).
 const (
 	rateLimitHeader  = "Ratelimit"
@@ -21,15 +21,15 @@ const (
 	inFlightPolicy   = `"in-flight"`
 )
 
-// limiter counts requests. One that a client sends needs a slot from its arrival to its
-// answer; methods that run are counted by themselves, since they may outlast it.
+// limiter limits the requests in flight. A request holds a slot from its arrival until its
+// response. Running methods are counted separately, because a method can outlive its request.
 type limiter struct {
 	callers *callers
 	pool    *pool
 
 	mu      sync.Mutex
 	running int
-	idle    chan struct{} // closed when running falls to 0; nil if nobody waits
+	idle    chan struct{} // closed when running drops to 0; nil if there is no waiter
 }
 
 func newLimiter(c *callers, most int) *limiter {
@@ -54,14 +54,14 @@ func (l *limiter) end() {
 	}
 }
 
-// intercept counts a method that runs.
+// intercept counts the method as running until it returns.
 func (l *limiter) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	l.begin()
 	defer l.end()
 	return next(srv, stream)
 }
 
-// interceptClient is intercept for a request that has no slot yet.
+// interceptClient is like intercept, but first takes a slot for the request.
 func (l *limiter) interceptClient(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	own, st := l.callers.enter(l.pool, accountOf(stream.Context(), connectionOf(stream.Context())))
 	if st != nil {
@@ -71,8 +71,7 @@ func (l *limiter) interceptClient(srv any, stream grpc.ServerStream, info *grpc.
 	return l.intercept(srv, stream, info, next)
 }
 
-// count returns how many requests are on their way: with the services, or
-// still being received or answered.
+// count returns the number of requests in flight, including those still being read or written.
 func (l *limiter) count() int {
 	l.callers.mu.Lock()
 	taken := l.pool.taken
@@ -82,8 +81,8 @@ func (l *limiter) count() int {
 	return max(l.running, taken)
 }
 
-// wait returns when nothing runs any more, or with what still runs when ctx
-// ends. One caller at a time.
+// wait blocks until no method is running or ctx ends, and returns the number still running. It must
+// not be called concurrently.
 func (l *limiter) wait(ctx context.Context) int {
 	l.mu.Lock()
 	if l.running == 0 {
@@ -105,8 +104,8 @@ func (l *limiter) wait(ctx context.Context) int {
 	}
 }
 
-// describe tells a client how many requests may be in flight, of all clients, how many more
-// could be begun, and the like of its own rate. st is what it is refused with, if it is.
+// describe sets the RateLimit headers: the server's limit on requests in flight, the free slots,
+// and the caller's own rate limit. st is the status that rejected the request, or nil.
 func (l *limiter) describe(h http.Header, own *caller, st *status.Status) {
 	l.callers.mu.Lock()
 	left := ";r=" + strconv.Itoa(l.pool.max-l.pool.taken)

@@ -16,13 +16,13 @@ import (
 
 const contentTypeLines = "application/x-ndjson"
 
-// serveWatch answers a GET with what a watch tells.
+// serveWatch serves a watch over HTTP as newline-delimited JSON.
 func (g *gateway) serveWatch(w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
 	if st := checkRequest(r); st != nil {
 		fail(w, st)
 		return
 	}
-	if r.Method == http.MethodHead { // nobody would read the stream, and it would not end
+	if r.Method == http.MethodHead { // the client would not read the stream, so it would never end
 		w.Header().Set("Content-Type", contentTypeLines)
 		w.WriteHeader(http.StatusOK)
 		return
@@ -35,7 +35,8 @@ func (g *gateway) serveWatch(w http.ResponseWriter, r *http.Request, m *method, 
 		defer cancel()
 	}
 	if st == nil {
-		// There should be no body; one that is announced and never comes would never end.
+		// No body is expected. Read it anyway, so that a client that announces one and never sends
+		// it times out.
 		_, st = g.readBody(w, r)
 	}
 	if st != nil {
@@ -45,20 +46,21 @@ func (g *gateway) serveWatch(w http.ResponseWriter, r *http.Request, m *method, 
 	g.serveLines(ctx, w, r, m, decode)
 }
 
-// serveLines answers with lines of JSON, each {"result": …} or, at last, {"error": …}.
+// serveLines writes a stream as newline-delimited JSON. Each message is a {"result": …} line; an
+// error after the response has started is a final {"error": …} line.
 func (g *gateway) serveLines(ctx context.Context, w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
 	out := &lineStream{
 		localStream: newLocalStream(ctx, httpOrigin("http", frame.JSON, r), metadataOf(r.Header, true), m, decode),
 		w:           w, control: http.NewResponseController(w), patience: g.cfg.SlowReader,
 	}
-	// The deadlines of the server are for requests, and this one may have nothing to
-	// tell for long. HTTP/2 would end it when they pass, HTTP/1.1 with the next line.
+	// Clear the server's request deadlines, because a stream can be silent for a long time. They
+	// would end an HTTP/2 stream when they expire, and an HTTP/1.1 stream at its next write.
 	_ = out.control.SetReadDeadline(time.Time{})
 	_ = out.control.SetWriteDeadline(time.Time{})
-	defer out.hurry() // with what net/http writes after this
+	defer out.hurry() // limits the writes that net/http makes after we return
 	err := m.inProcess(m.impl, out)
 	if out.failed {
-		panic(http.ErrAbortHandler) // half a line may be out
+		panic(http.ErrAbortHandler) // a line may be partly written
 	}
 	st := status.New(codes.OK, "")
 	if err != nil {
@@ -67,7 +69,7 @@ func (g *gateway) serveLines(ctx context.Context, w http.ResponseWriter, r *http
 	entryOf(r.Context()).setEnd(st.Code())
 	switch {
 	case err == nil:
-		_ = out.begin() // a stream without messages is no error
+		_ = out.begin() // an empty stream is not an error
 	case !out.begun:
 		fail(w, st)
 	default:
@@ -77,7 +79,7 @@ func (g *gateway) serveLines(ctx context.Context, w http.ResponseWriter, r *http
 	}
 }
 
-// lineStream is a stream as lines of JSON. Its handler is its only user.
+// lineStream writes a stream as newline-delimited JSON. Only the stream's handler uses it.
 type lineStream struct {
 	*localStream
 	w        http.ResponseWriter
@@ -90,7 +92,7 @@ type lineStream struct {
 // SendHeader implements grpc.ServerStream.
 func (l *lineStream) SendHeader(metadata.MD) error { return l.begin() }
 
-// begin sends the headers.
+// begin sends the response headers, unless they were already sent.
 func (l *lineStream) begin() error {
 	if l.begun {
 		return nil
@@ -99,14 +101,13 @@ func (l *lineStream) begin() error {
 	h := l.w.Header()
 	h.Set("Content-Type", contentTypeLines)
 	h.Set("Cache-Control", "no-store")
-	h.Set("X-Accel-Buffering", "no") // proxies gather otherwise
+	h.Set("X-Accel-Buffering", "no") // stop proxies from buffering the stream
 	l.hurry()
 	l.w.WriteHeader(http.StatusOK)
 	return l.flush()
 }
 
-// hurry cuts off a client that takes nothing of what is written from now on for as
-// long as the edge has patience, until it is flushed.
+// hurry sets the write deadline that disconnects a slow reader. flush clears it.
 func (l *lineStream) hurry() { _ = l.control.SetWriteDeadline(time.Now().Add(l.patience)) }
 
 func (l *lineStream) flush() error {

@@ -26,30 +26,32 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// method is a method of a registered service, with what its .proto file says of it.
+// method is a method of a registered service, with the options from its .proto file.
 type method struct {
 	name          string // /package.Service/Method
 	impl          any
-	unary         grpc.MethodHandler // nil: it is a stream
+	unary         grpc.MethodHandler // nil for a streaming method
 	stream        grpc.StreamHandler
 	info          *grpc.StreamServerInfo
 	input, output protoreflect.MessageType
-	role          auth.Role // of those who may call it
-	internal      bool      // not for clients
-	readOnly      bool      // without effects
-	lasting       bool      // a stream that lasts as long as its client likes
+	role          auth.Role // minimum role of a caller
+	internal      bool      // clients may not call it
+	readOnly      bool      // it has no side effects
+	lasting       bool      // it is a watch: a stream with no deadline
 	rules         []*httprule.Rule
-	paths         []*regexp.Regexp // of the rules
+	paths         []*regexp.Regexp // path pattern of each rule
 	mask          *httprule.Mask
 
-	// overGRPC and inProcess call the method through the interceptors, see calls.intercept.
-	overGRPC, inProcess grpc.StreamHandler
+	// overGRPC calls the method through the interceptors for gRPC; see calls.intercept.
+	overGRPC grpc.StreamHandler
+	// inProcess does the same for HTTP requests and envelopes.
+	inProcess grpc.StreamHandler
 }
 
-// methodTable has every method by name. It is complete when New returns.
+// methodTable maps full method names to methods. It does not change after New returns.
 type methodTable map[string]*method
 
-// registrar takes what services register.
+// registrar collects the methods that services register.
 type registrar struct {
 	methods  methodTable
 	services []*grpc.ServiceDesc
@@ -61,12 +63,12 @@ type registrar struct {
 func (r *registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(desc.ServiceName))
 	service, ok := d.(protoreflect.ServiceDescriptor)
-	if err != nil || !ok { // it could not say which methods are internal
+	if err != nil || !ok { // without the descriptor, we cannot tell which methods are internal
 		r.faults = append(r.faults, fmt.Errorf("service %s: its .proto file is not known to this program: %w", desc.ServiceName, err))
 		return
 	}
 	if slices.ContainsFunc(r.services, func(s *grpc.ServiceDesc) bool { return s.ServiceName == desc.ServiceName }) {
-		r.faults = append(r.faults, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would end the program
+		r.faults = append(r.faults, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
 		return
 	}
 	r.services, r.impls = append(r.services, desc), append(r.impls, impl)
@@ -89,8 +91,8 @@ func (r *registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	}
 }
 
-// serve puts the methods on a gRPC server. To it all of them are streams: so what bounds a
-// request runs before the request is read.
+// serve registers the methods with a gRPC server. It registers unary methods as streams too, so
+// that limits apply before the request is read.
 func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
 	for i, desc := range r.services {
 		streams := *desc
@@ -103,7 +105,7 @@ func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
 				StreamName: m.name[len(desc.ServiceName)+2:], ServerStreams: m.info.IsServerStream, ClientStreams: m.info.IsClientStream,
 				Handler: func(srv any, stream grpc.ServerStream) error {
 					call := &remoteStream{ServerStream: stream, ctx: stream.Context()}
-					if !m.info.IsClientStream { // its messages come when there is something to say
+					if !m.info.IsClientStream { // a client stream may be silent for any length of time
 						call.receiveTimeout = receiveTimeout
 					}
 					return m.overGRPC(srv, call)
@@ -159,11 +161,11 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 		}
 		return auth.Submitter
 	default:
-		return auth.Admin // of a later version
+		return auth.Admin // a role added in a later version
 	}
 }
 
-// isReadOnly reports whether a method says that it has no effects.
+// isReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings.
 func isReadOnly(m protoreflect.MethodDescriptor) bool {
 	options, ok := m.Options().(*descriptorpb.MethodOptions)
 	if ok && options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS {
@@ -181,7 +183,7 @@ func isReadOnly(m protoreflect.MethodDescriptor) bool {
 	return true
 }
 
-// find returns the method that an envelope names.
+// find returns the unary method that an envelope names.
 func (t methodTable) find(name string) (*method, *status.Status) {
 	name = "/" + strings.TrimPrefix(name, "/")
 	if name == edgev1.BatchService_Batch_FullMethodName {
@@ -199,10 +201,10 @@ func (t methodTable) find(name string) (*method, *status.Status) {
 	return m, nil
 }
 
-// unknown is the answer to a method that nobody registered.
+// unknown returns the error for a method that is not registered.
 func (t methodTable) unknown(name string) *status.Status {
 	name = strings.TrimPrefix(name, "/")
-	const longest = 200 // of a name that may be a typing error
+	const longest = 200 // longer names are not plausible typos
 	switch {
 	case name == "":
 		return newStatus(codes.InvalidArgument, "", nil, "no method is named")
@@ -218,7 +220,7 @@ func (t methodTable) unknown(name string) *status.Status {
 	return newStatus(codes.Unimplemented, "", nil, "%q is not a method of this edge%s", name, suggest.Hint(name, names))
 }
 
-// verbs returns the methods of HTTP that are served at a path as it was sent.
+// verbs returns the HTTP methods that are served at an escaped path.
 func (t methodTable) verbs(path string) (out []string) {
 	for _, m := range t {
 		for i, r := range m.rules {

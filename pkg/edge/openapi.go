@@ -14,8 +14,8 @@ import (
 // object is a JSON object.
 type object = map[string]any
 
-// describe merges the documents of the services with that of the edge; nil if no service
-// has one. The text is written when somebody asks for it.
+// describe merges the OpenAPI documents of the services and the edge, and returns a function that
+// encodes the result on first use. It returns nil if no service has a document.
 func describe(cfg Config, services []Service) (func() []byte, error) {
 	merged := object{}
 	for i, service := range services {
@@ -39,15 +39,15 @@ func describe(cfg Config, services []Service) (func() []byte, error) {
 		merged["security"] = []any{object{"bearer": []any{}}, object{"key": []any{}}}
 	}
 	return sync.OnceValue(func() []byte {
-		text, _ := json.MarshalIndent(merged, "", "  ") // it was read from JSON
+		text, _ := json.MarshalIndent(merged, "", "  ") // cannot fail: merged was decoded from JSON
 		return text
 	}), nil
 }
 
 var pathVariable = regexp.MustCompile(`\{[^}]*\}`)
 
-// mergeOpenAPI adds a document to others. Two may not describe one thing in two ways, except
-// what is the platform's: there the last one counts.
+// mergeOpenAPI merges document into into. Conflicting definitions of a path or an application
+// schema are an error. For all other components, the last definition wins.
 func mergeOpenAPI(into object, document []byte) error {
 	var from object
 	if err := json.Unmarshal(document, &from); err != nil {
@@ -61,7 +61,7 @@ func mergeOpenAPI(into object, document []byte) error {
 		}
 	}
 	into["tags"] = append(tags, more...)
-	have := map[string]string{} // the paths, by what they are without the names of variables
+	have := map[string]string{} // existing paths, keyed by the path without variable names
 	paths := objectIn(into, "paths")
 	for path := range paths {
 		have[pathVariable.ReplaceAllString(path, "{}")] = path
@@ -85,7 +85,7 @@ func mergeOpenAPI(into object, document []byte) error {
 	return nil
 }
 
-// objectIn returns a member of an object, and makes it if need be.
+// objectIn returns the named child object of o, creating it if necessary.
 func objectIn(o object, name string) object {
 	child, ok := o[name].(object)
 	if !ok {

@@ -24,28 +24,28 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Names of metadata; on HTTP, headers of the same names.
+// These names are used both as gRPC metadata keys and as HTTP headers.
 const (
-	// IdempotencyKey is given by a client: a request that is repeated with the
-	// same key takes effect once, and is answered with the same result.
+	// IdempotencyKey is a request header. A request that is retried with the same key takes effect
+	// once and returns the same result.
 	IdempotencyKey = "idempotency-key"
-	// TxnIDKey tells the id of the transaction that a request became: of each, in
-	// their order, where a handler ran several.
+	// TxnIDKey is a response header with the IDs of the transactions that the request ran, in
+	// order.
 	TxnIDKey = "rkcy-txn-id"
-	// ReplayedKey is "true" on an answer that an earlier request had made.
+	// ReplayedKey is a response header that is "true" if the result comes from an earlier request
+	// with the same idempotency key.
 	ReplayedKey = "idempotent-replayed"
-	// ExplainKey, given by a client as "true", asks for the plan of the
-	// transaction instead of its execution. The plan comes as the message of a
-	// status ABORTED whose reason is errreason.Explained.
+	// ExplainKey is a request header. If it is "true", the transaction is planned but not run. The
+	// plan is returned as the message of an ABORTED status with the reason errreason.Explained.
 	ExplainKey = "rkcy-explain"
 )
 
-// Runner makes the transactions that handlers run tell their ids and versions to
-// clients, and go by what clients asked for beside their requests: If-Match,
-// If-None-Match, Prefer.
+// Runner wraps a txn.Runner for use in request handlers. It applies the request's If-Match,
+// If-None-Match and Prefer headers to each transaction, and reports transaction IDs and instance
+// versions in the response headers.
 type Runner struct{ txn.Runner }
 
-// Unwrap returns the runner without that.
+// Unwrap returns the underlying runner.
 func (r Runner) Unwrap() txn.Runner { return r.Runner }
 
 // Run implements txn.Runner.
@@ -66,7 +66,7 @@ func (r Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	if result.Repeated {
 		md.Set(ReplayedKey, "true")
 	}
-	_ = grpc.SetHeader(ctx, md) // outside of a request there is no client to tell
+	_ = grpc.SetHeader(ctx, md) // fails only outside a request
 	if o != nil {
 		o.remember(b, result)
 	}
@@ -80,24 +80,25 @@ func (r Runner) run(ctx context.Context, o *requestOptions, b *txn.Builder) (*tx
 	return r.Runner.Run(ctx, b)
 }
 
-// requestOptions are what a client asked for beside its request, and what became of it.
+// requestOptions holds a request's conditional and Prefer headers, and the state needed to respond
+// to them.
 type requestOptions struct {
-	match, none *tags // nil: not given
+	match, none *tags // If-Match and If-None-Match; nil if absent
 	async       bool
 	hasWait     bool
 	wait        time.Duration
 
 	mu       sync.Mutex
-	required bool   // a transaction that may write has the conditions
-	version  uint64 // of the instance that the last transaction was about; 0: not known
-	read     bool   // it only read
-	accepted txn.ID // the transaction whose end is not waited for
+	required bool   // the precondition was added to a transaction that may write
+	version  uint64 // version of the last transaction's subject; 0 if unknown
+	read     bool   // that transaction was read-only
+	accepted txn.ID // transaction that continues asynchronously, if any
 }
 
 type requestOptionsKey struct{}
 
-// requestOptions is the interceptor that reads the options of a request from its metadata,
-// and tells the client which of them counted.
+// requestOptions is the interceptor that parses the request's options from its metadata and sets
+// the matching response headers.
 func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	m := c.methods[info.FullMethod]
 	ctx, err := withIdempotency(ctx, m, in)
@@ -116,7 +117,8 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
 	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
 	err = txnclient.ExplainedBy(ctx, err)
-	// A handler may have made another error of the one that it got.
+	// The handler may have replaced errAccepted with another error, so ask o instead of checking
+	// err.
 	if o.tellApplied(ctx) && err != nil {
 		return m.output.New().Interface(), nil //nolint:nilerr // it says that the transaction is not waited for
 	}
@@ -129,7 +131,7 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	return out, err
 }
 
-// callerOf names who asks: by what he has shown, else by the address of his machine.
+// callerOf returns the caller's principal ID or, if there is none, its IP address.
 func callerOf(ctx context.Context) string {
 	if p, ok := auth.PrincipalFrom(ctx); ok && p.ID() != "" {
 		return p.ID()
@@ -159,14 +161,12 @@ func readRequestOptions(ctx context.Context) (o *requestOptions, err error) {
 	return o, err
 }
 
-// setHeader tells the client something beside the answer. Outside of a request it does
-// nothing.
+// setHeader sets a response header. It does nothing outside a request.
 func setHeader(ctx context.Context, key, value string) {
 	_ = grpc.SetHeader(ctx, metadata.Pairs(key, value))
 }
 
-// withIdempotency makes the transactions of a request idempotent, if it has a key, or only
-// explained, if that is asked for.
+// withIdempotency applies the request's idempotency key and explain flag to ctx.
 func withIdempotency(ctx context.Context, m *method, in any) (context.Context, error) {
 	if on := metadata.ValueFromIncomingContext(ctx, ExplainKey); len(on) == 1 && on[0] == "true" {
 		ctx = txn.WithExplain(ctx)
@@ -177,7 +177,7 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 		return ctx, nil
 	case len(keys) > 1:
 		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times", IdempotencyKey, len(keys))
-	case m.readOnly: // a repeat is told what is true then, not what was
+	case m.readOnly: // only validate the key: a retried read returns current data
 		_, err := txn.WithIdempotency(ctx, keys[0], nil)
 		return ctx, err
 	}
@@ -188,14 +188,16 @@ func withIdempotency(ctx context.Context, m *method, in any) (context.Context, e
 	return txn.WithIdempotency(ctx, keyOfPrincipal(ctx, keys[0]), fingerprint)
 }
 
-// WithBranch returns a context for a named part of a request, whose writes are ordered independently
-// of all others. Give each goroutine of a handler its own branch, with a name that is the same in
-// every retry. It has no effect on a request without an idempotency key.
+// WithBranch returns a context for a named branch of a request, whose writes are ordered
+// independently of other branches. Give each goroutine of a handler a separate branch, with a name
+// that is the same in every retry. WithBranch has no effect on a request without an idempotency
+// key.
 func WithBranch(ctx context.Context, name string) context.Context {
 	return txnctx.WithBranch(ctx, name)
 }
 
-// fingerprintOf tells requests apart: with other conditions it is another one, too.
+// fingerprintOf hashes a request's method, conditional headers and body, to detect an idempotency
+// key that is reused for a different request.
 func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 	h := sha256.New()
 	h.Write([]byte(method))
@@ -215,15 +217,15 @@ func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
 	return h.Sum(nil), nil
 }
 
-// keyOfPrincipal makes an idempotency key one of its principal: nobody learns the result
-// of another's request, or keeps it from taking effect, with a key that both use.
+// keyOfPrincipal scopes an idempotency key to the caller. A caller that uses the same key as
+// another can then neither read the other's result nor suppress its request.
 func keyOfPrincipal(ctx context.Context, key string) string {
 	p, ok := auth.PrincipalFrom(ctx)
 	if !ok || key == "" || len(key) > txnplan.MaxIdempotencyKeyBytes || !utf8.ValidString(key) {
-		return key // which is refused, unless there is no principal
+		return key // no principal, or an invalid key that is rejected later
 	}
 	id := p.ID()
-	// The length in front says where the name ends, whatever is in it.
+	// The length prefix keeps the encoding unambiguous if the ID contains a colon.
 	own := strconv.Itoa(len(id)) + ":" + id + ":" + key
 	if len(own) > txnplan.MaxIdempotencyKeyBytes {
 		sum := sha256.Sum256([]byte(own))

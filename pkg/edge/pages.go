@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// pagesPolicy lets pages load what is served beside them, and call their own edge.
+// pagesPolicy is the Content-Security-Policy that restricts static pages to their own origin.
 const pagesPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-// withPages serves the pages of services. They need no credentials; what they ask
-// the edge does. Where one service alone has some, / leads to them.
+// withPages serves the services' static pages, which need no credentials, and passes other requests
+// to next. If exactly one service has pages, / redirects to them.
 func withPages(services []Service, next http.Handler) (http.Handler, error) {
 	mux := http.NewServeMux()
 	mux.Handle("/", next)
@@ -40,7 +40,7 @@ func withPages(services []Service, next http.Handler) (http.Handler, error) {
 	if len(paths) == 0 {
 		return next, nil
 	}
-	// The mux is for the pages only: it would tidy up the paths of the API.
+	// Use the mux only for pages, because it would clean API paths and redirect them.
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/" && (r.Method == http.MethodGet || r.Method == http.MethodHead) && len(paths) == 1 {
 			http.Redirect(w, r, last, http.StatusFound)

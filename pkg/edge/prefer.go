@@ -15,27 +15,25 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Names of metadata, and of headers of envelopes; on HTTP, headers of the same
-// names (RFC 7240).
+// Preferences (RFC 7240) use these names as gRPC metadata keys, envelope headers and HTTP headers.
 const (
-	// PreferKey is given by a client. respond-async: it is answered when the
-	// transaction is in the log, with its id instead of its result, on HTTP with
-	// 202. wait=N: it waits for N seconds at most; together with respond-async it is
-	// told the result if there is one by then.
+	// PreferKey is a request header. With "respond-async", the server responds as soon as the
+	// transaction is in the log, with its ID instead of its result (202 over HTTP). With "wait=N",
+	// the server waits at most N seconds. With both, it returns the result if one is available
+	// within N seconds, and the ID otherwise.
 	PreferKey = "prefer"
-	// preferenceAppliedKey tells which preferences were gone by.
+	// preferenceAppliedKey is a response header that lists the preferences that were honored.
 	preferenceAppliedKey = "preference-applied"
-	// LocationKey tells where the end of a transaction can be asked for that was
-	// not waited for.
+	// LocationKey is a response header with the path at which to fetch the result of an
+	// asynchronous transaction.
 	LocationKey = "location"
 )
 
-// transactionPath is where the end of a transaction can be asked for, at any
-// edge, followed by its id.
+// transactionPath, followed by a transaction ID, is the path at which any edge serves that
+// transaction's result.
 const transactionPath = "/v1/txns/"
 
-// parsePrefer reads the preferences that are known here. Others are passed over,
-// as they must be.
+// parsePrefer parses a Prefer header. It ignores unknown preferences, as RFC 7240 requires.
 func (o *requestOptions) parsePrefer(values []string) error {
 	for _, one := range strings.Split(strings.Join(values, ","), ",") {
 		one, _, _ = strings.Cut(one, ";")
@@ -45,7 +43,7 @@ func (o *requestOptions) parsePrefer(values []string) error {
 			o.async = true
 		case "wait":
 			if o.hasWait {
-				continue // the first counts
+				continue // only the first occurrence applies
 			}
 			value = strings.Trim(strings.TrimSpace(value), `"`)
 			n, err := strconv.ParseUint(value, 10, 31)
@@ -58,29 +56,28 @@ func (o *requestOptions) parsePrefer(values []string) error {
 	return nil
 }
 
-// asyncRunner runs transactions for callers that do not wait for their end.
+// asyncRunner is a runner that can return before a transaction finishes.
 type asyncRunner interface {
-	// RunFor is Run, but returns without a result after wait.
+	// RunFor is like Run, but returns a nil result if the transaction has not finished after wait.
 	RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error)
 }
 
-// Synchronous returns a context in which Prefer: respond-async does not count.
-// It is for handlers that run several transactions which change something: with
-// that preference a handler ends with the first of them.
+// Synchronous returns a context in which "Prefer: respond-async" is ignored. Use it in a handler
+// that runs several writing transactions, which would otherwise stop after submitting the first.
 func Synchronous(ctx context.Context) context.Context {
 	return context.WithValue(ctx, synchronousInContext{}, true)
 }
 
 type synchronousInContext struct{}
 
-// isAsync reports whether the client of a transaction does not wait for its end.
+// isAsync reports whether b should run asynchronously.
 func (o *requestOptions) isAsync(ctx context.Context, b *txn.Builder) bool {
 	sync, _ := ctx.Value(synchronousInContext{}).(bool)
 	return o != nil && o.async && !sync && !b.ReadOnly() && !txnctx.Explaining(ctx)
 }
 
-// runAsync runs a transaction as far as its client waits. Once one was accepted only,
-// the handler gets an error from this and every further one.
+// runAsync submits a transaction and waits for at most o.wait. If the transaction is still running
+// then, this call and all later calls for the request return errAccepted.
 func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Builder) (*txn.Result, error) {
 	o.mu.Lock()
 	left := o.accepted
@@ -102,8 +99,8 @@ func errAccepted(id txn.ID) error {
 	return txn.Errorf(errcode.Aborted, "transaction %v was accepted, and its end is not waited for", id).With(errdetail.TxnID, id.String())
 }
 
-// tellApplied tells the client which of its preferences counted, and reports whether
-// its transaction is not waited for.
+// tellApplied sets the Preference-Applied header. If a transaction continues asynchronously, it
+// also sets its ID and location, and returns true.
 func (o *requestOptions) tellApplied(ctx context.Context) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -126,15 +123,15 @@ func (o *requestOptions) tellApplied(ctx context.Context) bool {
 	return left
 }
 
-// pendingIn returns what is answered instead of the result, if the metadata of
-// an answer say that a transaction is not waited for; else nil. On gRPC the answer itself
-// is an empty message of its kind.
+// pendingIn returns a Pending message if the response metadata describes an asynchronous
+// transaction, and nil otherwise. gRPC clients receive only the metadata, with an empty response
+// message.
 func pendingIn(md metadata.MD) *edgev1.Pending {
 	applied, location, id := md.Get(preferenceAppliedKey), md.Get(LocationKey), md.Get(TxnIDKey)
 	if len(applied) == 0 || len(location) == 0 || len(id) == 0 || !strings.HasPrefix(applied[0], respondAsync) {
 		return nil
 	}
-	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // those before it have ended
+	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // the earlier transactions have finished
 }
 
 const respondAsync = "respond-async"

@@ -14,13 +14,12 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// forwardedFor is the header in which proxies say for whom they ask, each behind
-// those before it.
+// forwardedFor is the header to which each proxy appends the address of its client.
 const forwardedFor = "x-forwarded-for"
 
-// ClientAddr returns where the request comes from that a method is called for, and
-// false if it is not known. It is the address of the connection, or what proxies say
-// that Config.TrustedProxies names; nothing that a client sends can set it.
+// ClientAddr returns the address of the client that made the current request, and whether it is
+// known. This is the connection's peer address or, if the peer is in Config.TrustedProxies, the
+// address from X-Forwarded-For. Clients cannot spoof it.
 func ClientAddr(ctx context.Context) (netip.Addr, bool) {
 	p, ok := peer.FromContext(ctx)
 	if !ok {
@@ -30,7 +29,7 @@ func ClientAddr(ctx context.Context) (netip.Addr, bool) {
 	return at.Addr().Unmap(), err == nil
 }
 
-// proxies are those whose word is taken.
+// proxies holds the address ranges of the trusted proxies.
 type proxies []netip.Prefix
 
 func parseProxies(list []string) (out proxies, err error) {
@@ -52,8 +51,9 @@ func (p proxies) trust(a netip.Addr) bool {
 	return slices.ContainsFunc(p, func(n netip.Prefix) bool { return n.Contains(a) })
 }
 
-// client returns where a request comes from that came over a connection from
-// remote: that is it, unless it is a proxy. Its port stays that of the connection.
+// client returns the client's address, given the peer address and the X-Forwarded-For values. It
+// follows the header from right to left until it reaches an untrusted address. The port is always
+// the peer's.
 func (p proxies) client(remote string, told []string) string {
 	if len(p) == 0 {
 		return remote
@@ -64,7 +64,7 @@ func (p proxies) client(remote string, told []string) string {
 	}
 	client := at.Addr().Unmap()
 	for _, text := range slices.Backward(strings.Split(strings.Join(told, ","), ",")) {
-		// What a proxy of ours has put there is an address; before that, clients write.
+		// Trusted proxies write valid addresses, so an invalid entry came from a client.
 		next, ok := addrOf(strings.TrimSpace(text))
 		if !ok {
 			break
@@ -84,14 +84,14 @@ func addrOf(text string) (netip.Addr, bool) {
 	return at.Addr().Unmap(), err == nil
 }
 
-// address makes the address of a request that of its client.
+// address sets r.RemoteAddr to the client's address.
 func (p proxies) address(r *http.Request) {
 	r.RemoteAddr = p.client(r.RemoteAddr, r.Header.Values(forwardedFor))
-	// The gateway would hand on what a client may have made up.
+	// Do not pass on a header that the client may have forged.
 	r.Header.Del(forwardedFor)
 }
 
-// intercept gives a method over gRPC the address of its client as that of its peer.
+// intercept replaces the peer address of a gRPC call with the client's address.
 func (p proxies) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	ctx := stream.Context()
 	told := metadata.ValueFromIncomingContext(ctx, forwardedFor)

@@ -37,25 +37,25 @@ type Server struct {
 	sockets *sockets
 	grpc    *grpc.Server
 	health  *health.Server
-	tls     *tls.Config // nil: connections are not encrypted
-	// builtin bounds the streams of health and reflection, as many as watches, and apart from
-	// them: they need no credentials.
+	tls     *tls.Config // nil without TLS
+	// builtin limits the health and reflection streams. They need no credentials, so they have a
+	// separate pool, of the same size as the pool for watches.
 	builtin *watches
 
 	started  atomic.Bool
 	ready    chan struct{}
-	draining chan struct{} // closed when streams of our own have to end
+	draining chan struct{} // closed when built-in streams and WebSockets must finish
 
 	mu       sync.Mutex
-	names    []string // of the services
+	names    []string // service names, for health checks
 	serving  bool
 	stopping bool
 	httpAddr string
 	grpcAddr string
 }
 
-// New returns a server that serves the services once it runs. It must run, or
-// be closed: it has goroutines.
+// New returns a server for the given services. It starts goroutines, so the caller must call Run or
+// Close.
 func New(cfg Config, services ...Service) (_ *Server, err error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -105,7 +105,7 @@ func New(cfg Config, services ...Service) (_ *Server, err error) {
 	return s, nil
 }
 
-// register takes the methods of the services, and puts them on the gRPC server.
+// register adds the services and the built-in services to the gRPC server.
 func (s *Server) register(list []Service) error {
 	services, builtin := &registrar{methods: s.calls.methods}, &registrar{methods: methodTable{}}
 	for i, service := range list {
@@ -119,7 +119,7 @@ func (s *Server) register(list []Service) error {
 	for _, m := range services.methods {
 		s.calls.intercept(m)
 	}
-	for _, m := range builtin.methods { // they need no credentials, and no slot
+	for _, m := range builtin.methods { // health checks need no credentials or slot
 		m.overGRPC = m.stream
 		if m.unary != nil {
 			m.overGRPC = s.calls.unary(m)
@@ -138,16 +138,16 @@ func (s *Server) register(list []Service) error {
 	return nil
 }
 
-// maxHeaderBytes bounds the headers of a request on both protocols.
+// maxHeaderBytes limits the size of a request's headers over HTTP and gRPC.
 const maxHeaderBytes = 64 << 10
 
-// streamWorkers are goroutines that wait for requests.
+// streamWorkers is the number of long-lived goroutines that handle gRPC requests.
 const streamWorkers = 64
 
-// maxStreams is how many calls one gRPC connection may have at once; clients wait
-// with more. It bounds what a connection can hold before any other limit sees it. It
-// is above those: at this one the library stops reading the connection until a method
-// returns, which one that ignores its context never does.
+// maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
+// calls. It bounds the resources that a connection can hold before the other limits apply. It must
+// exceed those limits: on reaching it, gRPC stops reading the connection until a method returns,
+// which may be never if the method ignores its context.
 func (c Config) maxStreams() uint32 {
 	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // not negative
 }
@@ -156,12 +156,12 @@ func newGRPC(cfg Config, encrypted *tls.Config, outer grpc.StreamServerIntercept
 	options := append(cfg.Keepalive.grpc(),
 		grpc.MaxConcurrentStreams(cfg.maxStreams()),
 		grpc.ForceServerCodecV2(newCodec()),
-		// Goroutines that stay keep their stacks, which otherwise grow anew for each
-		// request. With all of them waiting, a request gets one of its own.
+		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
+		// starts a new goroutine.
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
-		// A connection that says nothing would hold the drain up that long.
+		// A connection that never completes its handshake delays the drain by this long.
 		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
 		grpc.ChainStreamInterceptor(outer),
@@ -176,10 +176,10 @@ func newGRPC(cfg Config, encrypted *tls.Config, outer grpc.StreamServerIntercept
 	return grpc.NewServer(options...)
 }
 
-// Run listens and serves until ctx ends, then drains: health says not serving,
-// nothing new is accepted after DrainDelay, and what was accepted is finished.
-// It returns nil after a complete drain, else an error that says what failed
-// or was cut off. It can be called once.
+// Run listens and serves until ctx ends, and then drains: it reports not serving, stops accepting
+// requests after DrainDelay, and waits up to DrainTimeout for running requests. It returns nil
+// after a clean drain, and an error if a listener failed or requests were aborted. Run may be
+// called only once.
 func (s *Server) Run(ctx context.Context) error {
 	if !s.started.CompareAndSwap(false, true) {
 		return errors.New("edge: Run was called before")
@@ -194,7 +194,7 @@ func (s *Server) Run(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(cannotListen("gRPC", err), httpListener.Close())
 	}
-	// Requests do not end with ctx: they have until the end of the drain.
+	// Requests outlive ctx. They are canceled only when the drain times out.
 	work, cut := context.WithCancel(context.WithoutCancel(ctx))
 	defer cut()
 	s.sockets.work = work
@@ -203,8 +203,8 @@ func (s *Server) Run(ctx context.Context) error {
 	web := &http.Server{
 		Handler:           s.gateway,
 		ReadHeaderTimeout: 10 * time.Second,
-		// For requests that are answered without their body, too: what they still
-		// send is read to its end. serveAPI sets its own.
+		// These timeouts also cover requests that are rejected before their body is read, because
+		// net/http still drains the body. gateway.bounded overrides them.
 		ReadTimeout:    s.calls.cfg.DefaultTimeout,
 		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
 		MaxHeaderBytes: maxHeaderBytes,
@@ -215,7 +215,7 @@ func (s *Server) Run(ctx context.Context) error {
 	// The group's context ends when one of the servers fails.
 	group, failed := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
-		if err := s.grpc.Serve(grpcListener); !errors.Is(err, grpc.ErrServerStopped) { // by a drain that came at once
+		if err := s.grpc.Serve(grpcListener); !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
 		}
 		return nil
@@ -246,13 +246,13 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// Close frees what a server holds that does not run; Run does it itself. It does
-// no harm twice.
+// Close releases the resources of a server that was never run; Run calls it on return. Close is
+// idempotent.
 func (s *Server) Close() {
 	s.grpc.Stop()
 }
 
-// cannotListen says why an address cannot be served.
+// cannotListen wraps a listen error, adding a hint if the address is in use.
 func cannotListen(what string, err error) error {
 	hint := ""
 	if errors.Is(err, syscall.EADDRINUSE) {
@@ -261,7 +261,8 @@ func cannotListen(what string, err error) error {
 	return txn.Errorf(errcode.FailedPrecondition, "edge: %s address: %w%s", what, err, hint)
 }
 
-// drain stops both servers. cut ends what is left after DrainTimeout.
+// drain stops the HTTP and gRPC servers. It calls cut to cancel the requests that remain after
+// DrainTimeout.
 func (s *Server) drain(web *http.Server, delay time.Duration, cut context.CancelFunc) error {
 	s.mu.Lock()
 	s.serving, s.stopping = false, true
@@ -290,19 +291,19 @@ func (s *Server) drain(web *http.Server, delay time.Duration, cut context.Cancel
 	select {
 	case <-finished:
 	case <-timeout.C:
-		if n := s.calls.limit.count(); n > 0 { // else only connections were left
+		if n := s.calls.limit.count(); n > 0 { // otherwise only idle connections remain
 			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n, s.calls.cfg.DrainTimeout)
 		}
 		cut()
 		giveUp()
 		cutOff = errors.Join(cutOff, web.Close())
-		s.grpc.Stop() // makes GracefulStop return, if no handler ignores its context
+		s.grpc.Stop() // unblocks GracefulStop, unless a handler ignores its context
 		select {
 		case <-finished:
-		case <-time.After(grace): // one does, which is told below
+		case <-time.After(grace): // a handler is stuck; it is reported below
 		}
 	}
-	// What was cut off sees its context end; give it the time to notice.
+	// Give the canceled requests time to return.
 	last, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	if stuck := s.calls.limit.wait(last); stuck > 0 {
@@ -311,25 +312,25 @@ func (s *Server) drain(web *http.Server, delay time.Duration, cut context.Cancel
 	return cutOff
 }
 
-// Ready is closed when both addresses listen.
+// Ready returns a channel that is closed once the server listens on both addresses.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
-// HTTPAddr returns the address that HTTP is served at; "" before Ready.
+// HTTPAddr returns the address of the HTTP listener, or "" before the server is ready.
 func (s *Server) HTTPAddr() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.httpAddr
 }
 
-// GRPCAddr returns the address that gRPC is served at; "" before Ready.
+// GRPCAddr returns the address of the gRPC listener, or "" before the server is ready.
 func (s *Server) GRPCAddr() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.grpcAddr
 }
 
-// SetServing sets what health (gRPC and /readyz) says. A new server is
-// serving; one that drains is not, whatever is set.
+// SetServing sets the status reported by the gRPC health service and /readyz. A new server is
+// serving. SetServing has no effect once the server is draining.
 func (s *Server) SetServing(serving bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -346,25 +347,28 @@ func (s *Server) SetServing(serving bool) {
 	}
 }
 
-// Serving returns what health says.
+// Serving reports whether the health status is serving.
 func (s *Server) Serving() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.serving
 }
 
-// Status is what a server tells about itself.
+// Status is a snapshot of a server's load.
 type Status struct {
-	// InFlight requests, open WebSockets, and open lasting streams.
-	InFlight, WebSockets, Watches int
-	// Shed counts requests that were refused since as many as the limit were in
-	// flight, and Limited those refused since their callers had used up their rate or
-	// share, by the entry of Config.Callers.
-	Shed    uint64
+	// InFlight is the number of requests in progress.
+	InFlight int
+	// WebSockets is the number of open WebSockets.
+	WebSockets int
+	// Watches is the number of open watches.
+	Watches int
+	// Shed counts the requests rejected because Config.MaxInFlight was reached.
+	Shed uint64
+	// Limited counts the requests rejected by a caller's rate or share, by entry of Config.Callers.
 	Limited map[string]uint64
 }
 
-// Status is safe for concurrent use.
+// Status returns the server's current load.
 func (s *Server) Status() Status {
 	inFlight, l := s.calls.limit.count(), s.calls.limit
 	l.callers.mu.Lock()

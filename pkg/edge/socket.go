@@ -16,25 +16,26 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// SocketPath is where WebSockets are opened.
+// SocketPath is the HTTP path of the WebSocket endpoint.
 const SocketPath = "/v1/ws"
 
-// sockets serves WebSockets, and counts them: neither http.Server nor gRPC knows them.
+// sockets serves WebSockets and tracks them for the drain, because http.Server does not track
+// hijacked connections.
 type sockets struct {
 	*calls
 	pool     *pool
 	origins  *origins
 	draining <-chan struct{}
-	// work ends when accepted requests are cut off. Run sets it before it serves.
+	// work is canceled when the drain times out. Run sets it before serving.
 	work context.Context //nolint:containedctx // of connections that are no request any more
 
 	mu     sync.Mutex
 	open   int
 	closed bool
-	none   chan struct{} // closed when open falls to 0; nil if nobody waits
+	none   chan struct{} // closed when open drops to 0; nil if there is no waiter
 }
 
-// enter refuses a connection if there are too many, or the server stops.
+// enter admits a connection, unless a limit is reached or the server is stopping.
 func (c *sockets) enter(name string) (*caller, *status.Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,14 +59,14 @@ func (c *sockets) leave(own *caller) {
 	}
 }
 
-// close refuses every connection from now on.
+// close rejects all new connections.
 func (c *sockets) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
 }
 
-// wait returns when none is open. One caller.
+// wait blocks until all connections are closed. It must not be called concurrently.
 func (c *sockets) wait() {
 	c.mu.Lock()
 	if c.open == 0 {
@@ -82,7 +83,7 @@ func stopping() *status.Status {
 	return retriable(newStatus(codes.Unavailable, "", nil, "the edge stops; nothing was done, try another one"))
 }
 
-// ServeHTTP makes a WebSocket of a request and serves it until it ends.
+// ServeHTTP upgrades a request to a WebSocket, which it serves in a new goroutine.
 func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet {
 		notAllowed(w, r, []string{http.MethodGet})
@@ -114,16 +115,16 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	})
 	if err != nil {
 		c.leave(own)
-		return // Accept has answered
+		return // Accept has written the error response
 	}
 	client := newConn(c, ws, httpOrigin("websocket", codec, r), who)
 	client.still = c.identity.still(r)
 	go c.serve(context.WithoutCancel(r.Context()), client, own)
 }
 
-// serve serves a WebSocket until it ends. It does so beside the request that
-// opened it: what HTTP keeps for that, most of the memory of an idle connection, is
-// let go of.
+// serve serves a WebSocket until it closes. It runs in a separate goroutine so that net/http can
+// release the upgrade request, which would otherwise account for most of an idle connection's
+// memory.
 func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
 	defer c.leave(own)
 	ctx, cancel := context.WithCancel(ctx)
@@ -138,8 +139,8 @@ func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
 	client.serve(ctx)
 }
 
-// checkUpgrade says whether, and with which encoding, a WebSocket may be made
-// of a request. Nothing has been allocated for it yet.
+// checkUpgrade validates a WebSocket handshake before anything is allocated for it. It returns the
+// negotiated codec, or the HTTP code and status with which to reject it.
 func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Status) {
 	if !slices.ContainsFunc(headerTokens(r.Header, "Upgrade"), func(t string) bool { return strings.EqualFold(t, "websocket") }) ||
 		r.ProtoMajor != 1 {
@@ -172,7 +173,7 @@ func headerTokens(h http.Header, name string) (out []string) {
 	return out
 }
 
-// closing is why a connection ends.
+// closing is the close code and reason of a connection.
 type closing struct {
 	code   websocket.StatusCode
 	reason string

@@ -22,11 +22,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// retryDelay is what clients are told to wait before they try again.
+// retryDelay is the delay that the server suggests to clients before a retry.
 const retryDelay = time.Second
 
-// grpcCode maps a code of the platform to gRPC's. A code that is not known
-// becomes Internal.
+// grpcCode converts a platform error code to a gRPC code. Unknown codes become Internal.
 func grpcCode(c errcode.Code) codes.Code {
 	switch c {
 	case errcode.InvalidArgument:
@@ -62,7 +61,7 @@ func grpcCode(c errcode.Code) codes.Code {
 	}
 }
 
-// TxnCode maps a gRPC code to the platform's; 0 for OK.
+// TxnCode converts a gRPC code to a platform error code. It returns 0 for OK.
 func TxnCode(c codes.Code) errcode.Code {
 	switch c {
 	case codes.OK:
@@ -100,7 +99,7 @@ func TxnCode(c codes.Code) errcode.Code {
 	}
 }
 
-// httpCode maps a status to HTTP. It is never a 2xx or 3xx.
+// httpCode returns the HTTP status code for s, which is never 2xx or 3xx.
 func httpCode(s *status.Status) int {
 	switch reasonOf(s) {
 	case errreason.TooLarge:
@@ -122,7 +121,7 @@ func httpCode(s *status.Status) int {
 	case codes.ResourceExhausted:
 		return http.StatusTooManyRequests
 	case codes.Canceled:
-		return 499 // nobody reads it; the code that proxies log
+		return 499 // "client closed request", as proxies log it
 	case codes.Unimplemented:
 		return http.StatusNotImplemented
 	case codes.Unavailable:
@@ -136,10 +135,9 @@ func httpCode(s *status.Status) int {
 	}
 }
 
-// StatusOf returns the gRPC status of whatever a service returned: that of a
-// txn.Error or a gRPC status in its chain, or of a context that ended. Any
-// other error is a mistake of the service: it becomes Internal, and its text,
-// which may tell more than a client should know, is left out.
+// StatusOf converts an error from a service to a gRPC status. It recognizes a txn.Error, a gRPC
+// status or a context error anywhere in the chain. Any other error becomes Internal, and its text
+// is omitted because it may be sensitive.
 func StatusOf(err error) *status.Status {
 	if err == nil {
 		return status.New(codes.OK, "")
@@ -171,7 +169,7 @@ func StatusOf(err error) *status.Status {
 	return newStatus(codes.Internal, "", nil, "internal error")
 }
 
-// again tells whether trying again is safe and may help.
+// again reports whether a retry is safe and may succeed.
 func again(e *txn.Error) bool {
 	if errdetail.KeptEffects(e.Details) {
 		return false
@@ -180,17 +178,17 @@ func again(e *txn.Error) bool {
 	case errcode.Unavailable:
 		return e.Details[errdetail.Outcome] != errdetail.OutcomeUnknown
 	case errcode.ResourceExhausted:
-		return e.Details[errdetail.LimitBytes] == "" // what is too large stays so
+		return e.Details[errdetail.LimitBytes] == "" // an oversized request would fail again
 	default:
 		return false
 	}
 }
 
-// faults turns errors into what a client may know, and logs the rest.
+// faults converts errors to statuses that are safe to send to clients, and logs the details.
 type faults struct{ logger *slog.Logger }
 
-// refusal is what a client is told of an error of a method or of what the edge needs
-// itself. What is withheld from it is in the log, under the id that it gets.
+// refusal returns the status that a client receives for err. Details that are withheld from the
+// client are logged under an error ID, which the status includes.
 func (f faults) refusal(ctx context.Context, method string, err error) *status.Status {
 	st, id := StatusOf(err), ""
 	_, ours := errors.AsType[*txn.Error](err)
@@ -221,8 +219,7 @@ func newStatus(c codes.Code, reason string, details map[string]string, format st
 	return withDetail(status.New(c, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\uFFFD")), info)
 }
 
-// complete gives a status that was made elsewhere an ErrorInfo, unless it has
-// one.
+// complete adds an ErrorInfo to an error status that lacks one.
 func complete(s *status.Status) *status.Status {
 	if s.Code() == codes.OK || reasonOf(s) != "" {
 		return s
@@ -253,7 +250,7 @@ func retriableIn(wait time.Duration, s *status.Status) *status.Status {
 	return withDetail(s, &errdetails.RetryInfo{RetryDelay: durationpb.New(wait)})
 }
 
-// reasonOf returns the reason in the status' ErrorInfo, or "".
+// reasonOf returns the reason in the ErrorInfo of s, or "".
 func reasonOf(s *status.Status) string {
 	for _, d := range s.Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
@@ -263,8 +260,7 @@ func reasonOf(s *status.Status) string {
 	return ""
 }
 
-// retryAfter returns how long a client should wait, in whole seconds; 0 if
-// the status does not say that trying again may help.
+// retryAfter returns the retry delay of s in whole seconds, or 0 if s has none.
 func retryAfter(s *status.Status) int {
 	for _, d := range s.Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {

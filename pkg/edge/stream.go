@@ -17,20 +17,20 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// setContext changes what the context of a call is from here on. Interceptors of the edge
-// only: each call begins with one of the streams in this package.
+// setContext replaces the context of a call. Only the edge's own interceptors may use it, because
+// it requires one of this package's stream types.
 func setContext(stream grpc.ServerStream, ctx context.Context) {
 	if s, ok := stream.(interface{ setContext(context.Context) }); ok {
 		s.setContext(ctx)
 	}
 }
 
-// remoteStream is a call over gRPC.
+// remoteStream is a call that arrived over gRPC.
 type remoteStream struct {
 	grpc.ServerStream
 	ctx context.Context //nolint:containedctx // what Context returns
-	// receiveTimeout is how long the request may take to arrive, 0: for ever. gRPC calls a
-	// method when the headers are there, and waits for the message as long as the client likes.
+	// receiveTimeout limits the wait for the request message; 0 means no limit. gRPC calls the
+	// handler as soon as the headers arrive, and would otherwise wait indefinitely.
 	receiveTimeout time.Duration
 }
 
@@ -49,8 +49,8 @@ func (s *remoteStream) RecvMsg(v any) error {
 }
 
 func (s *remoteStream) receive(r *request) error {
-	// gRPC's own stream has it; the interface does not, but nothing else ends the wait
-	// without a goroutine for each request.
+	// WriteStatus is not part of gRPC's public interface, but it is the only way to interrupt
+	// RecvMsg without a goroutine per request.
 	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(interface{ WriteStatus(*status.Status) error })
 	if !ok || s.receiveTimeout == 0 {
 		return s.ServerStream.RecvMsg(r)
@@ -59,22 +59,22 @@ func (s *remoteStream) receive(r *request) error {
 	late := time.AfterFunc(s.receiveTimeout, func() { _ = stream.WriteStatus(tooLate) })
 	err := s.ServerStream.RecvMsg(r)
 	if !late.Stop() {
-		return tooLate.Err() // also if it came at last: the client has been told
+		return tooLate.Err() // even if the message has arrived, the status was already sent
 	}
 	return err
 }
 
-// localStream is a call in this process, of a request that came over HTTP. Its caller is
-// its only user.
+// localStream is an in-process call for an HTTP request or an envelope. It is not safe for
+// concurrent use.
 type localStream struct {
 	*headerStream
 	ctx    context.Context //nolint:containedctx // what Context returns
-	decode func(any) error // the request
+	decode func(any) error // decodes the request
 	read   bool
 	answer proto.Message
 }
 
-// newLocalStream makes a call with the metadata of its client.
+// newLocalStream returns an in-process call of m with the incoming metadata md.
 func newLocalStream(ctx context.Context, o origin, md metadata.MD, m *method, decode func(any) error) *localStream {
 	if o.peer != nil {
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
@@ -111,7 +111,7 @@ func (s *localStream) SendMsg(v any) error {
 	return nil
 }
 
-// headerStream collects what a method tells its client beside the answer.
+// headerStream collects the response headers that a method sets.
 type headerStream struct {
 	method string
 
@@ -138,21 +138,21 @@ func (h *headerStream) SendHeader(md metadata.MD) error { return h.SetHeader(md)
 // SetTrailer implements grpc.ServerTransportStream.
 func (h *headerStream) SetTrailer(metadata.MD) error { return nil }
 
-// pending returns what is answered instead of a result that is not waited for.
+// pending returns the Pending message if the call's transaction continues asynchronously, or nil.
 func (h *headerStream) pending() *edgev1.Pending {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return pendingIn(h.header)
 }
 
-// told returns what clients may know, by the name of its HTTP header.
+// told returns the response headers that are passed to clients, keyed by HTTP header name.
 func (h *headerStream) told() map[string][]string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := map[string][]string{}
 	for key, name := range returned {
 		if v := h.header.Get(key); len(v) > 0 {
-			if key != TxnIDKey { // a request may become several transactions
+			if key != TxnIDKey { // a request may run several transactions
 				v = v[:1]
 			}
 			out[name] = v
@@ -161,7 +161,8 @@ func (h *headerStream) told() map[string][]string {
 	return out
 }
 
-// headersOfAnswer is told for an envelope, where a name has one value.
+// headersOfAnswer returns the response headers for an envelope, with lowercase names and
+// comma-separated values.
 func (h *headerStream) headersOfAnswer() map[string]string {
 	var out map[string]string
 	for name, values := range h.told() {

@@ -16,14 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/txnctx"
 )
 
-// telemetry traces and measures requests by otelgrpc, on every protocol: gRPC itself would
-// tell it of those only that come over gRPC.
+// telemetry traces and measures requests with otelgrpc. It calls the stats handler directly,
+// because gRPC would do so only for requests that arrive over gRPC.
 type telemetry struct{ handler stats.Handler }
 
 func newTelemetry(cfg Config) telemetry {
 	tracer, meter := cfg.TracerProvider, cfg.MeterProvider
 	if tracer == nil {
-		tracer = tracenoop.NewTracerProvider() // passes the trace of the client on
+		tracer = tracenoop.NewTracerProvider() // still propagates the client's trace
 	}
 	if meter == nil {
 		meter = metricnoop.NewMeterProvider()
@@ -32,8 +32,8 @@ func newTelemetry(cfg Config) telemetry {
 		otelgrpc.WithTracerProvider(tracer), otelgrpc.WithMeterProvider(meter), otelgrpc.WithPropagators(propagation.TraceContext{}))}
 }
 
-// intercept continues the trace that a request brings, or starts one, and tells the client
-// which.
+// intercept continues the request's trace or starts a new one, and returns its traceparent to the
+// client.
 func (t telemetry) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 	ctx := t.handler.TagRPC(stream.Context(), &stats.RPCTagInfo{FullMethodName: info.FullMethod})
 	begin := time.Now()

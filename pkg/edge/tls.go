@@ -12,22 +12,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/reload"
 )
 
-// TLSConfig names the files that connections of clients are encrypted with.
-// They are read again when they change; connections that are open stay as they
-// are.
+// TLSConfig names the files used for TLS. The server reloads them when they change; existing
+// connections are not affected.
 type TLSConfig struct {
-	// CertFile has the certificate of the server, with those between it and its
-	// authority, and KeyFile its private key, as PEM. Both empty: no TLS.
-	CertFile, KeyFile string
-	// ClientCAFile has the authorities, one of which must have signed the
-	// certificate that a client shows. Empty: clients show none.
+	// CertFile is a PEM file with the server's certificate and any intermediates. If it is empty,
+	// TLS is off.
+	CertFile string
+	// KeyFile is a PEM file with the private key for CertFile.
+	KeyFile string
+	// ClientCAFile is a PEM file of CA certificates. If it is set, clients must present a
+	// certificate signed by one of these CAs.
 	ClientCAFile string
 }
 
-// Enabled reports whether there is TLS.
+// Enabled reports whether TLS is configured.
 func (c TLSConfig) Enabled() bool { return c.CertFile != "" }
 
-// Validate reports every fault.
+// Validate returns an error if a required file name is missing.
 func (c TLSConfig) Validate() error {
 	switch {
 	case (c.CertFile == "") != (c.KeyFile == ""):
@@ -38,7 +39,7 @@ func (c TLSConfig) Validate() error {
 	return nil
 }
 
-// load returns the settings of a listener, nil without TLS.
+// load returns the listeners' TLS configuration, or nil if TLS is off.
 func (c TLSConfig) load(logger *slog.Logger) (*tls.Config, error) {
 	if !c.Enabled() {
 		return nil, nil //nolint:nilnil // no TLS
@@ -56,8 +57,8 @@ func (c TLSConfig) load(logger *slog.Logger) (*tls.Config, error) {
 	return outer, nil
 }
 
-// serverTLS makes the settings of the contents of CertFile, KeyFile and, where
-// there is one, ClientCAFile.
+// serverTLS builds a TLS configuration from the contents of CertFile, KeyFile and, optionally,
+// ClientCAFile.
 func serverTLS(contents [][]byte) (*tls.Config, error) {
 	cert, err := tls.X509KeyPair(contents[0], contents[1])
 	if err != nil {
@@ -65,7 +66,7 @@ func serverTLS(contents [][]byte) (*tls.Config, error) {
 	}
 	cfg := &tls.Config{
 		Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12,
-		NextProtos: []string{"h2", "http/1.1"}, // WebSockets need the latter
+		NextProtos: []string{"h2", "http/1.1"}, // WebSockets need HTTP/1.1
 	}
 	if len(contents) > 2 {
 		pool := x509.NewCertPool()
@@ -77,7 +78,7 @@ func serverTLS(contents [][]byte) (*tls.Config, error) {
 	return cfg, nil
 }
 
-// serveWeb serves HTTP at a listener, as web.Serve does.
+// serveWeb serves HTTP on l, with TLS if it is configured.
 func (s *Server) serveWeb(web *http.Server, l net.Listener) error {
 	if s.tls == nil {
 		return web.Serve(l)

@@ -19,7 +19,7 @@ var (
 	errSlow      = errors.New("the client does not read")
 )
 
-// watches bounds the open watches, and ends them when the edge stops.
+// watches limits the number of open watches, and ends them when the edge stops.
 type watches struct {
 	callers    *callers
 	pool       *pool
@@ -45,7 +45,7 @@ func newWatches(cfg Config, c *callers, running *limiter, f faults) *watches {
 	return w
 }
 
-// enter takes a place for a connection, "" where it is not known.
+// enter takes a slot for a watch. conn identifies the connection, or is empty if it is unknown.
 func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Status) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -79,7 +79,7 @@ func reconnect() *status.Status {
 		"the edge stops; go on at another one, or here in a moment, from the position of the last event"))
 }
 
-// connectionOf names the connection that a stream came on.
+// connectionOf returns the peer address of a call, which identifies its connection.
 func connectionOf(ctx context.Context) string {
 	if p, ok := peer.FromContext(ctx); ok {
 		return p.Addr.String()
@@ -87,7 +87,7 @@ func connectionOf(ctx context.Context) string {
 	return ""
 }
 
-// intercept bounds a watch. It ends one whose client does not read, and all of them when the
+// intercept applies the limits to a watch. It ends the watch if the client stops reading or the
 // edge stops.
 func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	from := connectionOf(stream.Context())
@@ -114,8 +114,8 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 		}()
 		err = next(srv, timed)
 	}()
-	// gRPC ends what waits in its stream when this returns. Other streams end with ctx, and
-	// their callers go on using what the method may still write to.
+	// Returning unblocks a send on a gRPC stream. For a local stream we must wait for the method,
+	// which ctx cancels, because our caller continues to use the writer.
 	_, remote := stream.(*remoteStream)
 	select {
 	case <-ended:
@@ -132,18 +132,18 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 			last = time.After(grace)
 		}
 		select {
-		case <-ended: // told all that it knew
+		case <-ended: // the method has sent its remaining events
 		case <-last:
 		}
 		return reconnect().Err()
 	}
 	if err != nil && errors.Is(context.Cause(ctx), errReconnect) {
-		return reconnect().Err() // of both, the other was noticed first
+		return reconnect().Err() // the method saw the drain before we did
 	}
 	return err
 }
 
-// timedStream notices a client that does not read.
+// timedStream closes slow if a send blocks for longer than patience.
 type timedStream struct {
 	grpc.ServerStream
 	patience time.Duration

@@ -14,26 +14,30 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Consumer deals with the committed changes of a Concern; see Consume.
+// Consumer is a change handler for a Concern. Create one with Consume.
 type Consumer = node.Consumer
 
-// Change is what a transaction did to an instance. A saga can change an instance several times.
+// Change is a committed change to an instance. A saga can change an instance several times.
 type Change[M proto.Message] struct {
+	// Key is the key of the instance.
 	Key string
-	// Before and After are the instance; nil if it did not exist, or does not any more.
-	Before, After M
-	// Version of After. 1: the instance was created; 0: it was deleted.
+	// Before is the previous state, or nil if the instance was created.
+	Before M
+	// After is the new state, or nil if the instance was deleted.
+	After M
+	// Version is the version of After: 1 if the instance was created, and 0 if it was deleted.
 	Version uint64
 	// Time is the effective time of the transaction, as its handlers saw it.
-	Time  time.Time
+	Time time.Time
+	// TxnID identifies the transaction that made the change.
 	TxnID txn.ID
-	// ID is the same whenever the change comes, and no other change has it. Services that take an
-	// idempotency key get this one.
+	// ID uniquely identifies the change, and is the same on redelivery. Use it as the idempotency
+	// key in calls to other services.
 	ID string
 }
 
-// Consume returns a consumer that calls do with each committed change of the Concern whose instances
-// are of type M, for Application.Consumers:
+// Consume returns a change handler, for Application.Consumers, that calls do for each committed
+// change to the Concern whose instances have type M:
 //
 //	platform.Consume("mails", func(ctx context.Context, c platform.Change[*shopv1.Order]) error {
 //		if c.After.GetState() != shopv1.State_PAID || c.Before.GetState() == shopv1.State_PAID {
@@ -42,13 +46,13 @@ type Change[M proto.Message] struct {
 //		return mailer.Send(ctx, c.ID, c.After.GetEmail(), "Thank you")
 //	})
 //
-// do is called for the changes of an instance in order, and for different instances at once. After an
-// error, or after 30 s, it is called again with the same change, with growing pauses of up to a minute;
-// meanwhile only later changes of this instance wait. A process that dies can have dealt with a change without having noted it,
-// so do can get a change again, which it knows by its ID.
+// do is called in order for each instance, and concurrently for different instances. If it fails or
+// takes longer than 30 s, it is retried with a backoff of up to one minute, which delays only later
+// changes to the same instance. Delivery is at least once: after a crash, do may receive a change
+// again, and can recognize it by its ID.
 //
-// A new consumer gets the changes from its publication on. Set All of the result to get those before,
-// too, as far as the log still has them.
+// A new change handler receives the changes committed after it is published. Set All on the result
+// to also receive the earlier changes that the log still retains.
 func Consume[M proto.Message](name string, do func(context.Context, Change[M]) error) Consumer {
 	var none M
 	message := none.ProtoReflect().Type()

@@ -1,10 +1,10 @@
-// Package platform runs an application: a program that brings its Concerns, and gets a
-// command line for everything else.
+// Package platform runs an application. The application supplies its Concerns and services, and
+// Main provides a complete command line:
 //
 //	func main() { os.Exit(platform.Main(application)) }
 //
-// The program then has "run", "platform update", "edge …" and the commands of an operator;
-// its --help lists them.
+// The program then has the commands "run", "platform update" and "edge …", as well as commands for
+// operators. Run it with --help to list them.
 package platform
 
 import (
@@ -17,39 +17,40 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Application is what a program brings to the platform: its name, Concerns, services, tables
-// and platform file. Fields that are not set turn off what needs them.
+// Application describes an application: its name, Concerns, services, tables and platform file.
+// Leaving a field unset disables the features that need it.
 type Application = node.Application
 
-// Concern is a part of the data model: what its commands do, and how its instances are stored.
+// Concern is an entity type: its commands and the storage mapping of its instances.
 type Concern = node.Concern
 
-// Main runs the program's command line and returns its exit code: 0 done, 2 wrong usage, 3
-// refused, 4 unavailable, 130 interrupted before it served, 1 anything else. The first
-// interrupt ends what runs in order, the second one at once.
+// Main runs the program's command line and returns the exit code: 0 for success, 2 for a usage
+// error, 3 if the request was rejected, 4 if the platform was unavailable, 130 if interrupted
+// during startup, and 1 for any other error. The first interrupt starts a graceful shutdown; a
+// second one exits immediately.
 func Main(app Application) int { return cli.Main(app) }
 
-// Command returns the program's command line, for tests and for programs with a command line
-// of their own.
+// Command returns the program's root command, for use in tests or in a larger command line.
 func Command(app Application) *cobra.Command { return cli.New(app) }
 
-// ExitCode returns the exit code that Main would return for an error of Command.
+// ExitCode returns the exit code that Main would return for an error from Command.
 func ExitCode(err error) int { return cli.ExitCode(err) }
 
-// Addresses are where a platform serves, as "run --ready-file FILE" writes them.
+// Addresses holds a platform's listening addresses, as written by "run --ready-file FILE".
 type Addresses = cli.Addresses
 
-// LocalRun returns the addresses of the "run --embedded" that goes on in the current folder.
+// LocalRun returns the addresses of the "run --embedded" process that is running in the current
+// directory, and whether there is one.
 func LocalRun(app string) (at Addresses, ok bool) { return cli.LocalRun(app) }
 
 const (
-	// DefaultGRPCAddr is where the edge serves gRPC unless the platform file says otherwise.
+	// DefaultGRPCAddr is the edge's gRPC address if the platform file does not set one.
 	DefaultGRPCAddr = platformv1.Default_Edge_Grpc
-	// EnvPostgresDSN names the variable with the address of the primary database.
+	// EnvPostgresDSN is the environment variable that holds the DSN of the primary database.
 	EnvPostgresDSN = platformfile.EnvPostgresDSN
 )
 
-// ExitError is an error of one of the application's own commands that chooses the exit code.
+// ExitError is an error with an exit code, for use in the application's own commands.
 type ExitError = edgecmd.ExitError
 
 // Exit codes for ExitError.

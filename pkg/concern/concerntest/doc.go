@@ -1,7 +1,7 @@
-// Package concerntest tests handlers and transactions without any server: what
-// runs is the code of a processor, in memory, in microseconds.
+// Package concerntest tests handlers and transactions without a server. It runs the real processor
+// code in memory, so a transaction takes microseconds.
 //
-// One command on one instance:
+// Use Run to test one command on one instance:
 //
 //	accounts := concerntest.Of(accountv1.NewAccount(logic.Account{}))
 //
@@ -13,19 +13,17 @@
 //			Refused(errcode.FailedPrecondition, "alice has 10, not 11")
 //	}
 //
-// Transactions over several instances and Concerns, and the services of an edge
-// that submit them, by a Runner:
+// Use a Runner to test transactions that span instances and Concerns, and the edge services that
+// submit them:
 //
 //	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{…}})
 //	r.Put(&accountv1.Account{Id: "alice", Balance: 10}, &accountv1.Account{Id: "bob"})
 //	_, err := edge.New(r).Transfer(ctx, &shopv1.TransferRequest{From: "alice", To: "bob", Amount: 3})
 //
-// The clock stands still, but for what waits for a time: it goes on to that time
-// when there is nothing else to do, so nothing is slow and nothing hangs.
+// The clock is simulated. When only timers remain, it jumps to the next one, so tests never sleep.
 //
-// Every handler is run twice, on copies. One that does not do the same both times
-// is not a pure function, and fails the test.
+// Every handler runs twice, on separate copies of its input. If the outcomes differ, the handler is
+// not a pure function and the test fails.
 //
-// Brokers, partitions, databases and what goes wrong with them are not here: see
-// package platformtest.
+// To test with brokers, partitions, databases and their failures, use package platformtest.
 package concerntest

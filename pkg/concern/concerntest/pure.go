@@ -11,13 +11,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// pure returns a definition whose handlers are run twice, and which fails the
-// test where they do not do the same.
+// pure wraps the handlers of d so that each runs twice and fails the test if the outcomes differ.
 func pure(t testing.TB, d concern.Definition) concern.Definition {
 	d.Commands = slices.Clone(d.Commands)
 	for i, c := range d.Commands {
 		if c.Run == nil {
-			continue // Validate tells
+			continue // an external call, or an error that Validate reports
 		}
 		d.Commands[i].Run = func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {
 			before, again, in := proto.Clone(instance), proto.Clone(instance), proto.Clone(payload)
@@ -25,7 +24,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 			result, err := c.Run(ctx.WithEvents(&events), instance, payload)
 			second, errSecond := c.Run(ctx.WithEvents(&eventsAgain), again, in)
 			if err == nil && c.ReadOnly {
-				again = instance // dropped
+				again = instance // changes by a read-only command are discarded, so don't compare them
 			}
 			check(t, d.Name+" "+c.Name, before, append([]proto.Message{instance, result}, events...), append([]proto.Message{again, second}, eventsAgain...), err, errSecond)
 			for _, m := range events {
@@ -57,7 +56,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 	return d
 }
 
-// check fails the test if a handler has done two things.
+// check fails the test if the two runs of a handler had different outcomes.
 func check(t testing.TB, what string, before proto.Message, first, second []proto.Message, err, errSecond error) {
 	t.Helper()
 	const text = "the handler of %s is not pure: run twice on the same, it did not do the same (clocks, random numbers, the order of maps?)\n"
@@ -66,7 +65,7 @@ func check(t testing.TB, what string, before proto.Message, first, second []prot
 		return
 	}
 	if err != nil {
-		return // what it has changed is dropped
+		return // a failed handler's changes are discarded
 	}
 	if a, b := len(first), len(second); a != b {
 		t.Errorf(text+"it published %d events the first time, and %d the second", what, a-2, b-2)

@@ -11,9 +11,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Put makes instances exist, with the values of their unique fields taken and
-// their parents knowing of them, without asking any rule. It is for the beginning:
-// an instance that a transaction has visited cannot be put any more.
+// Put stores instances directly, without running any validation. It also reserves their unique
+// values and links them to their parents. Use it only for setup: it fails for an instance that a
+// transaction has already visited.
 func (r *Runner) Put(instances ...proto.Message) {
 	r.t.Helper()
 	r.mu.Lock()
@@ -45,7 +45,7 @@ func (r *Runner) put(m proto.Message) {
 	}
 }
 
-// children returns what a parent knows of those that refer to it.
+// children returns the copies that a parent keeps of its children.
 func (r *Runner) children(parent, key string) (out []*rkcyv1.RelatedInstance) {
 	for _, d := range r.concerns {
 		for _, relation := range d.Relations {
@@ -65,8 +65,8 @@ func (r *Runner) children(parent, key string) (out []*rkcyv1.RelatedInstance) {
 	return out
 }
 
-// Children returns what the handlers of an instance see of those of a Concern
-// that refer to it, in order of key.
+// Children returns, in key order, the children of the Concern named child as the handlers of the
+// parent instance see them.
 func (r *Runner) Children(parent, key, child string) (out []proto.Message) {
 	r.t.Helper()
 	d := r.named(child)

@@ -19,34 +19,37 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Epoch is when a Runner begins, unless its Config says otherwise.
+// Epoch returns the default start time of a Runner's clock.
 func Epoch() time.Time { return time.Date(2026, time.January, 1, 12, 0, 0, 0, time.UTC) }
 
 // Config configures a Runner.
 type Config struct {
-	// Concerns that there are. Those that keep fields unique come by themselves.
+	// Concerns lists the Concerns under test. The index Concerns for unique fields are added
+	// automatically.
 	Concerns []concern.Definition
-	// Now is when the clock starts. Default Epoch.
+	// Now is the initial time of the clock. Default Epoch.
 	Now time.Time
-	// Impure lets handlers do something else when they are run a second time, as
-	// those do that a test has made to fail once.
+	// Impure runs each handler only once, without the purity check. Use it for test handlers that
+	// keep state, for example to fail on the first call.
 	Impure bool
 }
 
-// Change is what a transaction made of an instance.
+// Change describes a transaction's change to one instance.
 type Change struct {
 	Concern, Key string
-	// Before and After are nil where the instance does not exist.
-	Before, After proto.Message
-	// Events are what the commands have published.
+	// Before is the previous state, or nil if the instance did not exist.
+	Before proto.Message
+	// After is the new state, or nil if the instance was deleted.
+	After proto.Message
+	// Events holds the events that the commands published.
 	Events []proto.Message
 }
 
-// Runner runs transactions in memory, each to its end before the next begins. It
-// is a txn.Runner, safe for concurrent use.
+// Runner runs transactions in memory, one at a time and each to completion. It implements
+// txn.Runner and is safe for concurrent use.
 type Runner struct {
 	t        testing.TB
-	concerns []concern.Definition // with those of unique fields
+	concerns []concern.Definition // including the index Concerns for unique fields
 	client   *txnclient.Client
 
 	mu        sync.Mutex
@@ -58,7 +61,7 @@ type Runner struct {
 
 var _ txn.Runner = (*Runner)(nil)
 
-// NewRunner returns a runner without instances.
+// NewRunner returns a Runner with no instances.
 func NewRunner(t testing.TB, cfg Config) *Runner {
 	t.Helper()
 	if cfg.Now.IsZero() {
@@ -92,13 +95,13 @@ func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return r.client.Run(ctx, b)
 }
 
-// RunFor is for edges whose clients do not wait for the end, see txnclient.Client. What they
-// leave has ended all the same.
+// RunFor supports asynchronous requests to an edge; see txnclient.Client.RunFor. The transaction
+// has run to completion even if RunFor returns no result.
 func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	return r.client.RunFor(ctx, b, wait)
 }
 
-// sender is where the client of a runner appends to.
+// sender delivers the client's records directly to the runner, in place of Kafka.
 type sender struct{ r *Runner }
 
 func (s sender) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
@@ -110,8 +113,7 @@ func (s sender) Send(ctx context.Context, topic string, partition int32, key, va
 	return s.r.work()
 }
 
-// work goes on until nothing is left to do, with the clock going on where
-// something waits for its time.
+// work runs until there is nothing left to do, advancing the clock to each pending timer.
 func (r *Runner) work() error {
 	for {
 		if err := r.rehearsal.Run(r.now); err != nil {
@@ -147,14 +149,14 @@ func (r *Runner) work() error {
 	}
 }
 
-// Now returns the time of the runner.
+// Now returns the runner's simulated time.
 func (r *Runner) Now() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.now
 }
 
-// Advance lets time go by.
+// Advance moves the clock forward by d and runs any work that becomes due.
 func (r *Runner) Advance(d time.Duration) {
 	r.t.Helper()
 	r.mu.Lock()
@@ -165,8 +167,8 @@ func (r *Runner) Advance(d time.Duration) {
 	}
 }
 
-// Retry lets a saga go on that is stuck: its compensation was refused for good, and
-// what was wrong has been repaired.
+// Retry resumes a saga that is stuck because a compensation failed permanently. Call it after
+// fixing the cause.
 func (r *Runner) Retry(id txn.ID) {
 	r.t.Helper()
 	r.mu.Lock()
@@ -186,7 +188,7 @@ func (r *Runner) Retry(id txn.ID) {
 	}
 }
 
-// definition returns that of a Concern, by name or by the type of its instances.
+// definition returns the first Concern for which is returns true, or fails the test.
 func (r *Runner) definition(is func(concern.Definition) bool, what string) concern.Definition {
 	r.t.Helper()
 	for _, d := range r.concerns {
@@ -203,7 +205,7 @@ func (r *Runner) named(name string) concern.Definition {
 	return r.definition(func(d concern.Definition) bool { return d.Name == name }, fmt.Sprintf("%q", name))
 }
 
-// message returns an instance, nil if it does not exist.
+// message decodes an instance. It returns nil if the instance does not exist.
 func (r *Runner) message(name string, i *rkcyv1.Instance) proto.Message {
 	r.t.Helper()
 	if i.GetVersion() == 0 {
@@ -216,7 +218,7 @@ func (r *Runner) message(name string, i *rkcyv1.Instance) proto.Message {
 	return m
 }
 
-// Instance returns the committed state of an instance, a private copy, or nil.
+// Instance returns a copy of an instance's committed state, or nil if it does not exist.
 func (r *Runner) Instance(name, key string) proto.Message {
 	r.t.Helper()
 	r.named(name)
@@ -225,7 +227,7 @@ func (r *Runner) Instance(name, key string) proto.Message {
 	return r.message(name, r.rehearsal.Instance(name, key))
 }
 
-// Instances returns all that exist of a Concern, by key.
+// Instances returns all instances of a Concern, by key.
 func (r *Runner) Instances(name string) map[string]proto.Message {
 	r.t.Helper()
 	r.named(name)
@@ -238,8 +240,9 @@ func (r *Runner) Instances(name string) map[string]proto.Message {
 	return out
 }
 
-// Changes returns what transactions have changed since the last call: those of one
-// instance in order, the last instance of a transaction first. What only a relation changed, of a parent, has the same before and after.
+// Changes returns the changes committed since the previous call. Changes to one instance are in
+// order; within a transaction, the instance visited last comes first. If only a parent's children
+// changed, its Before and After are equal.
 func (r *Runner) Changes() []Change {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -274,7 +277,7 @@ func configured(t testing.TB, d concern.ConfigDefinition, instances []proto.Mess
 	return set
 }
 
-// output writes lines to the log of a test.
+// output writes to the test log.
 type output struct{ t testing.TB }
 
 func (o output) Write(p []byte) (int, error) {

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Text returns a message as indented JSON, with the names of the .proto file and
-// a line at its end. It is the same for the same message. nil is "nothing".
+// Text formats m deterministically as indented JSON with proto field names and a trailing newline.
+// It formats nil as "nothing".
 func Text(m proto.Message) string {
 	if m == nil || !m.ProtoReflect().IsValid() {
 		return "nothing\n"
@@ -28,7 +28,7 @@ func Text(m proto.Message) string {
 	return out.String() + "\n"
 }
 
-// difference shows two texts as one, with the lines that only one of them has.
+// difference returns a unified diff of a and b.
 func difference(nameA, a, nameB, b string) string {
 	lines := strings.SplitAfter(string(diff.Diff(nameA, []byte(a), nameB, []byte(b))), "\n")
 	var out strings.Builder

@@ -17,8 +17,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Concern is a Concern and what is given when a command runs. It is a value: its
-// methods return another one, so that tests can share what they have in common.
+// Concern is a test fixture: a Concern and the state in which a command runs. Its methods return
+// modified copies, so tests can share a common base.
 type Concern struct {
 	definition concern.Definition
 	instance   proto.Message
@@ -33,27 +33,26 @@ type child struct {
 	message      proto.Message
 }
 
-// Of returns a Concern of which nothing exists. What its instances refer to (concern.Reference)
-// does.
+// Of returns a fixture with no instances. References (concern.Reference) are not checked.
 func Of(d concern.Definition) Concern {
 	d.References = nil
 	return Concern{definition: d, now: Epoch()}
 }
 
-// Given says that an instance exists.
+// Given returns a fixture in which instance exists.
 func (c Concern) Given(instance proto.Message) Concern {
 	c.instance = proto.Clone(instance)
 	return c
 }
 
-// WithChild says that an instance of another Concern refers to the given one, with
-// what the relation copies.
+// WithChild returns a fixture in which the given instance has an additional child. message holds
+// the fields that the relation copies.
 func (c Concern) WithChild(concern, key string, message proto.Message) Concern {
 	c.children = append(slices.Clone(c.children), child{concern, key, message})
 	return c
 }
 
-// WithConfig says what a config Concern has.
+// WithConfig returns a fixture in which a config Concern has the given instances.
 func (c Concern) WithConfig(d concern.ConfigDefinition, instances ...proto.Message) Concern {
 	c.configured = append(slices.Clone(c.configured), func(t testing.TB, set *concern.ConfigSet) *concern.ConfigSet {
 		return set.With(1, d.Name, configured(t, d, instances))
@@ -61,36 +60,36 @@ func (c Concern) WithConfig(d concern.ConfigDefinition, instances ...proto.Messa
 	return c
 }
 
-// At sets the effective time. Default Epoch.
+// At returns a fixture with the given effective time. Default Epoch.
 func (c Concern) At(now time.Time) Concern {
 	c.now = now
 	return c
 }
 
-// Impure is described at Config.
+// Impure returns a fixture without the purity check; see Config.Impure.
 func (c Concern) Impure() Concern {
 	c.impure = true
 	return c
 }
 
-// Outcome is what a command did. Its methods fail the test if that is not what
-// they say, and return it, to say more.
+// Outcome is the result of running a command. Its methods are assertions that fail the test, and
+// return the Outcome so that they can be chained.
 type Outcome[R proto.Message] struct {
 	t testing.TB
-	// What it was, in words.
+	// what describes the command in failure messages.
 	what  string
 	given proto.Message
-	// Result is what the command returned; not meaningful if it was refused.
+	// Result is the command's result. It is valid only if Err is nil.
 	Result R
-	// Instance is what there is afterwards, nil if nothing.
+	// Instance is the state after the command, or nil if the instance does not exist.
 	Instance proto.Message
-	// Err is nil if the command was not refused.
+	// Err is the error that rejected the command, or nil.
 	Err *txn.Error
-	// Changes are those of the instance, and of the values that are kept unique.
+	// Changes lists the changes to the instance and to the indexes of its unique fields.
 	Changes []Change
 }
 
-// Run runs a command, as a transaction of its own.
+// Run runs one command in a separate transaction, starting from the fixture c.
 func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outcome[R] {
 	t.Helper()
 	d := c.definition
@@ -147,14 +146,14 @@ func (o *Outcome[R]) taken() bool {
 	return o.Err == nil
 }
 
-// Ok says that the command was not refused.
+// Ok asserts that the command succeeded.
 func (o *Outcome[R]) Ok() *Outcome[R] {
 	o.t.Helper()
 	o.taken()
 	return o
 }
 
-// Returns says what the result is.
+// Returns asserts that the command succeeded and returned want.
 func (o *Outcome[R]) Returns(want R) *Outcome[R] {
 	o.t.Helper()
 	if !o.taken() {
@@ -166,7 +165,7 @@ func (o *Outcome[R]) Returns(want R) *Outcome[R] {
 	return o
 }
 
-// Becomes says what the instance is afterwards.
+// Becomes asserts that the command succeeded and left the instance equal to want.
 func (o *Outcome[R]) Becomes(want proto.Message) *Outcome[R] {
 	o.t.Helper()
 	if !o.taken() {
@@ -178,7 +177,7 @@ func (o *Outcome[R]) Becomes(want proto.Message) *Outcome[R] {
 	return o
 }
 
-// Gone says that there is no instance any more.
+// Gone asserts that the command succeeded and the instance no longer exists.
 func (o *Outcome[R]) Gone() *Outcome[R] {
 	o.t.Helper()
 	if o.taken() && o.Instance != nil {
@@ -187,7 +186,7 @@ func (o *Outcome[R]) Gone() *Outcome[R] {
 	return o
 }
 
-// Unchanged says that the command was not refused and changed nothing.
+// Unchanged asserts that the command succeeded and did not change the instance.
 func (o *Outcome[R]) Unchanged() *Outcome[R] {
 	o.t.Helper()
 	if o.taken() && Text(o.Instance) != Text(o.given) {
@@ -196,7 +195,7 @@ func (o *Outcome[R]) Unchanged() *Outcome[R] {
 	return o
 }
 
-// Publishes says which events the command has published, in order; nothing for none.
+// Publishes asserts that the command succeeded and published exactly the given events, in order.
 func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 	o.t.Helper()
 	if !o.taken() {
@@ -218,8 +217,8 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 	return o
 }
 
-// Refused says that the command was refused, with what code, and what words the
-// message has. What it changed before is not there.
+// Refused asserts that the command failed with code, that the error message contains each of words,
+// and that nothing changed.
 func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
@@ -240,7 +239,7 @@ func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
 	return o
 }
 
-// About says which field the refusal names.
+// About asserts that the command failed with an error about the given field.
 func (o *Outcome[R]) About(field string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
@@ -251,14 +250,13 @@ func (o *Outcome[R]) About(field string) *Outcome[R] {
 	return o
 }
 
-// Takes says that a value of a unique field is taken afterwards that was not
-// before, and Releases the contrary.
+// Takes asserts that the command reserved value in the index of a unique field.
 func (o *Outcome[R]) Takes(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "take", func(c Change) bool { return c.Before == nil && c.After != nil })
 }
 
-// Releases is described at Takes.
+// Releases asserts that the command released value in the index of a unique field.
 func (o *Outcome[R]) Releases(index, value string) *Outcome[R] {
 	o.t.Helper()
 	return o.unique(index, value, "release", func(c Change) bool { return c.Before != nil && c.After == nil })

@@ -1,5 +1,5 @@
-// Package handler holds what generated code needs to make a concern.Definition
-// of a handler. People who write handlers do not call it.
+// Package handler helps generated code build a concern.Definition from a handler. Applications do
+// not call it directly.
 //
 //	if v, ok := handler.Optional[interface {
 //		ValidateCreate(concern.Context, *Account) error
@@ -7,5 +7,5 @@
 //		d.ValidateCreate = …
 //	}
 //
-// It imports nothing of the platform.
+// It imports no other package of the platform.
 package handler

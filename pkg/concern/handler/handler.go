@@ -8,10 +8,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Optional returns h as V, an interface of one method that a handler may leave
-// out. It panics when h has a method of that name which does not count, because
-// its signature is another one or because it belongs to the pointer and h is
-// not a pointer: such a rule would be passed over in silence.
+// Optional returns h as V, a single-method interface that handlers may choose to implement. It
+// panics if h has a method of that name but does not implement V, because the signature differs or
+// the method needs a pointer receiver. Such a method would otherwise be silently ignored.
 func Optional[V any](h any) (v V, ok bool) {
 	if h == nil {
 		return v, false
@@ -31,8 +30,8 @@ func Optional[V any](h any) (v V, ok bool) {
 	return v, false
 }
 
-// Copy returns a message of the type of m that has the given fields of m and no
-// other. It shares what they refer to with m, so neither must be changed.
+// Copy returns a new message that contains only the given fields of m. The copy is shallow, so
+// neither message may be modified afterwards.
 func Copy(m proto.Message, fields ...protowire.Number) proto.Message {
 	from := m.ProtoReflect()
 	to := from.New()

@@ -13,18 +13,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Config configures an Authenticator. At least one of KeyFile and JWT is set.
+// Config configures an Authenticator. At least one of KeyFile and JWT must be set.
 type Config struct {
-	// KeyFile has the hashes of API keys, and names of client certificates, with
-	// their roles. NewKey makes its lines.
+	// KeyFile is the path of a file that lists API key hashes and client certificate names, each
+	// with a role. NewKey generates lines for it.
 	KeyFile string
-	JWT     JWT
-	// Clock is what tokens are checked by. Default time.Now.
-	Clock  func() time.Time
+	// JWT configures bearer tokens.
+	JWT JWT
+	// Clock is the time source for token expiry. Default time.Now.
+	Clock func() time.Time
+	// Logger receives errors from reloading keys. By default they are discarded.
 	Logger *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.Clock == nil {
 		c.Clock = time.Now
@@ -35,7 +37,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault.
+// Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	var faults []error
 	if c.KeyFile == "" && c.JWT.JWKS == "" {
@@ -44,16 +46,16 @@ func (c Config) Validate() error {
 	return errors.Join(append(faults, c.JWT.Validate())...)
 }
 
-// Authenticator recognizes callers. Its methods are safe for concurrent use.
+// Authenticator identifies callers by their credentials. It is safe for concurrent use.
 type Authenticator struct {
 	cfg    Config
-	keys   *reload.Files[*keyring] // nil: none
-	tokens *tokens                 // nil: none
+	keys   *reload.Files[*keyring] // nil without a key file
+	tokens *tokens                 // nil without a JWKS
 	stop   context.CancelFunc
 }
 
-// New reads the files. An issuer whose keys cannot be fetched now is asked again
-// later.
+// New returns an Authenticator, after reading the configured files. An unreachable JWKS URL is not
+// an error; it is retried later.
 func New(cfg Config) (*Authenticator, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -81,7 +83,7 @@ func invalid(err error) error {
 	return txn.Errorf(errcode.InvalidArgument, "authentication: %w", err)
 }
 
-// Close ends what fetches keys.
+// Close stops refreshing the JWKS.
 func (a *Authenticator) Close() {
 	a.stop()
 	if a.tokens != nil {
@@ -89,21 +91,21 @@ func (a *Authenticator) Close() {
 	}
 }
 
-// Now is the time by which credentials expire.
+// Now returns the current time according to Config.Clock.
 func (a *Authenticator) Now() time.Time { return a.cfg.Clock() }
 
-// Credentials are what a caller shows.
+// Credentials holds the credentials that a caller presented.
 type Credentials struct {
-	// Authorization are the values of the header of that name.
+	// Authorization holds the values of the Authorization header.
 	Authorization []string
-	// APIKey are the values of the header x-api-key.
+	// APIKey holds the values of the x-api-key header.
 	APIKey []string
-	// Certificate is that of the connection, verified; nil if there is none.
+	// Certificate is the connection's verified client certificate, or nil.
 	Certificate *x509.Certificate
 }
 
-// Authenticate returns who shows the credentials. A key or token counts before a
-// certificate, which may be that of a proxy.
+// Authenticate returns the principal that c identifies. An API key or token takes precedence over a
+// client certificate, which may belong to a proxy.
 func (a *Authenticator) Authenticate(ctx context.Context, c Credentials) (Principal, error) {
 	switch n := len(c.Authorization) + len(c.APIKey); {
 	case n > 1:
@@ -128,7 +130,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, c Credentials) (Princi
 	return Principal{}, unauthenticated("credentials are missing; give %s", a.accepted())
 }
 
-// accepted says what may be shown.
+// accepted describes the accepted kinds of credentials, for error messages.
 func (a *Authenticator) accepted() string {
 	switch {
 	case a.tokens == nil:

@@ -1,26 +1,24 @@
-// Package auth tells who calls an edge, and what they may do.
+// Package auth identifies the callers of an edge and assigns their roles.
 //
-// A caller shows one of: a JWT, signed with a key of a JWKS file or URL; an API
-// key, whose hash is in a file; a client certificate, whose name is in the same
-// file. It becomes a Principal with a name and a Role. Roles are ordered: each
-// may do what the ones before it may.
+// A caller presents a JWT signed with a key from a JWKS file or URL, an API key whose hash is in
+// the key file, or a client certificate whose name is in the key file. The result is a Principal
+// with a name and a Role. Each role includes the ones above it:
 //
-//	viewer     reads
-//	submitter  and runs transactions
-//	operator   and acts on what runs: cancel, retry, pause, redrive, purge
-//	admin      and changes the platform
+//	viewer     read
+//	submitter  run transactions
+//	operator   cancel, retry, pause, redrive and purge
+//	admin      change the platform
 //
-// The package decides who somebody is. What a method asks for is said by its
-// option rkcy.edge.v1.method.role, and enforced by package edge, which is the
-// only place that does.
+// This package only authenticates. A method declares the role it requires with the option
+// rkcy.edge.v1.method.role, and package edge enforces it.
 //
 //	a, err := auth.New(auth.Config{KeyFile: "keys.txt", JWT: auth.JWT{JWKS: "https://id.example/jwks", Audience: "rpg"}})
 //	defer a.Close()
 //	server, err := edge.New(edge.Config{Authenticator: a}, services...)
 //
-// Files are read again when they change. Errors are of errcode.Unauthenticated, or
-// errcode.Unavailable where nobody can be recognized at the moment; they never have
-// what was shown.
+// Files are reloaded when they change. Errors have the code errcode.Unauthenticated, or
+// errcode.Unavailable if the issuer's keys have not been fetched yet. They never contain the key or
+// token.
 //
-// It imports package txn, and knows neither Kafka nor gRPC.
+// The package imports txn, and must not depend on Kafka or gRPC.
 package auth

@@ -22,29 +22,29 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// JWT configures tokens.
+// JWT configures the validation of bearer tokens.
 type JWT struct {
-	// JWKS is a file or an https URL with the issuer's keys. Empty: no tokens are
-	// accepted. A URL on this machine may be of http.
+	// JWKS is the path or https URL of the issuer's key set. Plain http is allowed only for
+	// loopback hosts. If JWKS is empty, tokens are not accepted.
 	JWKS string
-	// Audience must be in a token; required, or a token that was made for another
-	// service would do.
+	// Audience must appear in a token's aud claim. It is required, so that tokens issued for other
+	// services are rejected.
 	Audience string
-	// Issuer must be that of a token, where set.
+	// Issuer, if set, must equal a token's iss claim.
 	Issuer string
-	// RoleClaim is the claim that names the role, with dots into objects:
-	// realm_access.roles. It is a string of names or a list; of several roles the
-	// largest counts. Default "role".
+	// RoleClaim is the dotted path of the claim that holds the role, such as realm_access.roles.
+	// The claim is a list or a space-separated string; the highest role in it applies. Default
+	// "role".
 	RoleClaim string
-	// Roles are the roles of names that the claim has, besides the roles' own.
+	// Roles maps additional claim values to roles. The standard role names need no mapping.
 	Roles map[string]Role
-	// TenantClaim is the claim that names the tenant, with dots into objects. Default: none.
+	// TenantClaim, if set, is the dotted path of the claim that holds the tenant.
 	TenantClaim string
-	// Leeway is how far clocks may differ. Default 10 s.
+	// Leeway is the allowed clock skew. Default 10 s.
 	Leeway time.Duration
 }
 
-// Validate reports every fault.
+// Validate returns an error that lists every problem with c.
 func (c JWT) Validate() error {
 	if c.JWKS == "" {
 		if c.Audience+c.Issuer+c.RoleClaim+c.TenantClaim != "" || len(c.Roles) > 0 {
@@ -67,7 +67,7 @@ func (c JWT) Validate() error {
 
 func isURL(s string) bool { return strings.HasPrefix(s, "http:") || strings.HasPrefix(s, "https:") }
 
-// checkURL refuses addresses whose answers anybody on the way could change.
+// checkURL rejects a JWKS URL that is open to tampering in transit.
 func checkURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" {
@@ -80,24 +80,24 @@ func checkURL(text string) error {
 	return nil
 }
 
-// maxToken is the longest token that is looked at, in bytes.
+// maxToken is the maximum length of a token, in bytes.
 const maxToken = 16 << 10
 
-// methods are the ways of signing that need no secret here. A key that is both
-// public and taken for a shared secret is how tokens are forged.
+// methods lists the accepted signing algorithms. All are asymmetric: accepting HMAC would let an
+// attacker forge a token by using the public key as the shared secret.
 var methods = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 
-// tokens checks JWTs.
+// tokens validates JWTs.
 type tokens struct {
 	cfg    JWT
 	parser *jwt.Parser
-	// One of them has the keys.
+	// Exactly one of file and fetch is set.
 	file  *reload.Files[keyfunc.Keyfunc]
 	fetch keyfunc.Keyfunc
 	web   *http.Client
 }
 
-// newTokens fetches keys until ctx ends.
+// newTokens returns a validator. It refreshes the keys from a JWKS URL until ctx ends.
 func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.Logger) (*tokens, error) {
 	if cfg.RoleClaim == "" {
 		cfg.RoleClaim = "role"
@@ -137,8 +137,8 @@ func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.
 	}
 	t.fetch, err = keyfunc.NewDefaultOverrideCtx(ctx, []string{cfg.JWKS}, keyfunc.Override{
 		Client: t.web, HTTPTimeout: 10 * time.Second, RefreshInterval: 10 * time.Minute,
-		// A key that is not known may be new. Tokens of strangers must not make us
-		// ask, or wait, for each.
+		// An unknown key ID may mean that the issuer has rotated its keys. Limit these refreshes,
+		// so that bogus tokens cannot each cause a fetch or a wait.
 		RefreshUnknownKID: rate.NewLimiter(rate.Every(10*time.Second), 1), RateLimitWaitMax: 100 * time.Millisecond,
 		RefreshErrorHandlerFunc: func(string) func(context.Context, error) {
 			return func(ctx context.Context, err error) {
@@ -167,7 +167,7 @@ func (t *tokens) close() {
 	}
 }
 
-// of returns who a token names.
+// of validates a token and returns its principal.
 func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	if len(token) > maxToken {
 		return Principal{}, unauthenticated("the token is longer than %d bytes", maxToken)
@@ -178,8 +178,8 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	if err != nil {
 		return Principal{}, t.refusal(ctx, keys, err)
 	}
-	// What a token says is critical must be understood, and no extension is (RFC 7515,
-	// 4.1.11). The library does not look.
+	// RFC 7515, section 4.1.11, requires rejecting critical extensions that we don't support, and
+	// we support none. The library does not check this.
 	if crit, ok := parsed.Header["crit"]; ok {
 		return Principal{}, unauthenticated("the token has critical extensions that are not known here: %.100v", crit)
 	}
@@ -188,7 +188,7 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 		return Principal{}, unauthenticated("the token has no usable sub")
 	}
 	expires, err := claims.GetExpirationTime()
-	if err != nil || expires == nil { // was checked
+	if err != nil || expires == nil { // the parser has already checked this
 		return Principal{}, unauthenticated("the token has no exp")
 	}
 	p := Principal{Kind: KindJWT, Name: subject, Role: t.role(claims), Expires: expires.Add(t.cfg.Leeway)}
@@ -200,12 +200,12 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	return p, nil
 }
 
-// usable reports whether a token's word can name somebody, in logs too.
+// usable reports whether a claim value is safe to use as a name and to log.
 func usable(name string) bool {
 	return name != "" && len(name) <= 256 && !strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// claimAt returns a claim by its path, nil if there is none.
+// claimAt returns the claim at a dotted path, or nil.
 func claimAt(claims jwt.MapClaims, path string) any {
 	var at any = map[string]any(claims)
 	for name := range strings.SplitSeq(path, ".") {
@@ -215,7 +215,7 @@ func claimAt(claims jwt.MapClaims, path string) any {
 	return at
 }
 
-// refusal tells what the caller can do something about.
+// refusal converts a parser error to an error that the caller can act on.
 func (t *tokens) refusal(ctx context.Context, keys keyfunc.Keyfunc, err error) error {
 	switch {
 	case errors.Is(err, jwt.ErrTokenExpired):
@@ -240,7 +240,7 @@ func (t *tokens) refusal(ctx context.Context, keys keyfunc.Keyfunc, err error) e
 	}
 }
 
-// role returns the largest role that the claim names.
+// role returns the highest role in the role claim.
 func (t *tokens) role(claims jwt.MapClaims) Role {
 	var names []string
 	switch v := claimAt(claims, t.cfg.RoleClaim).(type) {

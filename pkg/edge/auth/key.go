@@ -13,8 +13,7 @@ import (
 	"unicode"
 )
 
-// keyPrefix tells API keys from JWTs, and lets scanners find keys that were
-// published by mistake.
+// keyPrefix distinguishes API keys from JWTs, and lets secret scanners find leaked keys.
 const keyPrefix = "rkcy_"
 
 const (
@@ -23,9 +22,8 @@ const (
 	maxName           = 128
 )
 
-// NewKey makes an API key, and the line of a key file that lets whoever has it
-// in. The key cannot be told from the line: it has 256 random bits, so a plain
-// hash of it is enough.
+// NewKey generates an API key and the key file line that authorizes it. The line contains only a
+// SHA-256 hash of the key, which is sufficient because the key has 256 random bits.
 func NewKey(name string, role Role) (key, line string, err error) {
 	if err := checkName(name); err != nil {
 		return "", "", err
@@ -40,7 +38,7 @@ func NewKey(name string, role Role) (key, line string, err error) {
 	return key, fmt.Sprintf("%s %s %s%s", name, role, hashPrefix, hex.EncodeToString(sum[:])), nil
 }
 
-// checkName refuses what a key file could not have as a name.
+// checkName rejects names that cannot be written in a key file.
 func checkName(name string) error {
 	if name == "" || len(name) > maxName || strings.HasPrefix(name, "#") ||
 		strings.ContainsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || !unicode.IsPrint(r) }) {
@@ -49,19 +47,19 @@ func checkName(name string) error {
 	return nil
 }
 
-// keyring is what a key file says.
+// keyring is a parsed key file.
 type keyring struct {
 	keys         map[[sha256.Size]byte]Principal
 	certificates map[string]Principal
 }
 
-// parseKeys reads a key file: one principal a line, as
+// parseKeys parses a key file, which has one principal per line:
 //
 //	NAME ROLE sha256:HEX
 //	NAME ROLE cert:COMMON-NAME-OR-SAN
 //
-// A key that is being replaced stands beside the new one, under the same name.
-// Every fault is told.
+// A name may appear on several lines, which allows key rotation. The error lists every invalid
+// line.
 func parseKeys(contents [][]byte) (*keyring, error) {
 	ring := &keyring{keys: map[[sha256.Size]byte]Principal{}, certificates: map[string]Principal{}}
 	var faults []error
@@ -123,8 +121,8 @@ func (k *keyring) add(words []string) error {
 	return nil
 }
 
-// ofKey finds who has a key. The hash of what was shown is looked up, so how
-// long it takes says nothing of the keys that there are.
+// ofKey returns the principal for an API key. It looks up the key's hash, so its timing reveals
+// nothing about valid keys.
 func (k *keyring) ofKey(key string) (Principal, bool) {
 	p, ok := k.keys[sha256.Sum256([]byte(key))]
 	return p, ok

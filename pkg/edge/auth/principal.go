@@ -15,54 +15,54 @@ const (
 	KindJWT         = "jwt"
 	KindKey         = "key"
 	KindCertificate = "certificate"
-	// KindSchedule and KindSource are of requests that a schedule or a source of the platform
-	// file makes, under its name.
+	// KindSchedule and KindSource identify requests made by a schedule or source in the platform
+	// file. The principal's Name is the name of the schedule or source.
 	KindSchedule = "schedule"
 	KindSource   = "source"
 )
 
-// Principal is who calls.
+// Principal is an authenticated caller.
 type Principal struct {
-	// Kind and Name together are the principal's own: no two principals have the
-	// same.
+	// Kind is one of the Kind constants.
 	Kind string `json:"kind"`
+	// Name is unique among principals of the same kind.
 	Name string `json:"name"`
 	Role Role   `json:"role"`
-	// Tenant is whom the principal belongs to, by JWT.TenantClaim; "": nobody.
+	// Tenant is the value of JWT.TenantClaim, or empty if the principal has no tenant.
 	Tenant string `json:"tenant,omitempty"`
-	// Expires is when the principal has to show something new; zero: never.
+	// Expires is the time at which the credentials expire, or zero if they never do.
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// ID names the principal, in logs too.
+// ID returns "kind:name", which identifies the principal, or "" for the zero Principal.
 func (p Principal) ID() string {
 	if p.Name == "" {
-		return "" // nobody
+		return ""
 	}
 	return p.Kind + ":" + p.Name
 }
 
-// String says who it is and what they may do.
+// String returns the principal's ID and role.
 func (p Principal) String() string { return p.ID() + " (" + p.Role.String() + ")" }
 
 type principalInContext struct{}
 
-// WithPrincipal returns a context of requests of a principal.
+// WithPrincipal returns a context that carries p.
 func WithPrincipal(ctx context.Context, p Principal) context.Context {
 	return context.WithValue(ctx, principalInContext{}, p)
 }
 
-// PrincipalFrom returns who the request is of. There is nobody where the edge
-// does not authenticate.
+// PrincipalFrom returns the principal of the current request. It returns false if the edge does not
+// authenticate callers.
 func PrincipalFrom(ctx context.Context) (Principal, bool) {
 	p, ok := ctx.Value(principalInContext{}).(Principal)
 	return p, ok
 }
 
-// Role is what a principal may do. A larger one includes the smaller ones.
+// Role is a permission level. Each role includes all lower ones.
 type Role uint8
 
-// The roles. None may do nothing.
+// The roles, in increasing order. None has no permissions.
 const (
 	None Role = iota
 	Viewer
@@ -89,12 +89,12 @@ func (r Role) String() string {
 	}
 }
 
-// RoleNames are the names of the roles, the smallest first.
+// RoleNames returns the names of the roles, lowest first.
 func RoleNames() []string {
 	return []string{Viewer.String(), Submitter.String(), Operator.String(), Admin.String()}
 }
 
-// ParseRole returns the role of a name.
+// ParseRole returns the role with the given name.
 func ParseRole(name string) (Role, error) {
 	for r := Viewer; r <= Admin; r++ {
 		if r.String() == name {

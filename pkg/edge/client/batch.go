@@ -11,21 +11,20 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Item is a request of a batch.
+// Item is one request in a batch.
 type Item struct {
-	// Method is its full name, like rpgv1.RpgService_Trade_FullMethodName.
+	// Method is the full method name, such as rpgv1.RpgService_Trade_FullMethodName.
 	Method  string
 	Request proto.Message
-	// Response is where the answer goes. May be nil.
+	// Response, if not nil, receives the response.
 	Response proto.Message
-	// IdempotencyKey, where empty, is made.
+	// IdempotencyKey is generated if it is empty and the method has side effects.
 	IdempotencyKey string
 }
 
-// Batch sends requests in one. It returns one error for each, nil where it is done;
-// the second result says why the batch as a whole was not. It is no transaction: each
-// item has an effect, or none, by itself, and each once, however often the batch is
-// sent.
+// Batch sends several requests in one call. It returns one error per item, which is nil on success,
+// or a single error if the batch as a whole failed. A batch is not a transaction: each item
+// succeeds or fails independently. Retrying the batch does not repeat an item's effect.
 func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items ...Item) ([]error, error) {
 	in := &edgev1.BatchRequest{Mode: mode}
 	for _, i := range items {

@@ -25,14 +25,14 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Names of metadata; on HTTP, headers of the same names.
+// These names are used both as gRPC metadata keys and as HTTP headers.
 const (
 	idempotencyKey = "idempotency-key"
 	txnIDKey       = "rkcy-txn-id"
 	apiKeyKey      = "x-api-key"
 )
 
-// Client calls edges. Its methods are safe for concurrent use.
+// Client sends requests to one or more edges. It is safe for concurrent use.
 type Client struct {
 	cfg     Config
 	session session
@@ -41,7 +41,7 @@ type Client struct {
 	calls   sync.WaitGroup
 
 	mu     sync.Mutex
-	at     int // of cfg.Addrs
+	at     int // index in cfg.Addrs of the current edge
 	conns  map[string]transport
 	closed bool
 }
@@ -50,14 +50,14 @@ var _ grpc.ClientConnInterface = (*Client)(nil)
 
 // transport is a connection to one edge.
 type transport interface {
-	// invoke returns what the edge told beside its answer.
+	// invoke makes a unary call and returns the response headers.
 	invoke(ctx context.Context, method string, in, out proto.Message, md metadata.MD) (metadata.MD, error)
-	// stream gives take the serialized messages of a stream.
+	// stream calls a server-streaming method and passes each serialized message to take.
 	stream(ctx context.Context, method string, in proto.Message, take func([]byte) error) error
 	close()
 }
 
-// New returns a client. It connects when it is used.
+// New returns a client, which connects on first use.
 func New(cfg Config) (*Client, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -68,7 +68,8 @@ func New(cfg Config) (*Client, error) {
 	return c, nil
 }
 
-// Close ends what runs and waits for it. What was sent may take effect.
+// Close cancels all calls and waits for them to return. Requests that were already sent may still
+// take effect.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.closed = true
@@ -83,7 +84,8 @@ func (c *Client) Close() {
 	}
 }
 
-// enter binds a call to the life of the client.
+// enter registers a call so that Close cancels it and waits for it. The caller must call the
+// returned function when the call ends.
 func (c *Client) enter(ctx context.Context) (context.Context, func(), error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,7 +104,7 @@ func (c *Client) enter(ctx context.Context) (context.Context, func(), error) {
 
 func errClosed() error { return status.Error(codes.Canceled, "the client is closed") }
 
-// transport returns the connection in use, and its address.
+// transport returns the connection to the current edge, and its address.
 func (c *Client) transport() (transport, string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -114,7 +116,7 @@ func (c *Client) transport() (transport, string, error) {
 	return t, addr, err
 }
 
-// transportAt returns the connection to a node, which may be none of cfg.Addrs.
+// transportAt returns the connection to addr, which need not be in cfg.Addrs.
 func (c *Client) transportAt(addr string) (transport, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -124,7 +126,7 @@ func (c *Client) transportAt(addr string) (transport, error) {
 	return c.connection(addr)
 }
 
-// connection returns a connection, opened if there is none. mu is held.
+// connection returns the connection to addr, creating it if necessary. c.mu must be held.
 func (c *Client) connection(addr string) (transport, error) {
 	if t := c.conns[addr]; t != nil {
 		return t, nil
@@ -154,7 +156,7 @@ func (c *Client) dial(addr string) (transport, error) {
 	return t, err
 }
 
-// lost makes the next edge the one in use, unless somebody did.
+// lost fails over from addr to the next edge, unless another call has already done so.
 func (c *Client) lost(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,9 +165,9 @@ func (c *Client) lost(addr string) {
 	}
 }
 
-// Invoke implements grpc.ClientConnInterface. Outgoing metadata in ctx goes along;
-// with an idempotency-key in it that is used, unless it is empty. Of the options only grpc.Header has an
-// effect.
+// Invoke implements grpc.ClientConnInterface. It sends the outgoing metadata in ctx. If the method
+// has side effects and the metadata has no idempotency-key, it generates one. The only supported
+// call option is grpc.Header.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	in, ok := args.(proto.Message)
 	out, too := reply.(proto.Message)
@@ -187,7 +189,7 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 		md = metadata.MD{}
 	}
 	if !hasKey(md) {
-		md.Delete(idempotencyKey) // an empty one
+		md.Delete(idempotencyKey) // it may be present but empty
 		if hasEffects(method) {
 			md.Set(idempotencyKey, newKey())
 		}
@@ -203,15 +205,15 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 			*h.HeaderAddr = told
 		}
 	}
-	if !onlyReads(method) { // nothing waits for a transaction that has read
+	if !onlyReads(method) { // later reads need not wait for a read-only transaction
 		c.session.told(told.Get(txnIDKey)...)
 	}
 	return err
 }
 
-// NewStream implements grpc.ClientConnInterface. A stream is not opened again when it
-// breaks; Watch and Subscribe are. Over a WebSocket and HTTP there are streams of the
-// server that are marked lasting.
+// NewStream implements grpc.ClientConnInterface. Unlike Watch and Subscribe, it does not reopen a
+// broken stream. The WebSocket and HTTP transports support only server streams that are marked
+// lasting.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 	t, _, err := c.transport()
 	if err != nil {
@@ -229,9 +231,9 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return newServerStream(ctx, c, t, method), nil
 }
 
-// again does something until it succeeds, or trying again does not help. do says
-// whether something new came of it; the counting begins anew then. What must not be
-// repeated is done again only where an edge says that it did nothing.
+// again calls do until it succeeds or a retry would not help. do reports whether it made progress,
+// which resets the attempt count. A request that is not repeatable is retried only if the edge says
+// that it had no effect.
 func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
 		t, addr, err := c.transport()
@@ -245,7 +247,7 @@ func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) 
 		if fresh {
 			attempt = 1
 		}
-		if fresh && isBehind(err) { // and has caught up now
+		if fresh && isBehind(err) { // the receiver has caught up by now
 			continue
 		}
 		wait, asked := retry(err)
@@ -260,13 +262,13 @@ func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) 
 			return err
 		}
 		if !c.pause(ctx, attempt, wait) {
-			return err // which says more than that the time is over
+			return err // more informative than a deadline error
 		}
 	}
 }
 
-// retry says whether an edge asks to try again, since nothing was done, and how long
-// to wait at least.
+// retry reports whether err carries RetryInfo, meaning that the request had no effect, and returns
+// the minimum delay.
 func retry(err error) (wait time.Duration, asked bool) {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {
@@ -276,8 +278,8 @@ func retry(err error) (wait time.Duration, asked bool) {
 	return wait, asked
 }
 
-// repeatable reports whether a request has no more effects sent twice than once: it
-// has an idempotency key, which the platform's own methods ignore, or only reads.
+// repeatable reports whether a request is safe to send twice: it is read-only, or it has an
+// idempotency key and is not for one of the platform's own methods, which ignore keys.
 func repeatable(method string, in proto.Message, md metadata.MD) bool {
 	if batch, ok := in.(*edgev1.BatchRequest); ok {
 		return !slices.ContainsFunc(batch.GetItems(), func(i *edgev1.Envelope) bool {
@@ -287,12 +289,12 @@ func repeatable(method string, in proto.Message, md metadata.MD) bool {
 	return onlyReads(method) || hasKey(md) && hasEffects(method)
 }
 
-// hasKey reports whether there is an idempotency key. An empty one is none.
+// hasKey reports whether md has a non-empty idempotency key.
 func hasKey(md metadata.MD) bool {
 	return slices.ContainsFunc(md.Get(idempotencyKey), func(k string) bool { return k != "" })
 }
 
-// pause waits before the next attempt. It returns false if there is no time for one.
+// pause waits before the next attempt. It returns false if ctx ends, or would end, first.
 func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bool {
 	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
 	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // so that not all come at once
@@ -309,16 +311,16 @@ func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bo
 	}
 }
 
-// hasEffects tells the requests that need an idempotency key. The platform's own
-// are no transactions of a client, and have none.
+// hasEffects reports whether a method needs an idempotency key. Read-only methods and the
+// platform's own methods do not.
 func hasEffects(method string) bool {
 	return !strings.HasPrefix(dotted(method), "rkcy.") && !onlyReads(method)
 }
 
-// reading has what onlyReads has found out about methods.
+// reading caches the results of onlyReads.
 var reading sync.Map
 
-// onlyReads reports whether a method says that it has no effects.
+// onlyReads reports whether a method is marked NO_SIDE_EFFECTS or is bound to GET.
 func onlyReads(method string) bool {
 	if known, ok := reading.Load(method); ok {
 		return known == true
@@ -334,7 +336,7 @@ func onlyReads(method string) bool {
 	return reads
 }
 
-// contextError is the status of a call whose context has ended.
+// contextError returns the status for a call whose context has ended.
 func contextError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return status.Error(codes.DeadlineExceeded, "the deadline passed; whether the request took effect is not known, its idempotency key tells")

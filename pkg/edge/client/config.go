@@ -10,45 +10,47 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 )
 
-// Config configures a Client. The zero value of a field means its default.
+// Config configures a Client. A zero field selects the default.
 type Config struct {
-	// Addrs are edges, as host:port: their gRPC addresses, or with WebSocket or HTTP
-	// their HTTP addresses. One is used at a time, and the next one when it is lost.
+	// Addrs lists the edges as host:port: their gRPC addresses, or their HTTP addresses if
+	// WebSocket or HTTP is set. The client uses one edge at a time, and fails over to the next.
 	Addrs []string
-	// WebSocket sends all requests over one WebSocket, HTTP each by itself, for networks
-	// that let nothing else through. Both take HTTP addresses.
-	WebSocket, HTTP bool
-	// Gather is how long a request may wait for others, to be sent with them as one
-	// batch; 0: requests are sent as they come. A batch has GatherItems at most, default
-	// 100. Each of them has an effect, or none, by itself.
-	Gather      time.Duration
+	// WebSocket sends all requests over one WebSocket instead of gRPC.
+	WebSocket bool
+	// HTTP sends plain HTTP requests, for networks that block gRPC and WebSockets.
+	HTTP bool
+	// Gather is the time for which a request waits for others, to be sent with them in one batch.
+	// The requests still succeed or fail independently. Default 0, which disables batching.
+	Gather time.Duration
+	// GatherItems limits the number of requests in such a batch. Default 100.
 	GatherItems int
-	// TLS encrypts connections, where set.
+	// TLS, if set, enables TLS.
 	TLS *tls.Config
-	// Token returns what to show as "Authorization: Bearer …", and APIKey is shown as
-	// x-api-key; a WebSocket shows it when it is opened.
-	Token  func() (string, error)
+	// Token, if set, returns the token to send as "Authorization: Bearer …". A WebSocket sends
+	// credentials only when it connects.
+	Token func() (string, error)
+	// APIKey, if set, is sent in the x-api-key header.
 	APIKey string
-	// Timeout is for requests whose context has no deadline. Default 30 s.
+	// Timeout applies to requests whose context has no deadline. Default 30 s.
 	Timeout time.Duration
-	// Attempts is how often a request is sent at most, and a stream opened without
-	// anything new coming of it. Default 8.
+	// Attempts limits how many times a request is sent, or a stream is opened without receiving a
+	// message. Default 8.
 	Attempts int
-	// Backoff is the pause before the second attempt. It doubles up to MaxBackoff, is
-	// never shorter than what an edge asks for, and varies, so that many clients do
-	// not come at once. Defaults 100 ms, 5 s.
-	Backoff, MaxBackoff time.Duration
-	// AskOwners makes Read ask the nodes that own the instances, which spares the edge a
-	// hop: every node has to be reachable for the client. Where one is not, or has no
-	// edge, an edge asks it.
+	// Backoff is the delay before the first retry. It doubles with each attempt, has random jitter,
+	// and is never shorter than the delay that the edge requests. Default 100 ms.
+	Backoff time.Duration
+	// MaxBackoff limits the growth of Backoff. Default 5 s.
+	MaxBackoff time.Duration
+	// AskOwners makes Read contact the nodes that own the instances directly, which saves a hop. If
+	// an owner is unreachable or runs no edge, Read falls back to the current edge.
 	AskOwners bool
-	// KeepAlive is how long a connection may be silent, with requests on it, before it
-	// is tried whether the edge is there; it is lost after as long without an answer.
-	// gRPC does so after 10 s at the earliest. Default 30 s.
+	// KeepAlive is the time after which the client pings a silent connection that has pending
+	// requests. If there is no reply within the same time, the connection is closed. gRPC enforces
+	// a minimum of 10 s. Default 30 s.
 	KeepAlive time.Duration
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.Timeout == 0 {
 		c.Timeout = protocol.DefaultTimeout
@@ -71,7 +73,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	var faults []error
 	if len(c.Addrs) == 0 {

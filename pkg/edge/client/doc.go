@@ -1,21 +1,18 @@
-// Package client calls edges from Go. A Client is a connection for generated
-// stubs, over gRPC, over one WebSocket, or over plain HTTP:
+// Package client is the Go client for edges. A Client is a connection for generated gRPC stubs that
+// uses gRPC, a WebSocket or plain HTTP:
 //
 //	c, err := client.New(client.Config{Addrs: []string{"edge-1:11371", "edge-2:11371"}})
 //	defer c.Close()
 //	game := rpgv1.NewRpgServiceClient(c)
 //	answer, err := game.Trade(ctx, request)
 //
-// A request has an idempotency key, the caller's or one that is made for it, and is
-// sent again, to the next edge if need be, until it is answered for good or its
-// context ends: it takes effect once. Watch and Subscribe go on where they were
-// when an edge is lost. Read shows every transaction whose response the client has seen.
+// Each request with side effects has an idempotency key, which the client generates if the caller
+// supplies none. The client can therefore retry a request, on another edge if necessary, and it
+// still takes effect only once. Watch and Subscribe resume from their last position after a
+// failover. Read reflects every transaction whose response the client has received.
 //
-//	                     ┌ requests: gathered into batches (Gather), or as they come
-//	Client ─► edge in use ┤
-//	                     └ streams: a bounded queue for each; one that is full is begun anew
+// A slow stream receiver does not block other calls: each stream has a bounded queue, and is
+// resumed if the queue overflows. The client fails over from an edge that stops responding.
 //
-// Whoever is slow holds up nobody else, and an edge that falls silent is replaced.
-//
-// The package imports edge/frame and the protos. It must not know the server.
+// The package imports edge/frame and the protos. It must not depend on the server.
 package client

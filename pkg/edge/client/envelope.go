@@ -14,7 +14,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// envelope makes one of a request.
+// envelope wraps a request and its metadata in an Envelope.
 func envelope(ctx context.Context, method string, in proto.Message, md metadata.MD) (*edgev1.Envelope, error) {
 	body, err := proto.Marshal(in)
 	if err != nil {
@@ -24,7 +24,7 @@ func envelope(ctx context.Context, method string, in proto.Message, md metadata.
 	return e, addHeaders(e, md)
 }
 
-// timeLeft is how long ctx lasts, nil for ever.
+// timeLeft returns the time until the deadline of ctx, or nil if it has none.
 func timeLeft(ctx context.Context) *durationpb.Duration {
 	at, ok := ctx.Deadline()
 	if !ok {
@@ -33,7 +33,7 @@ func timeLeft(ctx context.Context) *durationpb.Duration {
 	return durationpb.New(max(time.Until(at), time.Millisecond))
 }
 
-// addHeaders puts metadata into an envelope that has none of the names.
+// addHeaders adds md to an envelope, without overwriting its existing headers.
 func addHeaders(e *edgev1.Envelope, md metadata.MD) error {
 	for name, values := range md {
 		switch {
@@ -53,7 +53,7 @@ func addHeaders(e *edgev1.Envelope, md metadata.MD) error {
 	return nil
 }
 
-// answerOf takes an answer apart.
+// answerOf decodes a response into out and returns its headers.
 func answerOf(a *edgev1.Answer, out proto.Message) (metadata.MD, error) {
 	told := metadata.New(a.GetHeaders())
 	if a.GetError() != nil {
@@ -62,8 +62,8 @@ func answerOf(a *edgev1.Answer, out proto.Message) (metadata.MD, error) {
 	return told, proto.Unmarshal(a.GetBody(), out)
 }
 
-// container completes a batch. It has no headers where it has no place for them: they
-// are those of its items.
+// container returns a copy of a batch that is ready to send. A batch has no headers field, so md is
+// added to each item.
 func container(ctx context.Context, in *edgev1.BatchRequest, md metadata.MD) (*edgev1.BatchRequest, error) {
 	in = proto.CloneOf(in)
 	if in.GetTimeout() == nil {
@@ -82,7 +82,7 @@ func container(ctx context.Context, in *edgev1.BatchRequest, md metadata.MD) (*e
 	return in, nil
 }
 
-// dotted is the full name of a method as descriptors have it.
+// dotted converts /package.Service/Method to the descriptor name package.Service.Method.
 func dotted(method string) string {
 	return strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 }

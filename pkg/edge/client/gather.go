@@ -13,11 +13,11 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// gatherBytes is how long the requests of a batch may be together. Edges take 1 MiB
-// unless they are told otherwise.
+// gatherBytes is the size at which a batch is sent without further waiting. It is well below the
+// edge's default limit of 1 MiB.
 const gatherBytes = 256 << 10
 
-// gatherer sends requests that come within a moment as one batch.
+// gatherer combines requests that arrive within cfg.Gather into one batch.
 type gatherer struct {
 	transport
 	cfg  Config
@@ -25,20 +25,20 @@ type gatherer struct {
 	end  context.CancelFunc
 
 	mu     sync.Mutex
-	open   *gathered // nil: none waits for more
+	open   *gathered // the batch being filled, or nil
 	closed bool
 	runs   sync.WaitGroup
 }
 
-// gathered are requests that are sent together.
+// gathered is a batch of requests.
 type gathered struct {
 	items []*edgev1.Envelope
 	bytes int
-	until time.Time // the last of them waits, unless one waits for ever
+	until time.Time // latest deadline of the items; ignored if ever is set
 	ever  bool
 	full  chan struct{}
 	done  chan struct{}
-	// Once done:
+	// These fields are valid after done is closed.
 	answers []*edgev1.Answer
 	err     error
 }
@@ -58,7 +58,7 @@ func (g *gatherer) close() {
 	g.transport.close()
 }
 
-// invoke implements transport. What is sent with others is not cancelled with ctx.
+// invoke implements transport. Canceling ctx does not cancel the batch that contains the request.
 func (g *gatherer) invoke(ctx context.Context, method string, in, out proto.Message, md metadata.MD) (metadata.MD, error) {
 	if _, batch := in.(*edgev1.BatchRequest); batch {
 		return g.transport.invoke(ctx, method, in, out, md)
@@ -80,14 +80,14 @@ func (g *gatherer) invoke(ctx context.Context, method string, in, out proto.Mess
 	case codes.OK:
 		return answerOf(b.answers[i], out)
 	case codes.ResourceExhausted, codes.InvalidArgument, codes.Unimplemented:
-		// The batch was refused, which says nothing about what is in it.
+		// The batch as a whole was rejected, so send the request by itself.
 		return g.transport.invoke(ctx, method, in, out, md)
 	default:
 		return nil, b.err
 	}
 }
 
-// add puts a request into the batch that waits for more, and tells its place.
+// add appends a request to the open batch, and returns the batch and the request's index.
 func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*gathered, int, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -114,7 +114,7 @@ func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*gathered, int,
 	return b, len(b.items) - 1, nil
 }
 
-// send waits for more, a moment, and sends what has come.
+// send waits until the batch is full or cfg.Gather has passed, and then sends it.
 func (g *gatherer) send(b *gathered) {
 	defer close(b.done)
 	timer := time.NewTimer(g.cfg.Gather)

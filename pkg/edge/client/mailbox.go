@@ -11,21 +11,20 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// What may wait of one stream until its taker takes it: so many parts and bytes, and
-// one part of any length.
+// These limits apply to the queued parts of one stream. A single part may be of any size.
 const (
 	waitingParts = 64
 	waitingBytes = 4 << 20
 )
 
-// errBehind says that more parts came than may wait. Those that do were taken, so the
-// stream can go on behind them.
+// errBehind reports that a stream's queue overflowed. It is returned after the queued parts have
+// been delivered, so the stream can resume after them.
 var errBehind = errors.New("the taker of a stream is slower than what it is told")
 
-// slowReader is the reason that an edge gives a client that takes nothing.
+// slowReader is the reason with which an edge ends a stream that the client does not read.
 const slowReader = "SLOW_READER"
 
-// isBehind reports whether a stream was ended since its taker is slow.
+// isBehind reports whether a stream ended because its receiver was too slow.
 func isBehind(err error) bool {
 	if errors.Is(err, errBehind) {
 		return true
@@ -38,21 +37,21 @@ func isBehind(err error) bool {
 	return false
 }
 
-// mailbox has the frames of one request that wait for whoever asked. The reader of the
-// connection puts them in and never waits, so nobody who is slow holds others up.
+// mailbox queues the incoming frames of one request. Adding a frame never blocks, so a slow
+// receiver cannot stall the connection's reader.
 type mailbox struct {
-	wake chan struct{} // has room for one
+	wake chan struct{} // capacity 1
 
 	mu     sync.Mutex
 	frames []*edgev1.ServerFrame
 	bytes  int
-	over   bool // more came than may wait; what comes now is dropped
+	over   bool // the queue overflowed; later frames are dropped
 }
 
 func newMailbox() *mailbox { return &mailbox{wake: make(chan struct{}, 1)} }
 
-// put returns false, once, when more came than may wait: the edge can be told to send
-// no more.
+// put queues a frame. It returns false for the frame that overflows the queue, so that the caller
+// can cancel the stream.
 func (m *mailbox) put(f *edgev1.ServerFrame) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -73,7 +72,8 @@ func (m *mailbox) put(f *edgev1.ServerFrame) bool {
 	return !m.over
 }
 
-// take returns the next frame, nil if there is none; over says that none will come.
+// take returns the next frame, or nil if the queue is empty. over reports that the queue is empty
+// and has overflowed, so no more frames will arrive.
 func (m *mailbox) take() (f *edgev1.ServerFrame, over bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

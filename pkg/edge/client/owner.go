@@ -10,19 +10,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// maxHops is how often an owner is looked for before an edge is left to do it.
+// maxHops limits the redirects that a read follows before it falls back to the edge.
 const maxHops = 3
 
-// Details of the answer that names an owner.
+// These keys appear in the error details of a redirect.
 const (
 	ownerGRPC = "owner_grpc"
 	ownerHTTP = "owner_http"
 	notOwner  = "not_owner"
 )
 
-// readAtOwners asks those who own the instances. Each answer that names another owner
-// is followed, three times at most; what nobody has answered by then, an edge reads
-// for the caller.
+// readAtOwners reads instances directly from their owners, following up to maxHops redirects. It
+// reads any remaining keys through the current edge.
 func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*edgev1.ReadAnswer, error) {
 	answers := make([]*edgev1.ReadAnswer, len(in.GetKeys()))
 	all := make([]int, len(answers))
@@ -70,7 +69,7 @@ func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*e
 	return answers, nil
 }
 
-// part is a read of some of the keys.
+// part returns a request for the keys of in at the indexes in list.
 func part(in *edgev1.ReadRequest, list []int, redirect bool) *edgev1.ReadRequest {
 	out := &edgev1.ReadRequest{Concern: in.GetConcern(), Consistency: in.GetConsistency(), After: in.GetAfter(), Redirect: redirect}
 	for _, i := range list {
@@ -79,8 +78,8 @@ func part(in *edgev1.ReadRequest, list []int, redirect bool) *edgev1.ReadRequest
 	return out
 }
 
-// ownerIn tells whether an answer says to ask elsewhere, and where; "" if it does not
-// know.
+// ownerIn reports whether a response is a redirect. addr is the owner's address, or empty if it is
+// unknown.
 func (c *Client) ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
 	details := a.GetError().GetDetails()
 	if details[notOwner] != "true" {
@@ -92,10 +91,10 @@ func (c *Client) ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
 	return details[ownerGRPC], true
 }
 
-// ownerPatience is how long an owner may take, if there is time; an edge is asked then.
+// ownerPatience is the timeout for a direct read, after which the client falls back to the edge.
 const ownerPatience = 2 * time.Second
 
-// readAt asks one node, once.
+// readAt sends a read to one node, without retries.
 func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest) ([]*edgev1.ReadAnswer, error) {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// rpc is a connection over gRPC.
+// rpc is the gRPC transport.
 type rpc struct {
 	cfg  Config
 	conn *grpc.ClientConn
@@ -38,7 +38,7 @@ func newRPC(cfg Config, addr string) (*rpc, error) {
 
 func (r *rpc) close() { _ = r.conn.Close() }
 
-// outgoing adds metadata, and what is shown to the edge.
+// outgoing returns a context with md and the client's credentials as outgoing metadata.
 func (r *rpc) outgoing(ctx context.Context, md metadata.MD) context.Context {
 	if md == nil {
 		md, _ = metadata.FromOutgoingContext(ctx)
@@ -53,7 +53,7 @@ func shown(cfg Config) metadata.MD {
 		md.Set(apiKeyKey, cfg.APIKey)
 	}
 	if cfg.Token != nil {
-		if token, err := cfg.Token(); err == nil { // without one the edge refuses
+		if token, err := cfg.Token(); err == nil { // without a token, the edge rejects the request
 			md.Set("authorization", "Bearer "+token)
 		}
 	}
@@ -101,7 +101,7 @@ func (r *rpc) stream(ctx context.Context, method string, in proto.Message, take 
 	}
 }
 
-// outputOf returns the type of what a method of the platform answers.
+// outputOf returns the response type of a method.
 func outputOf(method string) (protoreflect.MessageType, error) {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(dotted(method)))
 	if err != nil {

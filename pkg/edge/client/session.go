@@ -11,18 +11,18 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// sessionLength is how many transactions a read can name. Of a reader that names so many
-// the platform takes it that there were more, so none is lost.
+// sessionLength is the maximum number of transactions that a read can list. The server treats a
+// full list as truncated, and then accounts for all transactions, so dropping older IDs is safe.
 const sessionLength = 64
 
-// session has the transactions that the client was told of last.
+// session holds the IDs of the client's most recent transactions.
 type session struct {
 	mu  sync.Mutex
 	ids []string
 }
 
-// told adds the transactions that came with an answer, also one that says that a later
-// one of the request failed.
+// told adds the IDs in rkcy-txn-id header values. An error response may have them too, if a later
+// transaction of the request failed.
 func (s *session) told(values ...string) {
 	for _, v := range values {
 		for id := range strings.SplitSeq(v, ",") {
@@ -44,23 +44,24 @@ func (s *session) add(id string) {
 	}
 }
 
-// Session returns the ids of the last transactions that the client was told of, at
-// most 64. Another client that Joins them reads what this one wrote.
+// Session returns the IDs of the client's most recent transactions, at most 64. Pass them to
+// another client's Join to let it read this client's writes.
 func (c *Client) Session() []string {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
 	return slices.Clone(c.session.ids)
 }
 
-// Join makes reads see the transactions of another session, too.
+// Join adds the transactions of another session, so that later reads reflect them.
 func (c *Client) Join(ids ...string) {
 	for _, id := range ids {
 		c.session.add(id)
 	}
 }
 
-// Read returns committed instances, one answer for each key in their order, without
-// a step through the log. They include every transaction whose response the client has seen.
+// Read returns the committed state of instances, one result per key and in the same order. It
+// normally does not go through the log. The results reflect every transaction whose response the
+// client has received.
 func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadAnswer, error) {
 	in := &edgev1.ReadRequest{Concern: concern, Keys: keys, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: c.Session()}
 	if c.cfg.AskOwners {
@@ -70,8 +71,8 @@ func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*e
 	return out.GetAnswers(), err
 }
 
-// List returns a page of instances. Unless the request says which consistency it wants, the page
-// includes every transaction whose response the client has seen.
+// List returns a page of instances. Unless the request sets Consistency or After, the page reflects
+// every transaction whose response the client has received.
 func (c *Client) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {
 	if in.GetConsistency() == edgev1.Consistency_CONSISTENCY_UNSPECIFIED && len(in.GetAfter()) == 0 {
 		in = proto.CloneOf(in)

@@ -16,17 +16,16 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// socketPath is where edges open WebSockets.
+// socketPath is the HTTP path of an edge's WebSocket endpoint.
 const socketPath = "/v1/ws"
 
-// writeTimeout bounds the sending of a frame, dialTimeout the opening of a WebSocket.
+// Timeouts for sending a frame and for connecting.
 const (
 	writeTimeout = 10 * time.Second
 	dialTimeout  = 10 * time.Second
 )
 
-// socket is a connection over a WebSocket, opened when it is needed and again when it
-// broke.
+// socket is the WebSocket transport. It connects on demand, and reconnects after a failure.
 type socket struct {
 	cfg  Config
 	addr string
@@ -36,22 +35,22 @@ type socket struct {
 	mu      sync.Mutex
 	next    uint64
 	open    *opened
-	dialing *dialing // nil: nobody opens one
+	dialing *dialing // the connection attempt in progress, or nil
 	closed  bool
-	runs    sync.WaitGroup // what belongs to the connection
+	runs    sync.WaitGroup // the transport's goroutines
 }
 
-// dialing is an attempt to open a WebSocket, which all wait for who need one.
+// dialing is a connection attempt, shared by all calls that wait for it.
 type dialing struct {
 	done chan struct{}
-	err  error // once done
+	err  error // valid after done is closed
 }
 
-// opened is one WebSocket.
+// opened is an established WebSocket connection.
 type opened struct {
 	ws     *websocket.Conn
-	done   chan struct{} // closed when it has broken
-	frames atomic.Uint64 // that came
+	done   chan struct{} // closed when the connection fails
+	frames atomic.Uint64 // number of frames received
 	runs   *sync.WaitGroup
 
 	mu      sync.Mutex
@@ -75,7 +74,7 @@ func (s *socket) close() {
 	s.runs.Wait()
 }
 
-// connection returns an open WebSocket, and an id for the next request on it.
+// connection returns an open WebSocket and a new request ID.
 func (s *socket) connection(ctx context.Context) (*opened, string, error) {
 	for {
 		s.mu.Lock()
@@ -107,7 +106,7 @@ func (s *socket) connection(ctx context.Context) (*opened, string, error) {
 	}
 }
 
-// dial opens a WebSocket for those who wait for it, whoever of them goes meanwhile.
+// dial runs a connection attempt. It continues even if the waiting calls are canceled.
 func (s *socket) dial(d *dialing) {
 	o, err := s.dialed()
 	s.mu.Lock()
@@ -149,7 +148,7 @@ func (s *socket) dialed() (*opened, error) {
 	return &opened{ws: ws, done: make(chan struct{}), runs: &s.runs, waiting: map[string]*mailbox{}}, nil
 }
 
-// dialError is what becomes of a refusal to open a WebSocket.
+// dialError converts a failed WebSocket handshake to a gRPC status.
 func dialError(res *http.Response, err error) error {
 	code := codes.Unavailable
 	if res != nil {
@@ -176,7 +175,7 @@ func (o *opened) broke() bool {
 	}
 }
 
-// read hands out frames until the connection breaks.
+// read delivers incoming frames to their mailboxes until the connection fails.
 func (o *opened) read() {
 	defer close(o.done)
 	defer func() { _ = o.ws.CloseNow() }()
@@ -200,7 +199,7 @@ func (o *opened) read() {
 	}
 }
 
-// keep breaks a connection at whose other end nobody is any more.
+// keep pings the edge at each interval, and closes the connection if it is unresponsive.
 func (o *opened) keep(interval time.Duration) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -221,7 +220,7 @@ func (o *opened) keep(interval time.Duration) {
 	}
 }
 
-// send returns false if the connection has broken.
+// send writes a frame and reports whether it succeeded.
 func (o *opened) send(f *edgev1.ClientFrame) bool {
 	raw, err := frame.Proto.Marshal(f)
 	if err != nil {

@@ -12,8 +12,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// exchange sends a frame and gives each what comes back, until that says that it was
-// the last one, or fails.
+// exchange sends a frame, and calls each for every reply until each returns true or an error.
 func (s *socket) exchange(ctx context.Context, framed func(id string) *edgev1.ClientFrame, each func(*edgev1.ServerFrame) (last bool, err error)) error {
 	o, id, err := s.connection(ctx)
 	if err != nil {
@@ -39,7 +38,7 @@ func (s *socket) exchange(ctx context.Context, framed func(id string) *edgev1.Cl
 		f, over := box.take()
 		switch {
 		case over:
-			answered = true // the reader has cancelled it
+			answered = true // the reader has already canceled the request
 			return errBehind
 		case f != nil:
 			answered = f.GetPart() == nil
@@ -50,7 +49,7 @@ func (s *socket) exchange(ctx context.Context, framed func(id string) *edgev1.Cl
 				return err
 			}
 			continue
-		case o.broke(): // which was after all that was in the box
+		case o.broke(): // frames may have arrived before the failure
 			if f, _ = box.take(); f == nil {
 				return broken()
 			}
@@ -70,7 +69,7 @@ func (s *socket) exchange(ctx context.Context, framed func(id string) *edgev1.Cl
 
 func broken() error { return status.Error(codes.Unavailable, "the WebSocket broke") }
 
-// ask sends a request and gives take its parts until the answer, which it returns.
+// ask sends a request, passes any stream parts to take, and returns the final response.
 func (s *socket) ask(ctx context.Context, e *edgev1.Envelope, take func([]byte) error) (answer *edgev1.Answer, err error) {
 	err = s.exchange(ctx, func(id string) *edgev1.ClientFrame {
 		e.RequestId = id
@@ -100,8 +99,7 @@ func (s *socket) invoke(ctx context.Context, method string, in, out proto.Messag
 	return answerOf(a, out)
 }
 
-// batch sends the items beside or after each other: a batch is a frame of its own on
-// a WebSocket.
+// batch sends a batch, which has a dedicated frame type on a WebSocket.
 func (s *socket) batch(ctx context.Context, in *edgev1.BatchRequest, out proto.Message, md metadata.MD) error {
 	to, ok := out.(*edgev1.BatchResponse)
 	if !ok {

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// serverStream is a stream of the server that is no stream of gRPC, for generated
-// stubs. One goroutine uses it, as any stream.
+// serverStream adapts a WebSocket or HTTP server stream to grpc.ClientStream, for generated stubs.
+// It is not safe for concurrent use.
 type serverStream struct {
 	client *Client
 	ctx    context.Context //nolint:containedctx // what Context returns
@@ -23,7 +23,7 @@ type serverStream struct {
 	begun bool
 	parts chan []byte
 	done  chan struct{}
-	err   error // once done
+	err   error // valid after done is closed
 }
 
 var _ grpc.ClientStream = (*serverStream)(nil)
@@ -83,7 +83,7 @@ func (s *serverStream) RecvMsg(m any) error {
 	}
 }
 
-// Header implements grpc.ClientStream. There is none.
+// Header implements grpc.ClientStream. It always returns nil.
 func (s *serverStream) Header() (metadata.MD, error) { return nil, nil } //nolint:nilnil // as documented
 
 // Trailer implements grpc.ClientStream.

@@ -11,9 +11,9 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Watch gives fn the events of a transaction until its outcome, each once. When an
-// edge is lost it goes on at another. An error of fn ends it. What took effect is seen
-// by Read from then on.
+// Watch calls fn once for each event of a transaction, up to and including its outcome. If the edge
+// fails, Watch resumes on another. If fn returns an error, Watch returns it. After a COMMITTED
+// event, Read reflects the transaction.
 func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*edgev1.TransactionEvent) error) error {
 	in = proto.CloneOf(in)
 	return c.lasting(ctx, edgev1.PushService_Watch_FullMethodName, in, func(raw []byte) error {
@@ -31,8 +31,8 @@ func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*ed
 	})
 }
 
-// Outcome waits for the end of a transaction, at whichever edge, and returns its last
-// event: COMMITTED or ABORTED.
+// Outcome waits for a transaction to finish, and returns its last event: COMMITTED or ABORTED. The
+// transaction may have been submitted through any edge.
 func (c *Client) Outcome(ctx context.Context, txnID string) (last *edgev1.TransactionEvent, err error) {
 	err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: txnID, Results: true}, func(e *edgev1.TransactionEvent) error {
 		last = e
@@ -44,9 +44,9 @@ func (c *Client) Outcome(ctx context.Context, txnID string) (last *edgev1.Transa
 	return last, nil
 }
 
-// Subscribe gives fn what an instance is, and then every change, until ctx ends or fn
-// fails. When an edge is lost it goes on at another; where changes cannot be told any
-// more, it begins with what the instance is then.
+// Subscribe calls fn with the current state of an instance and then with each change, until ctx
+// ends or fn returns an error. If the edge fails, Subscribe resumes on another. If the missed
+// changes are no longer available, it restarts from the current state.
 func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn func(*edgev1.InstanceEvent) error) error {
 	in = proto.CloneOf(in)
 	for {
@@ -67,11 +67,11 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 	}
 }
 
-// ownError is of whoever is told, not of an edge.
+// ownError marks an error that came from the caller's callback rather than from an edge.
 type ownError struct{ error }
 
-// lasting keeps a stream going. in is changed by take, so that it says where to go
-// on.
+// lasting runs a stream and reopens it after failures. take must update in with the position from
+// which to resume.
 func (c *Client) lasting(ctx context.Context, method string, in proto.Message, take func([]byte) error) error {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {

@@ -29,8 +29,8 @@ const (
 	timeoutHeader = "Grpc-Timeout"
 )
 
-// web is a connection over plain HTTP. A request is posted as a batch of one, in
-// protobuf, so all that has a name can be called; a stream is a GET of lines.
+// web is the plain HTTP transport. It posts each request as a protobuf batch of one item, so
+// methods need no HTTP binding. A stream is a GET that returns newline-delimited JSON.
 type web struct {
 	cfg    Config
 	base   string
@@ -54,7 +54,7 @@ func newWeb(cfg Config, addr string) *web {
 
 func (w *web) close() { w.client.CloseIdleConnections() }
 
-// do sends a request and returns the answer if it is a good one.
+// do sends an HTTP request. It converts any response other than 200 to an error.
 func (w *web) do(ctx context.Context, method, path string, body []byte, md metadata.MD) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, method, w.base+path, bytes.NewReader(body))
 	if err != nil {
@@ -82,7 +82,7 @@ func (w *web) do(ctx context.Context, method, path string, body []byte, md metad
 		return nil, lost(ctx, err)
 	}
 	st := &spb.Status{}
-	if protojson.Unmarshal(text, st) != nil || st.GetCode() == 0 { // of a proxy
+	if protojson.Unmarshal(text, st) != nil || st.GetCode() == 0 { // probably from a proxy
 		code := codes.Internal
 		if res.StatusCode == http.StatusBadGateway || res.StatusCode == http.StatusServiceUnavailable || res.StatusCode == http.StatusGatewayTimeout {
 			code = codes.Unavailable
@@ -92,7 +92,7 @@ func (w *web) do(ctx context.Context, method, path string, body []byte, md metad
 	return nil, status.FromProto(st).Err()
 }
 
-// lost is what becomes of a request whose connection failed.
+// lost converts a connection error to a gRPC status.
 func lost(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return contextError(ctx)
@@ -189,7 +189,7 @@ func (w *web) stream(ctx context.Context, method string, in proto.Message, take 
 	}
 }
 
-// pathOf returns what to GET for a stream: fields are in the path or in the query.
+// pathOf returns the path and query for the GET request of a stream.
 func pathOf(method string, in proto.Message) (string, error) {
 	rule, err := httprule.Of(method)
 	if err != nil || rule.Verb != http.MethodGet {

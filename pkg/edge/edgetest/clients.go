@@ -16,14 +16,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
-// apiKey is the name of the metadata that shows an API key.
+// apiKey is the metadata key that carries an API key.
 const apiKey = "x-api-key"
 
-// Clients are connections to one edge, for the stubs that gRPC generates, until the
-// test ends. None of them tries anything again. They are safe for concurrent use.
+// Clients provides connections to one edge, for use with generated gRPC stubs. The connections do
+// not retry, and are closed when the test ends. Clients is safe for concurrent use.
 type Clients struct {
 	t          testing.TB
-	web, calls *relay // before the HTTP and the gRPC address
+	web, calls *relay // relays to the HTTP and gRPC addresses
 	key        string
 
 	mu     sync.Mutex
@@ -32,8 +32,7 @@ type Clients struct {
 	socket *client.Client
 }
 
-// Connect returns clients of an edge that serves HTTP and gRPC at addresses, as
-// host:port.
+// Connect returns clients for the edge at the given host:port addresses.
 func Connect(t testing.TB, httpAddr, grpcAddr string) *Clients {
 	t.Helper()
 	c := &Clients{t: t}
@@ -51,12 +50,12 @@ func Connect(t testing.TB, httpAddr, grpcAddr string) *Clients {
 	return c
 }
 
-// As returns clients of the same edge that show an API key.
+// As returns clients for the same edge that authenticate with an API key.
 func (c *Clients) As(key string) *Clients {
 	return &Clients{t: c.t, web: c.web, calls: c.calls, key: key}
 }
 
-// GRPC returns a connection over gRPC.
+// GRPC returns a gRPC connection.
 func (c *Clients) GRPC() *grpc.ClientConn {
 	c.t.Helper()
 	c.mu.Lock()
@@ -71,7 +70,7 @@ func (c *Clients) GRPC() *grpc.ClientConn {
 		return ctx
 	}
 	conn, err := grpc.NewClient(c.calls.addr(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry(),
-		// What was cut is there again as soon as the test says so.
+		// Use a short backoff so that Reconnect takes effect quickly.
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: 5 * time.Millisecond, Multiplier: 1.6, MaxDelay: 50 * time.Millisecond}, MinConnectTimeout: time.Second,
 		}),
@@ -89,8 +88,8 @@ func (c *Clients) GRPC() *grpc.ClientConn {
 	return conn
 }
 
-// HTTP returns a connection that sends requests as browsers do: JSON, to the paths
-// that the google.api.http options of a method say. There are no streams.
+// HTTP returns a connection that sends JSON to each method's google.api.http route, as a browser
+// would. It does not support streams.
 func (c *Clients) HTTP() grpc.ClientConnInterface {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,8 +101,8 @@ func (c *Clients) HTTP() grpc.ClientConnInterface {
 	return c.http
 }
 
-// WebSocket returns a connection over one WebSocket. Streams are those of
-// client.Client: Watch and Subscribe.
+// WebSocket returns a client that uses one WebSocket. For streams, use its Watch and Subscribe
+// methods.
 func (c *Clients) WebSocket() *client.Client {
 	c.t.Helper()
 	c.mu.Lock()
@@ -119,7 +118,7 @@ func (c *Clients) WebSocket() *client.Client {
 	return c.socket
 }
 
-// Each runs a test once for each way to call the edge, as a subtest.
+// Each runs f as a subtest for each protocol: gRPC, HTTP and WebSocket.
 func (c *Clients) Each(t *testing.T, f func(t *testing.T, conn grpc.ClientConnInterface)) {
 	t.Helper()
 	t.Run("gRPC", func(t *testing.T) { f(t, c.GRPC()) })
@@ -127,24 +126,24 @@ func (c *Clients) Each(t *testing.T, f func(t *testing.T, conn grpc.ClientConnIn
 	t.Run("WebSocket", func(t *testing.T) { f(t, c.WebSocket()) })
 }
 
-// URL returns where the edge serves HTTP: http://host:port.
+// URL returns the edge's base URL, http://host:port.
 func (c *Clients) URL() string { return "http://" + c.web.addr() }
 
-// Disconnect breaks all connections to the edge, and lets no new one through until
-// Reconnect is called. The edge itself goes on.
+// Disconnect closes all connections to the edge, and blocks new ones until Reconnect is called. The
+// edge keeps running.
 func (c *Clients) Disconnect() {
 	c.web.set(true)
 	c.calls.set(true)
 }
 
-// Reconnect is described at Disconnect.
+// Reconnect allows new connections after Disconnect.
 func (c *Clients) Reconnect() {
 	c.web.set(false)
 	c.calls.set(false)
 }
 
-// Client returns a client of one edge or several, as an application has it: one that
-// tries again, at the next edge if need be. cfg needs no addresses.
+// Client returns a regular client, with retries and failover, for the given edges. Their addresses
+// are appended to cfg.Addrs.
 func Client(t testing.TB, cfg client.Config, edges ...*Clients) *client.Client {
 	t.Helper()
 	cfg.Addrs = slices.Clone(cfg.Addrs)

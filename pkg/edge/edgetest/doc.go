@@ -1,5 +1,5 @@
-// Package edgetest runs an edge in the process of a test, and calls it in every way
-// that clients do: the real server, over gRPC, HTTP and a WebSocket.
+// Package edgetest runs a real edge server in a test, and provides clients for gRPC, HTTP and
+// WebSocket.
 //
 //	func TestTrade(t *testing.T) {
 //		r := concerntest.NewRunner(t, concerntest.Config{Concerns: concerns})
@@ -10,15 +10,13 @@
 //		})
 //	}
 //
-// Who runs transactions is up to the test. With a Runner of package concerntest there
-// is no server but the edge, and time stands still; with a Platform of package
-// platformtest the transactions take the whole way, through a broker, processors and
-// storage. A Platform has edges of its own, too, with these same Clients: with all that
-// a node serves, and several of them.
+// The test supplies the transaction runner. With a concerntest.Runner, the edge is the only server
+// and time is simulated. With a platformtest.Platform, transactions pass through a broker,
+// processors and storage. A Platform can also start complete edge nodes, which offer the same
+// Clients.
 //
 //	                  ┌── Disconnect     ┌── Inject: Refuse, LoseAnswer, Hold
 //	test ► GRPC, HTTP, WebSocket ► edge ─┴► Runner: concerntest, platformtest, your own
 //
-// The package imports package edge, its client, and txn. It must not know who runs
-// transactions.
+// The package imports edge, its client, and txn. It must not depend on a particular runner.
 package edgetest

@@ -11,9 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Edge is an edge that runs until the test ends, with clients of it. Inject and the
-// methods of Clients are safe for concurrent use, Stop is for the goroutine of the
-// test.
+// Edge is an edge server that runs until the test ends. Inject and the methods of Clients are safe
+// for concurrent use; Stop must be called from the test's goroutine.
 type Edge struct {
 	*Clients
 
@@ -25,7 +24,7 @@ type Edge struct {
 	ended  bool
 }
 
-// Start starts an edge, and waits until it serves.
+// Start starts an edge and waits until it is ready.
 func Start(t testing.TB, cfg Config) *Edge {
 	t.Helper()
 	cfg = cfg.WithDefaults()
@@ -56,7 +55,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 	return e
 }
 
-// Stop ends the edge in order: it answers what it has accepted.
+// Stop shuts the edge down gracefully, finishing the requests that it has accepted.
 func (e *Edge) Stop() {
 	e.t.Helper()
 	e.stop()
@@ -74,28 +73,28 @@ func (e *Edge) Stop() {
 	}
 }
 
-// Inject puts a fault before the transactions of handlers, until remove is called.
-// Of several, the oldest is asked first.
+// Inject applies f to every transaction that a handler runs, until remove is called. If there are
+// several faults, the oldest runs first.
 func (e *Edge) Inject(f Fault) (remove func()) { return e.faults.add(f) }
 
-// Run implements txn.Runner, as handlers of the edge see it.
+// Run implements txn.Runner. Injected faults apply.
 func (e *Edge) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return e.faults.Run(ctx, b)
 }
 
 // Config configures an Edge.
 type Config struct {
-	// Services are those of the application, as node.Application has them.
+	// Services returns the application's services, like Application.Services.
 	Services func(txn.Runner) []edge.Service
-	// Runner runs the transactions of their handlers.
+	// Runner runs the services' transactions.
 	Runner txn.Runner
-	// Edge configures the server. Addresses and a logger are there without.
+	// Edge configures the server. By default it listens on free ports and logs to the test.
 	Edge edge.Config
-	// Patience is how long the edge may take to start, and to stop. Default 1 min.
+	// Patience is the timeout for starting and for stopping the edge. Default 1 min.
 	Patience time.Duration
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.Patience == 0 {
 		c.Patience = time.Minute
@@ -103,7 +102,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	faults := []error{c.Edge.Validate()}
 	if c.Services == nil {
@@ -121,11 +120,11 @@ func (c Config) Validate() error {
 	return errors.Join(faults...)
 }
 
-// output writes lines to the log of a test.
+// output writes to the test log.
 type output struct{ t testing.TB }
 
 func (o output) Write(line []byte) (int, error) {
-	// What ends after the test may still log.
+	// t.Log panics if a goroutine logs after the test has ended.
 	defer func() { _ = recover() }()
 	o.t.Log(string(line[:max(len(line)-1, 0)]))
 	return len(line), nil

@@ -12,28 +12,27 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Fault stands before the transactions that handlers run. It may refuse one, wait, or
-// make something else of what became of it; run runs it. Faults are called
-// concurrently.
+// Fault intercepts the transactions that handlers run. It may reject or delay a transaction, or
+// call run and alter the outcome. Faults are called concurrently.
 type Fault func(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, error)
 
-// Next runs a transaction. Where the client does not wait for its end, the result has
-// the id and nothing else.
+// Next runs the intercepted transaction. If the transaction continues asynchronously, the result
+// contains only its ID.
 type Next func(context.Context) (*txn.Result, error)
 
-// Refuse submits nothing, and answers with an error.
+// Refuse returns a fault that fails with err, without submitting the transaction.
 func Refuse(err error) Fault {
 	return func(context.Context, *txn.Builder, Next) (*txn.Result, error) { return nil, err }
 }
 
-// Away is what a platform is like whose brokers are not there: nothing is submitted,
-// and the caller may try again.
+// Away returns a fault that simulates unavailable brokers: nothing is submitted, and the caller may
+// retry.
 func Away() Fault {
 	return Refuse(txn.Errorf(errcode.Unavailable, "the test has taken the platform away; nothing was submitted"))
 }
 
-// LoseAnswer lets the transaction run, and loses what became of it, as an edge does
-// that stops in between: the caller does not know.
+// LoseAnswer returns a fault that runs the transaction but reports an unknown outcome, as if the
+// edge had stopped before the response arrived.
 func LoseAnswer() Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		result, err := run(ctx)
@@ -45,9 +44,8 @@ func LoseAnswer() Fault {
 	}
 }
 
-// Hold lets nothing run before a channel is closed: requests are in flight until
-// then, or until their callers have waited long enough. reached, where not nil, gets a
-// value for each.
+// Hold returns a fault that blocks each transaction until the channel until is closed or the
+// request's context ends. If reached is not nil, it receives a value as each transaction arrives.
 func Hold(until <-chan struct{}, reached chan<- struct{}) Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		if reached != nil {
@@ -64,7 +62,7 @@ func Hold(until <-chan struct{}, reached chan<- struct{}) Fault {
 	}
 }
 
-// Times is a fault for the first transactions that come, and none for the others.
+// Times returns a fault that applies f to the first n transactions only.
 func Times(n int, f Fault) Fault {
 	var mu sync.Mutex
 	return func(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, error) {
@@ -81,7 +79,7 @@ func Times(n int, f Fault) Fault {
 	}
 }
 
-// faults is a runner with those that were injected before it.
+// faults is a runner that applies the injected faults.
 type faults struct {
 	runner txn.Runner
 
@@ -103,7 +101,7 @@ func (f *faults) add(fault Fault) (remove func()) {
 	}
 }
 
-// Unwrap returns the runner behind them.
+// Unwrap returns the underlying runner.
 func (f *faults) Unwrap() txn.Runner { return f.runner }
 
 // Run implements txn.Runner.
@@ -111,8 +109,8 @@ func (f *faults) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return f.before(ctx, b, func(ctx context.Context) (*txn.Result, error) { return f.runner.Run(ctx, b) })
 }
 
-// RunFor is for clients that do not wait for the end, see txnclient.Client. A runner that has
-// no such method runs to the end.
+// RunFor supports asynchronous requests; see txnclient.Client.RunFor. If the underlying runner has
+// no RunFor method, the transaction runs to completion.
 func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (result *txn.Result, id txn.ID, err error) {
 	runner, ok := f.runner.(interface {
 		RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error)
@@ -121,7 +119,7 @@ func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 		result, err = f.Run(ctx, b)
 		return result, id, err
 	}
-	var left *txn.Result // stands for the result that there is not
+	var left *txn.Result // placeholder that the faults see instead of a nil result
 	result, err = f.before(ctx, b, func(ctx context.Context) (*txn.Result, error) {
 		var result *txn.Result
 		var err error
@@ -137,7 +135,7 @@ func (f *faults) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	return result, id, err
 }
 
-// before runs a transaction behind the faults that there are now.
+// before calls run through the currently injected faults.
 func (f *faults) before(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, error) {
 	f.mu.Lock()
 	var list []Fault

@@ -29,8 +29,8 @@ type httpConn struct {
 
 var _ grpc.ClientConnInterface = (*httpConn)(nil)
 
-// Invoke implements grpc.ClientConnInterface. Metadata in ctx go along as headers. Of
-// the options only grpc.Header has an effect.
+// Invoke implements grpc.ClientConnInterface. It sends the outgoing metadata in ctx as headers. The
+// only supported call option is grpc.Header.
 func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
 	in, ok := args.(proto.Message)
 	out, too := reply.(proto.Message)
@@ -105,7 +105,7 @@ func (c *httpConn) headers(ctx context.Context, r *http.Request) {
 	}
 }
 
-// brokenCall is the status of a call that got no answer.
+// brokenCall returns the status for a call that received no response.
 func brokenCall(ctx context.Context, err error) error {
 	switch {
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
@@ -117,7 +117,7 @@ func brokenCall(ctx context.Context, err error) error {
 	}
 }
 
-// failure is the status that a body tells, which every failure of an edge has.
+// failure decodes the google.rpc.Status in an error response.
 func failure(code int, body []byte) error {
 	s := &spb.Status{}
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, s); err != nil || s.GetCode() == 0 {

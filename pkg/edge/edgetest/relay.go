@@ -7,8 +7,7 @@ import (
 	"sync"
 )
 
-// relay stands between clients and an address of an edge, so that a test can cut
-// connections.
+// relay is a TCP proxy in front of an edge, which lets a test break connections.
 type relay struct {
 	to       string
 	listener net.Listener
@@ -16,7 +15,7 @@ type relay struct {
 
 	mu     sync.Mutex
 	conns  map[net.Conn]struct{}
-	broken bool // what comes is closed at once
+	broken bool // new connections are closed immediately
 	closed bool
 }
 
@@ -37,7 +36,7 @@ func (r *relay) accept() {
 	for {
 		c, err := r.listener.Accept()
 		if err != nil {
-			return // it is closed
+			return // the listener is closed
 		}
 		if r.keep(c) {
 			r.work.Go(func() { r.serve(c) })
@@ -45,7 +44,8 @@ func (r *relay) accept() {
 	}
 }
 
-// keep notes a connection, or closes it.
+// keep tracks a connection. If the relay is broken or closed, it closes the connection and returns
+// false.
 func (r *relay) keep(c net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -64,7 +64,7 @@ func (r *relay) drop(c net.Conn) {
 	_ = c.Close()
 }
 
-// serve passes on what comes, in both directions, until either side has ended.
+// serve copies data in both directions until either side closes.
 func (r *relay) serve(c net.Conn) {
 	defer r.drop(c)
 	var dialer net.Dialer
@@ -83,7 +83,7 @@ func (r *relay) serve(c net.Conn) {
 	back.Wait()
 }
 
-// set says whether connections hold. Those that there are break, if not.
+// set breaks or restores the relay. Breaking it closes all open connections.
 func (r *relay) set(broken bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,7 +96,7 @@ func (r *relay) set(broken bool) {
 func (r *relay) breakAll() {
 	for c := range r.conns {
 		if tcp, ok := c.(*net.TCPConn); ok {
-			_ = tcp.SetLinger(0) // as when the other side is gone
+			_ = tcp.SetLinger(0) // send a reset, as if the peer had crashed
 		}
 		_ = c.Close()
 	}

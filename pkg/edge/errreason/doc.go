@@ -1,3 +1,3 @@
-// Package errreason has the reasons that an edge gives in the google.rpc.ErrorInfo of an error. They tell
-// apart errors that have the same code.
+// Package errreason defines the reasons that an edge reports in google.rpc.ErrorInfo. They
+// distinguish errors that have the same code.
 package errreason

@@ -1,5 +1,5 @@
-// Package embedded gives a program "run --embedded": it starts a Kafka-compatible broker and PostgreSQL
-// by itself, for development. A program that does not import this package does not contain them.
+// Package embedded enables "run --embedded", which starts a Kafka-compatible broker and PostgreSQL
+// for development. These servers are linked only into programs that import this package.
 //
 //	platform.Application{Name: "shop", Embedded: embedded.Servers{}}
 package embedded

@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// Clock is a time that goes on when it is told to. Effective times, deadlines,
-// delayed starts, schedules and the pauses of compensations go by it. Leases, sessions and
-// the waiting of callers go by the machine's. Safe for concurrent use.
+// Clock is a manually advanced clock. It controls effective times, deadlines, delayed starts,
+// schedules and the backoff of compensations. Leases, sessions and client timeouts use real time.
+// It is safe for concurrent use.
 type Clock struct {
 	mu  sync.Mutex
 	now time.Time
 }
 
-// NewClock returns a clock that stands at a time; at the machine's, if it is zero.
+// NewClock returns a clock set to now, or to the current time if now is zero.
 func NewClock(now time.Time) *Clock {
 	if now.IsZero() {
 		now = time.Now()
@@ -21,14 +21,14 @@ func NewClock(now time.Time) *Clock {
 	return &Clock{now: now.Truncate(time.Millisecond)}
 }
 
-// Now returns the time.
+// Now returns the clock's time.
 func (c *Clock) Now() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.now
 }
 
-// Advance lets time go by. Processors notice within 50 ms of real time.
+// Advance moves the clock forward by d. Processors notice within 50 ms of real time.
 func (c *Clock) Advance(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

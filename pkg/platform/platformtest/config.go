@@ -14,28 +14,29 @@ import (
 
 // Config configures a Platform.
 type Config struct {
-	// Application, with the schedules and sources of its platform file.
+	// Application is the application under test. Only the schedules and sources of its platform
+	// file are used.
 	Application node.Application
-	// Partitions of every Concern. Default 2.
+	// Partitions is the number of partitions per Concern. Default 2.
 	Partitions int
-	// Processors is how many there are that can be frozen and killed. Default 0:
-	// edge, storage and processor are one node, as they are in "run --embedded".
+	// Processors is the number of separate processor nodes, which the test can freeze and kill. By
+	// default, a single node runs the edge, storage and processor, as in "run --embedded".
 	Processors int
-	// DSN names an empty PostgreSQL database; the application's migrations make
-	// its tables. Default: storage is in memory.
+	// DSN identifies an empty PostgreSQL database, in which the application's migrations create the
+	// tables. By default, storage is in memory.
 	DSN string
-	// Configs are the instances of config Concerns, by their names.
+	// Configs holds the initial instances of the config Concerns, by Concern name.
 	Configs map[string][]proto.Message
-	// Clock, where set, is the time of transactions and schedules. Default: that of the machine.
+	// Clock, if set, replaces real time for transactions and schedules.
 	Clock *Clock
-	// SessionTimeout is how long a processor may be silent before others take
-	// over. Default 2 s.
+	// SessionTimeout is the time after which a silent processor's partitions are reassigned.
+	// Default 2 s.
 	SessionTimeout time.Duration
-	// Patience is how long methods wait for what they wait for. Default 1 min.
+	// Patience is the timeout for every method that waits. Default 1 min.
 	Patience time.Duration
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
 	if c.Partitions == 0 {
 		c.Partitions = 2
@@ -49,7 +50,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	faults := []error{c.Application.Validate()}
 	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Patience < 0 {
@@ -70,15 +71,15 @@ func (c Config) Validate() error {
 	return errors.Join(faults...)
 }
 
-// Database returns the DSN of a new, empty database that goes with the test. The
-// server is the one that RKCY_TEST_POSTGRES names, or one of the test process,
-// whose binaries are fetched the first time. Stop that with Main.
+// Database returns the DSN of a new, empty database that is dropped when the test ends. It uses the
+// server in RKCY_TEST_POSTGRES if that is set. Otherwise it starts one for the test process,
+// downloading the binaries on first use; use Main to stop it.
 func Database(t testing.TB) string {
 	t.Helper()
 	return devpostgres.Test(t).NewDatabase(t)
 }
 
-// Main runs the tests of a package and stops the server of Database:
+// Main runs a package's tests and then stops the server that Database started:
 //
 //	func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 func Main(m *testing.M) int { return devpostgres.Main(m) }

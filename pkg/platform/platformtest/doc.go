@@ -1,31 +1,28 @@
-// Package platformtest runs a whole platform in the process of a test, on a
-// broker of its own, in well under two seconds: edge, processors, storage
-// workers, the real code of all of them.
+// Package platformtest runs a complete platform inside a test. It starts the real edge, processors
+// and storage workers on an embedded broker, in under two seconds.
 //
 //	func TestTransfer(t *testing.T) {
 //		p := platformtest.Start(t, platformtest.Config{Application: application()})
 //		client := shopv1.NewShopClient(p.Conn())
 //		…
-//		p.Verify() // nothing in flight, nothing held, and the database has what the log has
+//		p.Verify() // nothing in flight, no locks left, and the database matches the log
 //	}
 //
-// Storage is in memory, or a real PostgreSQL:
+// Storage is in memory by default. To use PostgreSQL, set DSN:
 //
 //	platformtest.Config{Application: application(), DSN: platformtest.Database(t)}
 //
-// What goes wrong is up to the test: handlers (Platform.Inject), a processor that
-// is killed or frozen (Processor), an edge that is (Platform.StartEdge), connections
-// of clients (Platform.Clients), the broker (Platform.PauseBroker), the database
-// (Platform.StopStorage). Time is too: with a Clock, deadlines and delays pass
-// when the test says so.
+// A test can inject failures into handlers (Platform.Inject), processors (Processor), edges
+// (Platform.StartEdge), client connections (Platform.Clients), the broker (Platform.PauseBroker)
+// and the database (Platform.StopStorage). With a Clock, it also controls when deadlines and delays
+// expire.
 //
-// Handlers by themselves are tested faster and closer with package concerntest.
+// To test handlers in isolation, use package concerntest, which is faster.
 //
 //	      Disconnect ──┐                ┌── Inject, Freeze, Kill
 //	test ► Clients, Conn ► edge ► processors ► storage ► memory, or PostgreSQL
 //	       Run ────────────┘└─ broker ─┘           └── StopStorage
 //	                             └── PauseBroker
 //
-// The package imports internal/node: like it, it stands where the siblings
-// meet.
+// The package imports internal/node and, like it, may depend on all the components.
 package platformtest

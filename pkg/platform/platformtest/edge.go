@@ -10,9 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Edge is a node that serves clients, and nothing else. It is a txn.Runner. Run and
-// the methods of Clients are safe for concurrent use, the others are for the goroutine
-// of the test.
+// Edge is a node that runs only the edge role. It implements txn.Runner. Run and the methods of
+// Clients are safe for concurrent use; the other methods must be called from the test's goroutine.
 type Edge struct {
 	*edgetest.Clients
 
@@ -22,7 +21,7 @@ type Edge struct {
 
 var _ txn.Runner = (*Edge)(nil)
 
-// StartEdge starts one more edge, and waits until it serves.
+// StartEdge starts an additional edge and waits until it is ready.
 func (p *Platform) StartEdge() *Edge {
 	p.t.Helper()
 	p.edges++
@@ -33,8 +32,8 @@ func (p *Platform) StartEdge() *Edge {
 	return e
 }
 
-// edgeApplication returns the application, which leaves with runner what an edge
-// runs transactions with.
+// edgeApplication returns a copy of the application that stores the edge's runner in *runner when
+// its services are created.
 func (p *Platform) edgeApplication(runner *txn.Runner) node.Application {
 	app := p.application
 	services := app.Services
@@ -53,16 +52,15 @@ func (e *Edge) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return e.runner.Run(ctx, b)
 }
 
-// Kill takes the edge away for good: its clients are cut off, and nothing that it does
-// reaches the broker any more. What it had submitted goes on. When the test ends, it
-// is let go and stopped.
+// Kill simulates a crash by permanently disconnecting the edge from its clients and the broker.
+// Transactions that it has submitted continue. The node is stopped when the test ends.
 func (e *Edge) Kill() {
 	e.m.killed = true
 	e.m.p.links.Hold(e.m.client)
 	e.Disconnect()
 }
 
-// Stop ends the edge in order: it answers what it has accepted.
+// Stop shuts the edge down gracefully, finishing the requests that it has accepted.
 func (e *Edge) Stop() {
 	e.m.p.t.Helper()
 	e.m.stop()

@@ -11,12 +11,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Fault is run before a handler: an error refuses the command, nil lets the
-// handler run. It may panic, and it may block. Of a command that calls another service, an error which is no
-// refusal lets it be called again.
+// Fault runs before a handler. If it returns an error, the command fails with that error; otherwise
+// the handler runs. It may panic or block. For an external call, an error that is not permanent
+// causes a retry.
 type Fault func(ctx concern.Context) error
 
-// faults are those of a platform, by Concern and command.
+// faults holds the injected faults of a platform.
 type faults struct {
 	mu    sync.Mutex
 	next  int
@@ -28,8 +28,8 @@ type injected struct {
 	fault            Fault
 }
 
-// Inject makes a command of a Concern fail, until remove is called. The provided
-// commands are called create, update and delete; read cannot fail.
+// Inject runs fault before each execution of a command, until remove is called. The built-in
+// commands are named create, update and delete; read does not support faults.
 func (p *Platform) Inject(name, command string, fault Fault) (remove func()) {
 	p.t.Helper()
 	p.checkCommand(name, command)
@@ -85,7 +85,7 @@ func (f *faults) check(ctx concern.Context, command string) error {
 	return nil
 }
 
-// within returns an application whose handlers ask for faults first.
+// within returns a copy of app whose handlers run the injected faults first.
 func (f *faults) within(app node.Application) node.Application {
 	app.Concerns = slices.Clone(app.Concerns)
 	for i := range app.Concerns {

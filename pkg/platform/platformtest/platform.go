@@ -32,17 +32,16 @@ import (
 // target is the name of the storage target.
 const target = "main"
 
-// Platform is a platform that runs until the test ends. It is a txn.Runner. Run,
-// Inject and what starts and stops faults are safe for concurrent use, the other
-// methods are for the goroutine of the test, which they fail.
+// Platform is a platform that runs until the test ends. It implements txn.Runner. Run, Inject and
+// the methods that start and stop faults are safe for concurrent use. The other methods may fail
+// the test, and must be called from its goroutine.
 type Platform struct {
-	// Processors are those of Config.Processors, and those that StartProcessor has
-	// started since.
+	// Processors holds the processors requested by Config.Processors or added by StartProcessor.
 	Processors []*Processor
 
 	t           testing.TB
 	cfg         Config
-	application node.Application // with faults
+	application node.Application // wrapped for fault injection
 	platform    platformfile.Config
 	stream      kafka.Config
 	router      *topology.Router
@@ -50,23 +49,23 @@ type Platform struct {
 	links       *devbroker.Links
 	faults      faults
 	away        atomic.Bool
-	memory      *storagetest.Memory // nil with a database
-	db          node.Target         // for the test's own reading
+	memory      *storagetest.Memory // nil if Config.DSN is set
+	db          node.Target         // used by Stored
 	edge        *member
 	runner      txn.Runner
 	clients     *edgetest.Clients
 	conn        *grpc.ClientConn
 	logger      *slog.Logger
-	others      *kafka.Producer // of records for sources; nil before the first
-	started     int             // processors
-	edges       int             // besides the first
+	others      *kafka.Producer // used by Send; created on first use
+	started     int             // number of processors started
+	edges       int             // number of edges added by StartEdge
 }
 
 var _ txn.Runner = (*Platform)(nil)
 
 func processorName(n int) string { return fmt.Sprintf("processor-%d", n) }
 
-// Start starts a platform, and waits until it serves.
+// Start starts a platform and waits until it is ready.
 func Start(t testing.TB, cfg Config) *Platform {
 	t.Helper()
 	cfg = cfg.WithDefaults()
@@ -107,11 +106,11 @@ func Start(t testing.TB, cfg Config) *Platform {
 	return p
 }
 
-// publish makes topics and tables, and publishes the platform file.
+// publish creates the topics and tables, and publishes the platform file.
 func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	dsn := p.cfg.DSN
 	if dsn == "" {
-		dsn = "postgres://in.memory/nothing" // nobody goes there
+		dsn = "postgres://in.memory/nothing" // never dialed
 	}
 	cfg := platformfile.Config{File: &platformv1.File{
 		Name: new("test"), Environment: new("test"),
@@ -161,7 +160,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	return nil
 }
 
-// makeSources makes the topics of sources, which belong to others.
+// makeSources creates the source topics, which other systems own in production.
 func (p *Platform) makeSources(ctx context.Context, sources []*platformv1.Source) error {
 	var specs []kafka.TopicSpec
 	for _, s := range sources {
@@ -176,7 +175,7 @@ func (p *Platform) makeSources(ctx context.Context, sources []*platformv1.Source
 	return err
 }
 
-// Send writes a record to the topic of a source, as others do.
+// Send writes a record to a source's topic, as an external producer would.
 func (p *Platform) Send(topic, key string, value []byte) {
 	p.t.Helper()
 	if p.others == nil {
@@ -205,8 +204,7 @@ func (p *Platform) configure(ctx context.Context, d configset.Definition, set []
 	return nil
 }
 
-// Configure replaces the instances of a config Concern. Processors take it over
-// soon.
+// Configure replaces the instances of a config Concern. Processors apply the change asynchronously.
 func (p *Platform) Configure(name string, instances ...proto.Message) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
@@ -237,7 +235,7 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 func (p *Platform) run() {
 	p.t.Helper()
 	app := p.edgeApplication(&p.runner)
-	// At the end the edge goes first, so it starts last.
+	// Start the edge last, so that the test's cleanup stops it first.
 	for range p.cfg.Processors {
 		p.newProcessor()
 	}
@@ -258,34 +256,34 @@ func (p *Platform) run() {
 	p.clients = edgetest.Connect(p.t, p.edge.node.HTTPAddr(), p.edge.node.GRPCAddr())
 }
 
-// Unwrap returns the runner of the edge's services, from which postgres.ReaderOf has the database.
+// Unwrap returns the edge's runner, which lets postgres.ReaderOf find the database.
 func (p *Platform) Unwrap() txn.Runner { return p.runner }
 
-// Run implements txn.Runner, with the edge's own.
+// Run implements txn.Runner, using the edge's runner.
 func (p *Platform) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	return p.runner.Run(ctx, b)
 }
 
-// Conn returns a connection to the edge, for the client that gRPC generates.
+// Conn returns a gRPC connection to the edge, for use with generated stubs.
 func (p *Platform) Conn() *grpc.ClientConn { return p.conn }
 
-// Clients call the edge in every way that there is, and can be cut off from it.
+// Clients returns connections to the edge for every protocol. The test can disconnect them.
 func (p *Platform) Clients() *edgetest.Clients { return p.clients }
 
-// HTTP returns where the edge serves HTTP: http://host:port.
+// HTTP returns the edge's base URL, http://host:port.
 func (p *Platform) HTTP() string { return "http://" + p.edge.node.HTTPAddr() }
 
-// output writes lines to the log of a test.
+// output writes to the test log.
 type output struct{ t testing.TB }
 
 func (o output) Write(line []byte) (int, error) {
-	// What ends after the test may still log.
+	// t.Log panics if a goroutine logs after the test has ended.
 	defer func() { _ = recover() }()
 	o.t.Log(strings.TrimSuffix(string(line), "\n"))
 	return len(line), nil
 }
 
-// await asks until it is told that there is nothing to wait for.
+// await polls done until it returns an empty reason, and fails the test after Config.Patience.
 func (p *Platform) await(what string, done func(ctx context.Context) (why string, err error)) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)

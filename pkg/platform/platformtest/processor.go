@@ -7,19 +7,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// sendTimeout is after how long a processor that reaches no broker gives up what it
-// was about to commit.
+// sendTimeout is the time after which a processor that cannot reach the broker abandons a commit.
 const sendTimeout = 3 * time.Second
 
-// member is a node of the platform that runs.
+// member is a running node.
 type member struct {
 	p      *Platform
 	node   *node.Node
-	client string // its id at the broker
+	client string // Kafka client ID
 	cancel context.CancelFunc
 	done   chan error
 	ended  bool
-	killed bool // how it ends does not matter
+	killed bool // ignore the error with which it exits
 }
 
 // start runs a node until the test ends.
@@ -46,7 +45,7 @@ func (p *Platform) start(client string, roles node.Roles, app node.Application) 
 	return m
 }
 
-// await returns when the node serves.
+// await waits until the node is ready.
 func (m *member) await() {
 	m.p.t.Helper()
 	select {
@@ -77,12 +76,12 @@ func (m *member) stop() {
 	}
 }
 
-// Processor is a node that processes, and nothing else. Its methods are for the
-// goroutine of the test.
+// Processor is a node that runs only the processor role. Its methods must be called from the test's
+// goroutine.
 type Processor struct{ m *member }
 
-// StartProcessor starts one more processor, which takes over a share of the
-// partitions, and waits until it serves.
+// StartProcessor starts an additional processor, which takes over some partitions, and waits until
+// it is ready.
 func (p *Platform) StartProcessor() *Processor {
 	p.t.Helper()
 	x := p.newProcessor()
@@ -98,31 +97,30 @@ func (p *Platform) newProcessor() *Processor {
 	return x
 }
 
-// Freeze lets nothing through between the processor and the broker any more, in
-// either direction. After the session timeout others take its partitions over.
+// Freeze blocks all traffic between the processor and the broker. After the session timeout, other
+// processors take over its partitions.
 func (x *Processor) Freeze() { x.m.p.links.Hold(x.m.client) }
 
-// Thaw lets what was held back go on: the processor finds that it has been
-// replaced, and what it still writes does not count.
+// Thaw releases the blocked traffic. If the processor has been replaced in the meantime, its late
+// writes have no effect.
 func (x *Processor) Thaw() { x.m.p.links.Release(x.m.client) }
 
-// Kill freezes the processor for good: whatever it was about to write is not
-// written. When the test ends, it is let go and stopped.
+// Kill simulates a crash by freezing the processor permanently, so its pending writes are lost. The
+// node is stopped when the test ends.
 func (x *Processor) Kill() {
-	x.m.killed = true // one that is deaf for long ends by itself
+	x.m.killed = true // a node that is disconnected for long exits with an error
 	x.Freeze()
 }
 
-// Stop ends the processor in order: it finishes what it works on, and others take
-// over at once.
+// Stop shuts the processor down gracefully. It finishes its current work, and other processors take
+// over immediately.
 func (x *Processor) Stop() {
 	x.m.p.t.Helper()
 	x.m.stop()
 }
 
-// PauseBroker lets nothing through between the broker and anybody, until
-// ResumeBroker is called.
+// PauseBroker blocks all traffic to and from the broker until ResumeBroker is called.
 func (p *Platform) PauseBroker() { p.links.Hold("") }
 
-// ResumeBroker is described at PauseBroker.
+// ResumeBroker releases the traffic that PauseBroker blocked.
 func (p *Platform) ResumeBroker() { p.links.Release("") }

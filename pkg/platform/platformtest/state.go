@@ -21,10 +21,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Idle waits until nothing is in flight, schedules have run, the records of sources are used,
-// the database has every change, and consumers have dealt with it. What waits for a time or for
-// another service, and sagas that are stuck, are not waited for. Nobody may submit anything
-// meanwhile.
+// Idle waits until no transaction is in flight, due schedules have run, source records are
+// consumed, and every change has reached the database and the change handlers. It does not wait for
+// timers, external calls or stuck sagas. The test must not submit transactions while Idle runs.
 func (p *Platform) Idle() {
 	p.t.Helper()
 	admin, err := kafka.NewAdmin(p.stream)
@@ -42,8 +41,8 @@ func (p *Platform) Idle() {
 			before = nil
 			return left, err
 		}
-		// Between two partitions a transaction is nowhere for a moment, but not
-		// without a trace in both.
+		// A transaction that is moving between partitions may not show up as lag, but it does move
+		// the end offsets. Require two identical samples.
 		same := before != nil && maps.Equal(before, ends)
 		before = ends
 		if !same {
@@ -53,7 +52,8 @@ func (p *Platform) Idle() {
 	})
 }
 
-// unsent says so if the log may lack changes that callers know of.
+// unsent returns a reason to wait if a processor has committed changes that it has not yet written
+// to the log, and "" otherwise.
 func (p *Platform) unsent() string {
 	sends := func(m *member) bool {
 		s, _ := m.node.ProcessorStatus()
@@ -65,8 +65,7 @@ func (p *Platform) unsent() string {
 	return ""
 }
 
-// unread says which topics have records that those who work on them have not
-// seen, and how long the topics are.
+// unread describes any consumer lag and running schedules, and returns the topics' end offsets.
 func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[kafka.TopicPartition]int64, error) {
 	names := p.router.Names()
 	groups := map[string][]kafka.TopicPartition{}
@@ -118,7 +117,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	return strings.Join(words, ", "), ends, nil
 }
 
-// scheduled says which schedules run, or are about to.
+// scheduled describes the schedules that are running or due.
 func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	schedules, now := p.router.Config().GetSchedules(), time.Now()
 	if len(schedules) == 0 {
@@ -139,8 +138,7 @@ func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 	return words, nil
 }
 
-// Waiting returns the transactions that hold an instance, or wait for one or for
-// a time.
+// Waiting returns the transactions that hold a lock, or are waiting for a lock or a timer.
 func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
@@ -163,17 +161,17 @@ func (p *Platform) definition(name string) concern.Definition {
 	return concern.Definition{}
 }
 
-// Committed returns the instances of a Concern as transactions have left them,
-// by key: what the log has, whether or not it is in the database. It waits until processors have
-// nothing more to send, so call it when no load is running.
+// Committed returns the committed instances of a Concern, by key. It reads the log, so it includes
+// changes that have not reached the database. It waits until the processors have nothing left to
+// send, so do not call it under load.
 func (p *Platform) Committed(name string) map[string]proto.Message {
 	p.t.Helper()
 	p.await("changes in the log", func(context.Context) (string, error) { return p.unsent(), nil })
 	return p.messages(name, p.feed(name))
 }
 
-// Stored returns the instances of a Concern that the database has. Idle waits
-// until they are those of Committed.
+// Stored returns the instances of a Concern that are in the database, by key. After Idle, they
+// equal the result of Committed.
 func (p *Platform) Stored(name string) map[string]proto.Message {
 	p.t.Helper()
 	keys := slices.Collect(maps.Keys(p.feed(name)))
@@ -189,8 +187,7 @@ func (p *Platform) Stored(name string) map[string]proto.Message {
 	return p.messages(name, found)
 }
 
-// feed returns the last change of each instance; a version of 0 says that it was
-// deleted.
+// feed returns the latest state of each instance in the storage topic. Version 0 means deleted.
 func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 	p.t.Helper()
 	p.definition(name)
@@ -239,8 +236,8 @@ func (p *Platform) messages(name string, of map[string]*rkcyv1.Instance) map[str
 	return out
 }
 
-// Sum adds up something of all committed instances of a Concern: what must not
-// change, whatever goes wrong, when it only goes from one to another.
+// Sum returns the sum of a value over all committed instances of a Concern. Use it to check
+// invariants, for example that transfers conserve the total balance.
 func Sum[M proto.Message](p *Platform, name string, of func(M) int64) (sum int64) {
 	p.t.Helper()
 	for key, m := range p.Committed(name) {
@@ -253,8 +250,8 @@ func Sum[M proto.Message](p *Platform, name string, of func(M) int64) (sum int64
 	return sum
 }
 
-// Verify waits until nothing is in flight, and fails the test if a transaction
-// still holds something, or if the database has something else than the log.
+// Verify waits until the platform is idle, and fails the test if a transaction still holds or waits
+// for a lock, or if the database differs from the log.
 func (p *Platform) Verify() {
 	p.t.Helper()
 	p.Idle()
@@ -278,8 +275,8 @@ func (p *Platform) Verify() {
 	}
 }
 
-// Events returns what has been published to a topic, as readers with isolation.level=read_committed see
-// it: those of an instance in order. Idle waits until everything is there.
+// Events returns the events in a topic, as seen with isolation.level=read_committed. The events of
+// each instance are in order. Call Idle first to wait for all of them.
 func (p *Platform) Events(topic string) (out []proto.Message) {
 	p.t.Helper()
 	log := p.stream

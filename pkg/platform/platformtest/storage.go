@@ -15,13 +15,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// memory is a storage target in memory, which all nodes share.
+// memory is an in-memory storage target that all nodes share.
 type memory struct{ *storagetest.Memory }
 
 // CheckSchema implements node.Target.
 func (memory) CheckSchema(context.Context) error { return nil }
 
-// CompleteValues implements node.Target. Nobody else writes rows.
+// CompleteValues implements node.Target. No other program writes rows, so it does nothing.
 func (memory) CompleteValues(context.Context) error { return nil }
 
 // List implements node.Target.
@@ -39,15 +39,15 @@ func (memory) Read(context.Context, []storage.Partition, storage.Tail, func(post
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL: set DSN: platformtest.Database(t)")
 }
 
-// Serve implements storage.Inbox. Nobody can ask.
+// Serve implements storage.Inbox. The in-memory target never has requests.
 func (memory) Serve(context.Context, func(context.Context, []storage.Request) []storage.Answer) (int, error) {
 	return 0, nil
 }
 
-// Close implements node.Target. What it has stays.
+// Close implements node.Target. It keeps the data, which other nodes still use.
 func (memory) Close() {}
 
-// outage is a storage target that can be away.
+// outage wraps a storage target so that a test can make it unavailable.
 type outage struct {
 	node.Target
 	away *atomic.Bool
@@ -152,5 +152,5 @@ func (o outage) CompleteValues(ctx context.Context) error {
 // is called.
 func (p *Platform) StopStorage() { p.away.Store(true) }
 
-// StartStorage is described at StopStorage.
+// StartStorage makes the database reachable again after StopStorage.
 func (p *Platform) StartStorage() { p.away.Store(false) }

@@ -2,8 +2,8 @@ package edgev1
 
 import _ "embed" // for the documents
 
-// OpenAPI describes what every edge serves: its own paths, and the headers and failures that
-// the documents of services refer to. It is written by hand.
+// OpenAPI describes the paths that every edge serves, and the headers and errors that the services'
+// documents refer to. It is written by hand.
 //
 //go:embed edge_openapi.json
 var OpenAPI []byte
