@@ -105,7 +105,7 @@ func TestParseReportsEveryError(t *testing.T) {
 			`limits.yaml:16: [6]: a number stands where the fields id, max_characters`,
 		}},
 		"a number that a double changes": {"l.yaml", "- {id: a, factor: 9007199254740993}\n", []string{
-			`l.yaml:1: [0].factor: field "factor": 9007199254740993 would be kept as 9007199254740992`,
+			`l.yaml:1: [0].factor: field "factor": 9007199254740993 would be rounded to 9007199254740992`,
 		}},
 		"kinds": {"l.yaml", `- id: [x]
 - {id: y, tags: z}

@@ -28,7 +28,7 @@ func find(m protoreflect.Message, path string) (protoreflect.Message, protorefle
 		}
 		m = m.Mutable(fd).Message()
 	}
-	return nil, nil, fmt.Errorf("%q is no path", path)
+	return nil, nil, fmt.Errorf("%q is not a field path", path)
 }
 
 // addQuery adds the populated fields of m to query.
@@ -77,7 +77,7 @@ func inOneWord(d protoreflect.MessageDescriptor) bool {
 func text(fd protoreflect.FieldDescriptor, v protoreflect.Value) (string, error) {
 	switch {
 	case fd.Message() != nil && !inOneWord(fd.Message()):
-		return "", fmt.Errorf("%s is a message, which a path or query cannot have there", fd.FullName())
+		return "", fmt.Errorf("%s is a message and cannot be encoded in a path or query", fd.FullName())
 	case fd.Message() != nil:
 		if mask, ok := v.Message().Interface().(*fieldmaskpb.FieldMask); ok {
 			return strings.Join(mask.GetPaths(), ","), nil // the JSON form would use camel case

@@ -99,7 +99,7 @@ func (r *Rule) readBody(m protoreflect.Message, from Received) error {
 	case r.Body == "" && string(body) == "{}":
 		return nil
 	case r.Body == "":
-		return txn.Errorf(errcode.InvalidArgument, "%s %s takes no body; what it says is in the path and the query", r.Verb, from.URL.Path)
+		return txn.Errorf(errcode.InvalidArgument, "%s %s takes no body; pass its fields in the path and the query", r.Verb, from.URL.Path)
 	case fd == nil:
 		return txn.Errorf(errcode.Internal, "%s has no field %s", m.Descriptor().FullName(), r.Body)
 	case fd.Message() != nil && !fd.IsList() && !fd.IsMap():

@@ -41,7 +41,7 @@ func Of(method string) (*Rule, error) {
 	}
 	rules := All(d)
 	if len(rules) == 0 {
-		return nil, fmt.Errorf("%s has no option google.api.http, so HTTP does not reach it", name)
+		return nil, fmt.Errorf("%s has no google.api.http option, so it is not served over HTTP", name)
 	}
 	return rules[0], nil
 }
@@ -162,7 +162,7 @@ func (r *Rule) fillPath(m protoreflect.Message) (string, error) {
 			return "", fmt.Errorf("%s: %w", r.name, err)
 		}
 		if value == "" {
-			return "", fmt.Errorf("%s: %s is empty, and a part of the path", r.name, name)
+			return "", fmt.Errorf("%s: %s is empty, but is required in the path", r.name, name)
 		}
 		at.Clear(fd)
 		segments := []string{value}

@@ -131,9 +131,9 @@ func TestReadRefused(t *testing.T) {
 		target, body, want string
 	}{
 		{get, "/x/1.5?a_float=16777216&anInt64=9007199254740993", "{}", ""},
-		{get, "/x/9007199254740993", "", "would be kept as 9007199254740992"},
-		{get, "/x/1?a_float=16777217", "", "would be kept as 16777216"},
-		{get, "/x/1?many_double=1&many_double=9007199254740993", "", "would be kept as 9007199254740992"},
+		{get, "/x/9007199254740993", "", "would be rounded to 9007199254740992"},
+		{get, "/x/1?a_float=16777217", "", "would be rounded to 16777216"},
+		{get, "/x/1?many_double=1&many_double=9007199254740993", "", "would be rounded to 9007199254740992"},
 		{get, "/x/1?a_flaot=1", "", `unknown query parameter "a_flaot" (did you mean "a_float"?)`},
 		{get, "/x/1?a_double=1", "", `unknown query parameter "a_double"`},
 		{get, "/x/one", "", "a_double"},

@@ -24,7 +24,7 @@ func CheckNumbers(data []byte, md protoreflect.MessageDescriptor) error {
 	d.UseNumber()
 	var tree any
 	if d.Decode(&tree) != nil {
-		return nil //nolint:nilerr // whoever reads it says why
+		return nil //nolint:nilerr // the decoder reports the error
 	}
 	return changedIn(tree, md, "")
 }
@@ -173,7 +173,7 @@ func changedNumber(n json.Number, path string, bits int) error {
 	if bits == 32 {
 		kind, precision = "float", 24
 	}
-	err := fmt.Errorf("%s would be kept as %s, since a %s has %d bits; text keeps all of it", n, strconv.FormatFloat(f, 'f', -1, bits), kind, precision)
+	err := fmt.Errorf("%s would be rounded to %s, because a %s has %d bits of precision; use a string to keep the exact value", n, strconv.FormatFloat(f, 'f', -1, bits), kind, precision)
 	if path != "" {
 		err = fmt.Errorf("field %q: %w", path, err)
 	}

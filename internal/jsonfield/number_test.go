@@ -20,10 +20,10 @@ import (
 func TestCheck(t *testing.T) {
 	tree, all := (&nested.Tree{}).ProtoReflect().Descriptor(), (&kinds.Everything{}).ProtoReflect().Descriptor()
 	for text, want := range map[string]string{
-		`{"value":9007199254740993}`:                         `field "value": 9007199254740993 would be kept as 9007199254740992`,
-		`{"value":{"a\"1":[1,{"b":-12345678901234567890}]}}`: `field "value.a\"1.b": -12345678901234567890 would be kept as -12345678901234567000`,
+		`{"value":9007199254740993}`:                         `field "value": 9007199254740993 would be rounded to 9007199254740992`,
+		`{"value":{"a\"1":[1,{"b":-12345678901234567890}]}}`: `field "value.a\"1.b": -12345678901234567890 would be rounded to -12345678901234567000`,
 		`{"value":0.12345678901234567890}`:                   `field "value": 0.12345678901234567890 would be`,
-		`{"value":1e-400}`:                                   `field "value": 1e-400 would be kept as 0`,
+		`{"value":1e-400}`:                                   `field "value": 1e-400 would be rounded to 0`,
 		`{"value":9007199254740992}`:                         "",
 		`{"value":"9007199254740993"}`:                       "",
 		`{"value":[0.1,-0.5e-7,1.0000,0,-0,0.0,0e0,1e300,100000000000000000000,1.7976931348623157e308]}`: "",
@@ -34,10 +34,10 @@ func TestCheck(t *testing.T) {
 		check(t, text, want, jsonfield.CheckNumbers([]byte(text), tree))
 	}
 	for text, want := range map[string]string{
-		`{"aDouble":9007199254740993}`:             `field "aDouble": 9007199254740993 would be kept as 9007199254740992`,
+		`{"aDouble":9007199254740993}`:             `field "aDouble": 9007199254740993 would be rounded to 9007199254740992`,
 		`{"many_double":[1,9007199254740993]}`:     `field "many_double": 9007199254740993`,
 		`{"a_double":3.14159265358979323846}`:      "", // a double is known to round
-		`{"a_float":16777217}`:                     `field "a_float": 16777217 would be kept as 16777216, since a float has 24 bits`,
+		`{"a_float":16777217}`:                     `field "a_float": 16777217 would be rounded to 16777216, because a float has 24 bits`,
 		`{"a_float":16777216,"an_int32":16777217}`: "",
 		`{"an_int64":9007199254740993}`:            "",
 		`{"a_string":"9007199254740993","x":1e99}`: "",
@@ -50,11 +50,11 @@ func TestCheck(t *testing.T) {
 func TestCheckText(t *testing.T) {
 	fields := (&kinds.Everything{}).ProtoReflect().Descriptor().Fields()
 	for _, c := range [][3]string{
-		{"a_double", "9007199254740993", `field "a_double": 9007199254740993 would be kept as 9007199254740992`},
+		{"a_double", "9007199254740993", `field "a_double": 9007199254740993 would be rounded to 9007199254740992`},
 		{"a_double", "9007199254740992", ""},
 		{"a_double", "-Infinity", ""},
 		{"a_double", "0.12345678901234567890", ""},
-		{"a_float", "-16777217", `field "a_float": -16777217 would be kept as -16777216`},
+		{"a_float", "-16777217", `field "a_float": -16777217 would be rounded to -16777216`},
 		{"an_int64", "9007199254740993", ""},
 	} {
 		check(t, c[1], c[2], jsonfield.CheckText(fields.ByName(protoreflect.Name(c[0])), c[0], c[1]))

@@ -19,7 +19,7 @@ import (
 func (c Context) WithRelated(concern, key string, child proto.Message) Context {
 	value, err := proto.Marshal(child)
 	if err != nil {
-		panic(fmt.Sprintf("concern: a child that cannot be serialized: %v", err))
+		panic(fmt.Sprintf("concern: cannot serialize child: %v", err))
 	}
 	c.related = append(slices.Clone(c.related), &rkcyv1.RelatedInstance{Concern: concern, Key: key, Value: value})
 	slices.SortStableFunc(c.related, func(a, b *rkcyv1.RelatedInstance) int {

@@ -84,14 +84,14 @@ func (d Definition) Validate() error {
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {
-			faults = append(faults, fmt.Errorf("command %q is there twice, provided already, or has no name", c.Name))
+			faults = append(faults, fmt.Errorf("command %q must have a non-empty name that is unique and not built in", c.Name))
 		}
 		seen[c.Name] = true
 		if (c.Run == nil) == (c.Outside == nil) || c.NewPayload == nil || c.NewResult == nil {
-			faults = append(faults, fmt.Errorf("command %q has no handler or two, or no constructors", c.Name))
+			faults = append(faults, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and Outside", c.Name))
 		}
 		if o := c.Outside; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || o.Parallel < 0 || c.ReadOnly) {
-			faults = append(faults, fmt.Errorf("command %q calls other services: it has no handler, a negative limit, or is read-only", c.Name))
+			faults = append(faults, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
 		}
 	}
 	for _, r := range d.Relations {

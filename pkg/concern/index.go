@@ -73,7 +73,7 @@ func (u Unique) Definition() Definition {
 	return Definition{
 		Name:  u.Index,
 		New:   func() proto.Message { return &rkcyv1.UniqueEntry{} },
-		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() }, //nolint:forcetypeassert // what New returns
+		KeyOf: func(m proto.Message) string { return m.(*rkcyv1.UniqueEntry).GetValue() }, //nolint:forcetypeassert // New returns this type
 		Taken: func(ctx Context) error {
 			return txn.Errorf(errcode.AlreadyExists, "%s %q is taken", u.Field, ctx.Key()).
 				With(errdetail.Constraint, u.Index).With(errdetail.Field, u.Field)

@@ -38,7 +38,7 @@ func (o Outside) WithDefaults() Outside {
 // out, or when the processor loses the instance's partition, in which case the new owner retries
 // the call.
 type Call struct {
-	context.Context //nolint:containedctx // it is one
+	context.Context //nolint:containedctx // Call is itself a context
 	stepContext
 	key, undoes string
 	attempt     int

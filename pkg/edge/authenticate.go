@@ -37,7 +37,7 @@ const apiKeyKey = "x-api-key"
 
 // bearerProtocol prefixes a bearer token that is passed as a WebSocket subprotocol. Browsers cannot
 // set an Authorization header on a WebSocket handshake.
-const bearerProtocol = "rkcy.bearer." //nolint:gosec // no credentials, but what is before them
+const bearerProtocol = "rkcy.bearer." //nolint:gosec // a prefix, not a credential
 
 // statusUnauthorized is the IANA-registered close code for a WebSocket whose credentials are no
 // longer valid.
@@ -87,7 +87,7 @@ func (i *identity) authorize(srv any, stream grpc.ServerStream, info *grpc.Strea
 	}
 	if role := i.methods[info.FullMethod].role; p.Role < role {
 		return newStatus(codes.PermissionDenied, errreason.Role, map[string]string{"required": role.String(), "role": p.Role.String()},
-			"%s is for the role %s; %s has the role %s", info.FullMethod[1:], role, p.ID(), p.Role).Err()
+			"%s requires the role %s; %s has the role %s", info.FullMethod[1:], role, p.ID(), p.Role).Err()
 	}
 	return next(srv, stream)
 }

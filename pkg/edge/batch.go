@@ -88,11 +88,11 @@ func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 		return int(min(most, uint64(n))), nil //nolint:gosec // at most n
 	case edgev1.BatchRequest_ORDERED, edgev1.BatchRequest_ORDERED_STOP_ON_ERROR:
 		if most > 1 {
-			return 0, newStatus(codes.InvalidArgument, "", nil, "max_parallel is %d, but the items of an %s batch run one after the other", most, b.GetMode())
+			return 0, newStatus(codes.InvalidArgument, "", nil, "max_parallel is %d, but the items of an %s batch run sequentially; omit max_parallel or use PARALLEL", most, b.GetMode())
 		}
 		return 1, nil
 	case edgev1.BatchRequest_MODE_UNSPECIFIED:
-		return 0, newStatus(codes.InvalidArgument, "", nil, "mode is missing; it is PARALLEL, ORDERED or ORDERED_STOP_ON_ERROR")
+		return 0, newStatus(codes.InvalidArgument, "", nil, "mode is missing; use PARALLEL, ORDERED or ORDERED_STOP_ON_ERROR")
 	default:
 		return 0, newStatus(codes.InvalidArgument, "", nil, "mode %d does not exist", b.GetMode())
 	}
@@ -130,7 +130,7 @@ func (r *batchRun) work(ctx context.Context) {
 		r.answers[i] = answer
 		r.bytes.Add(int64(proto.Size(answer)))
 		if r.stop && answer.GetError() != nil {
-			failure = newStatus(codes.Aborted, errreason.NotRun, nil, "not begun, since item %d of the batch failed; nothing was done", i)
+			failure = newStatus(codes.Aborted, errreason.NotRun, nil, "not started because item %d of the batch failed; nothing was done", i)
 		}
 	}
 }
@@ -139,14 +139,14 @@ func (r *batchRun) work(ctx context.Context) {
 func (r *batchRun) hindrance(ctx context.Context) *status.Status {
 	switch {
 	case ctx.Err() == nil:
-	case context.Cause(ctx) == context.DeadlineExceeded: //nolint:errorlint // as it is set
-		return newStatus(codes.DeadlineExceeded, errreason.NotRun, nil, "not begun before the deadline of the batch; nothing was done")
+	case context.Cause(ctx) == context.DeadlineExceeded: //nolint:errorlint // the cause is never wrapped
+		return newStatus(codes.DeadlineExceeded, errreason.NotRun, nil, "not started before the batch's deadline; nothing was done")
 	default:
-		return newStatus(codes.Canceled, errreason.NotRun, nil, "not begun before the caller stopped waiting; nothing was done")
+		return newStatus(codes.Canceled, errreason.NotRun, nil, "not started before the caller stopped waiting; nothing was done")
 	}
 	if limit := r.calls.cfg.MaxBatchAnswerBytes; r.bytes.Load() > int64(limit) {
 		return newStatus(codes.ResourceExhausted, errreason.NotRun, nil,
-			"not begun, since the answers to the batch are longer than %d bytes, the limit of this edge; nothing was done", limit)
+			"not started because the batch's responses exceed this edge's limit of %d bytes; nothing was done", limit)
 	}
 	return nil
 }
@@ -155,10 +155,10 @@ func (r *batchRun) hindrance(ctx context.Context) *status.Status {
 // not atomic and does not address a single instance.
 func checkBatchMetadata(md metadata.MD) *status.Status {
 	if len(md.Get(IdempotencyKey)) > 0 {
-		return newStatus(codes.InvalidArgument, "", nil, "a batch has no idempotency key; give each item its own, in idempotency_key")
+		return newStatus(codes.InvalidArgument, "", nil, "a batch cannot have an idempotency key; set idempotency_key on each item")
 	}
 	if len(md.Get(IfMatchKey))+len(md.Get(IfNoneMatchKey)) > 0 {
-		return newStatus(codes.InvalidArgument, "", nil, "a batch is about no instance, so it has no If-Match and If-None-Match; give each item its own, in headers")
+		return newStatus(codes.InvalidArgument, "", nil, "a batch cannot have If-Match or If-None-Match; set them in the headers of each item")
 	}
 	return nil
 }
@@ -219,7 +219,7 @@ func (g *gateway) serveBatch(w http.ResponseWriter, r *http.Request, in received
 	}
 	answer, err := codec.Marshal(out)
 	if err != nil {
-		g.cfg.Logger.ErrorContext(ctx, "the answer to a batch cannot be encoded", "error", err)
+		g.cfg.Logger.ErrorContext(ctx, "cannot encode batch response", "error", err)
 		fail(w, newStatus(codes.Internal, "", nil, "internal error"))
 		return
 	}

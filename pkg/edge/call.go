@@ -79,11 +79,11 @@ func CheckCall(name string, request []byte) error {
 	case err != nil:
 		return err
 	case m.internal:
-		return fmt.Errorf("%s is for the inside of the platform", name)
+		return fmt.Errorf("%s is internal to the platform", name)
 	case m.info.IsClientStream || m.info.IsServerStream:
 		return fmt.Errorf("%s is a stream", name)
 	case m.role > auth.Submitter:
-		return fmt.Errorf("%s is for the role %s, and calls of the platform file have the role %s", name, m.role, auth.Submitter)
+		return fmt.Errorf("%s requires the role %s, but schedules and sources have the role %s", name, m.role, auth.Submitter)
 	}
 	if err := decodeBody(frame.JSON, m, request, m.input.New().Interface()); err != nil {
 		return errors.New(status.Convert(err).Message())

@@ -219,10 +219,10 @@ func (o *caller) hindrance(p *pool, now time.Time) *status.Status {
 	refuse := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
 		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
-			"%s; nothing was done, try again later. The limit is that of %q among edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
+			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
 	}
 	if o.aboveShare(p) {
-		return refuse(retryDelay, "share", "the caller has %d of %d %s, its share of an edge that is nearly full", o.places[p], p.max, p.what)
+		return refuse(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.places[p], p.max, p.what)
 	}
 	if wait := o.wait(now); wait > 0 {
 		return refuse(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())

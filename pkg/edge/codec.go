@@ -62,7 +62,7 @@ func explain(data mem.BufferSlice, v any, err error) *status.Status {
 	return newStatus(codes.InvalidArgument, "", nil, "not a valid %s: %s", m.ProtoReflect().Descriptor().FullName(), tidy(err.Error()))
 }
 
-var errNoMessage = errors.New("a stream sends what is no message")
+var errNoMessage = errors.New("the value is not a protobuf message")
 
 // Prepared is a message that is sent to many clients and encoded only once per encoding. A stream
 // handler passes it to SendMsg like any other message. It is safe for concurrent use.

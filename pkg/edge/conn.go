@@ -109,7 +109,7 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 // written.
 func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte) {
 	if kind != c.kind {
-		c.refuse("", newStatus(codes.InvalidArgument, "", nil, "a %v message, which %s has none of", kind, c.origin.codec))
+		c.refuse("", newStatus(codes.InvalidArgument, "", nil, "a %v message is not valid with the subprotocol %s", kind, c.origin.codec))
 		return
 	}
 	f, err := c.origin.codec.Client(data)
@@ -139,7 +139,7 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 	case *edgev1.ClientFrame_Cancel:
 		c.cancel(id)
 	default:
-		c.refuse(id, newStatus(codes.InvalidArgument, "", nil, "a frame has exactly one of request, batch, cancel"))
+		c.refuse(id, newStatus(codes.InvalidArgument, "", nil, "a frame must have exactly one of request, batch, cancel"))
 	}
 }
 
@@ -174,7 +174,7 @@ func (c *conn) begin(ctx context.Context, id string, run func(context.Context) *
 }
 
 func missingRequestID() *status.Status {
-	return newStatus(codes.InvalidArgument, "", nil, "request_id is missing; without one the answer could not be told from others")
+	return newStatus(codes.InvalidArgument, "", nil, "request_id is missing; it is required on a WebSocket to match responses to requests")
 }
 
 func (c *conn) register(id string, cancel context.CancelFunc) *status.Status {
@@ -184,7 +184,7 @@ func (c *conn) register(id string, cancel context.CancelFunc) *status.Status {
 	case c.end != nil || c.draining:
 		return stopping()
 	case c.pending[id] != nil:
-		return newStatus(codes.AlreadyExists, "", nil, "request_id %q is that of a request which is not answered yet", id)
+		return newStatus(codes.AlreadyExists, "", nil, "request_id %q is already used by a pending request", id)
 	}
 	c.pending[id] = cancel
 	c.active = time.Now()
@@ -197,7 +197,7 @@ func (c *conn) cancel(id string) {
 	cancel := c.pending[id]
 	c.mu.Unlock()
 	if cancel == nil {
-		c.refuse(id, newStatus(codes.NotFound, "", nil, "no request with request_id %q waits for its answer", id))
+		c.refuse(id, newStatus(codes.NotFound, "", nil, "no pending request has request_id %q", id))
 		return
 	}
 	cancel()
@@ -243,7 +243,7 @@ func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 		c.outboxBytes += len(data)
 		// A single response may exceed the limit.
 		if c.outboxBytes > c.server.cfg.WebSocket.OutboxBytes && len(c.outbox) > 1 {
-			c.end = &closing{websocket.StatusTryAgainLater, "answers are not read fast enough; repeat with the same keys, and watch from the last position"}
+			c.end = &closing{websocket.StatusTryAgainLater, "responses are not read fast enough; retry with the same idempotency keys and resume watches from the last position"}
 			c.outbox, c.outboxBytes = nil, 0
 			c.freed()
 		}

@@ -76,7 +76,7 @@ func (c *conn) next() (outgoing, *closing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.end == nil && c.draining && len(c.pending) == 0 && len(c.outbox) == 0 {
-		c.end = &closing{websocket.StatusGoingAway, "the edge stops"}
+		c.end = &closing{websocket.StatusGoingAway, "the edge is stopping"}
 	}
 	if c.end != nil {
 		return outgoing{}, c.end
@@ -96,7 +96,7 @@ func (c *conn) next() (outgoing, *closing) {
 // ping closes the connection if the client is unresponsive or its credentials were revoked.
 func (c *conn) ping(ctx context.Context) {
 	if c.still != nil && !c.still() {
-		c.finish(statusUnauthorized, "the credentials are not accepted any more")
+		c.finish(statusUnauthorized, "the credentials are no longer valid")
 		return
 	}
 	if c.held.Load() {

@@ -94,10 +94,10 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		return nil
 	}
 	o.warnUnknownHost.Do(func() {
-		o.logger.Warn("a request for a name that is not this machine's was refused; add its origin to the allowed ones if it comes through a proxy", "host", r.Host)
+		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, add its origin to the allowed origins", "host", r.Host)
 	})
 	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
-		"%q is not a name of this machine, where all may do all; add its origin to the allowed ones if it is meant to be", r.Host)
+		"host %q is not allowed: an edge on loopback without authentication accepts only local names; add its origin to the allowed origins", r.Host)
 }
 
 // forThisMachine applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.

@@ -29,7 +29,7 @@
 // on every protocol.
 //
 // A server goes through the states new → ready → draining → stopped, and cannot be restarted. While
-// it is ready, SetServing controls its health status; it accepts requests either way.
+// the body is only ready, SetServing controls its health status; it accepts requests either way.
 //
 // Every error has a code. gRPC clients receive it as the status, and HTTP clients as the
 // corresponding HTTP status with a google.rpc.Status in JSON. Both include a google.rpc.ErrorInfo

@@ -192,7 +192,7 @@ func TestDrainWithDeafMethods(t *testing.T) {
 			case <-time.After(20 * time.Second):
 				t.Fatal("it does not end")
 			}
-			if s.result == nil || !strings.Contains(s.result.Error(), "ignore that their context has ended") {
+			if s.result == nil || !strings.Contains(s.result.Error(), "still running after their context was canceled") {
 				t.Errorf("Run: %v", s.result)
 			}
 		})

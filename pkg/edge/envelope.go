@@ -93,7 +93,7 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (ans
 	}
 	body, err := encodeBody(o.codec, call.answer)
 	if err != nil {
-		c.cfg.Logger.ErrorContext(ctx, "an answer cannot be encoded", "method", name, "error", err)
+		c.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", name, "error", err)
 		return failed(e.GetRequestId(), newStatus(codes.Internal, "", nil, "internal error"))
 	}
 	return &edgev1.Answer{RequestId: e.GetRequestId(), Outcome: &edgev1.Answer_Body{Body: body}}
@@ -105,7 +105,7 @@ func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.M
 		st = checkRequestID(e.GetRequestId())
 	}
 	if st == nil && e.GetAccepted() { // conn.announcing has cleared the flag wherever it is valid
-		st = newStatus(codes.InvalidArgument, "", nil, "accepted is for a request of a WebSocket that is no item of a batch")
+		st = newStatus(codes.InvalidArgument, "", nil, "accepted is valid only for a WebSocket request outside a batch")
 	}
 	if st != nil {
 		return nil, nil, 0, st
@@ -158,7 +158,7 @@ func headersOf(o origin, e *edgev1.Envelope) (metadata.MD, *status.Status) {
 		case !ok:
 			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", name)
 		case key == IdempotencyKey:
-			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q is the field idempotency_key of an envelope", name)
+			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q is not allowed in an envelope; use the field idempotency_key", name)
 		case !printable(value):
 			return nil, notPrintable(name)
 		}
@@ -183,10 +183,10 @@ func timeoutOf(d *durationpb.Duration, missing time.Duration) (time.Duration, *s
 		return missing, nil
 	}
 	if err := d.CheckValid(); err != nil || d.AsDuration() <= 0 {
-		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout is not valid; it is more than 0")
+		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout is not valid; it must be greater than 0")
 	}
 	if d.AsDuration() > longestTimeout {
-		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than %v, the longest that an edge waits", d.AsDuration(), longestTimeout)
+		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", d.AsDuration(), longestTimeout)
 	}
 	return d.AsDuration(), nil
 }

@@ -104,7 +104,7 @@ func parseTags(name string, values []string) (*tags, error) {
 }
 
 func badTags(name, text string) error {
-	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; it is *, or tags in quotes with commas between, like "3"`, name, text)
+	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; use * or a comma-separated list of quoted tags, like "3"`, name, text)
 }
 
 // versions returns the versions in the tags, skipping tags that makeTag cannot have created.
@@ -132,7 +132,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		p.Exists = true
 	default:
 		if p.Versions = o.match.versions(); len(p.Versions) == 0 {
-			return nil, txn.Errorf(errcode.FailedPrecondition, "no tag of %s is one that If-Match can find here: those of this edge are like \"3\", and not weak; nothing was done",
+			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge uses strong tags like \"3\"; nothing was done",
 				strings.Join(o.match.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}
 	}
@@ -144,7 +144,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		p.OtherThan = o.none.versions()
 	}
 	if len(p.GetVersions()) == 0 && len(p.GetOtherThan()) == 0 && !p.GetExists() && !p.GetAbsent() {
-		return nil, nil //nolint:nilnil // nothing is required
+		return nil, nil //nolint:nilnil // no precondition
 	}
 	return p, nil
 }
@@ -192,7 +192,7 @@ func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
 	setHeader(ctx, ETagKey, tag)
 	if o.read && o.none != nil && o.none.names(tag) {
 		return newStatus(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
-			"not modified: the answer is the one of %s", tag).Err()
+			"not modified: the response matches the tag %s", tag).Err()
 	}
 	return nil
 }

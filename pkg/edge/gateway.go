@@ -199,7 +199,7 @@ func (g *gateway) serveMethod(w http.ResponseWriter, r *http.Request, m *method,
 		body, err = rule.AnswerBody(body)
 	}
 	if err != nil {
-		g.cfg.Logger.ErrorContext(ctx, "an answer cannot be encoded", "method", m.name, "error", err)
+		g.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", m.name, "error", err)
 		fail(w, newStatus(codes.Internal, "", nil, "internal error"))
 		return
 	}
@@ -213,7 +213,7 @@ func writeBody(w http.ResponseWriter, code int, contentType string, body []byte)
 	w.Header().Set("Content-Type", contentType)
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(code)
-	_, _ = w.Write(body) //nolint:gosec // JSON or protobuf, and typed as such
+	_, _ = w.Write(body) //nolint:gosec // JSON or protobuf, with a matching Content-Type
 }
 
 func (g *gateway) noRoute(w http.ResponseWriter, r *http.Request, code int) {
@@ -225,11 +225,11 @@ func (g *gateway) noRoute(w http.ResponseWriter, r *http.Request, code int) {
 	case code == http.StatusMethodNotAllowed && len(verbs) > 0:
 		notAllowed(w, r, verbs)
 	default: // includes an empty path variable, which grpc-gateway treats as a match
-		hint := "/openapi.json tells what is"
+		hint := "see /openapi.json for the available paths"
 		if g.cfg.RESTDisabled {
-			hint = "there are WebSockets at " + SocketPath
+			hint = "REST is disabled, use the WebSocket at " + SocketPath
 		} else if without := strings.TrimRight(path, "/"); without != path && len(g.methods.verbs(without)) > 0 {
-			hint = without + " is, without the slash at the end"
+			hint = "try " + without + " without the trailing slash"
 		}
 		fail(w, newStatus(codes.NotFound, "", nil, "nothing is served at %q; %s", r.URL.Path, hint))
 	}
@@ -239,7 +239,7 @@ func notAllowed(w http.ResponseWriter, r *http.Request, allowed []string) {
 	list := strings.Join(allowed, ", ")
 	w.Header().Set("Allow", list)
 	writeStatus(w, http.StatusMethodNotAllowed,
-		newStatus(codes.Unimplemented, "", nil, "%s is not served at %q; allowed is %s", r.Method, r.URL.Path, list))
+		newStatus(codes.Unimplemented, "", nil, "%s is not served at %q; allowed methods: %s", r.Method, r.URL.Path, list))
 }
 
 // fail writes st as an HTTP error response.

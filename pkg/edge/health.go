@@ -46,7 +46,7 @@ func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.Str
 		return err
 	case <-told.notServing():
 		// Returning ends the stream, and with it the handler.
-		return newStatus(codes.Unavailable, "", nil, "the edge stops").Err()
+		return newStatus(codes.Unavailable, "", nil, "the edge is stopping").Err()
 	}
 }
 

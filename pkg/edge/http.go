@@ -146,7 +146,7 @@ func (g *gateway) bounded(w http.ResponseWriter, r *http.Request, next func(rece
 func (g *gateway) readBody(w http.ResponseWriter, r *http.Request) ([]byte, *status.Status) {
 	limit := int64(g.cfg.MaxRequestBytes)
 	if e := r.Header.Get("Content-Encoding"); e != "" && e != "identity" {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body as it is", e)
+		return nil, newStatus(codes.InvalidArgument, "", nil, "Content-Encoding %q is not supported; send the body uncompressed", e)
 	}
 	if r.ContentLength > limit {
 		return nil, tooLarge(limit)
@@ -229,12 +229,12 @@ func parseTimeout(text string) (time.Duration, error) {
 		switch {
 		case !known || err != nil || digits == 0:
 		case digits > uint64(longestTimeout/unit):
-			return 0, fmt.Errorf("grpc-timeout %q is longer than %v, the longest that an edge waits", text, longestTimeout)
+			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, longestTimeout)
 		default:
 			return time.Duration(digits) * unit, nil //nolint:gosec // below 24 h
 		}
 	}
-	return 0, fmt.Errorf("grpc-timeout %q is not valid; it is 1 to 8 digits, more than 0, and a unit of H, M, S, m, u, n", text)
+	return 0, fmt.Errorf("grpc-timeout %q is not valid; use a positive number of up to 8 digits followed by H, M, S, m, u or n", text)
 }
 
 // recorder records the status and size of a response, and adds the default headers.

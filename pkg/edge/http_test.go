@@ -163,8 +163,8 @@ func TestBadRequests(t *testing.T) {
 		"UTF-8 in body":              {"POST", "/v1/players", "{\"username\":\"a\xff\"}", [2]string{}, 400, 3, "not valid UTF-8 (at byte 14)"},
 		"lone surrogate":             {"POST", "/v1/players", `{"username":"\ud800"}`, [2]string{}, 400, 3, `\ud800 is an unpaired surrogate, not a valid character (at byte 14)`},
 		"lone surrogate, in a batch": {"POST", "/v1/batch", `{"items":[{"body":{"id":"\udc00"}}]}`, [2]string{}, 400, 3, `\udc00 is an unpaired surrogate, not a valid character (at byte 26)`},
-		"slash at the end":           {"POST", "/v1/players/", "{}", [2]string{}, 404, 5, `nothing is served at "/v1/players/"; /v1/players is, without the slash at the end`},
-		"slash at the end of a verb": {"POST", "/v1/characters/c:fund/", "{}", [2]string{}, 404, 5, `/v1/characters/c:fund is, without the slash`},
+		"slash at the end":           {"POST", "/v1/players/", "{}", [2]string{}, 404, 5, `nothing is served at "/v1/players/"; try /v1/players without the trailing slash`},
+		"slash at the end of a verb": {"POST", "/v1/characters/c:fund/", "{}", [2]string{}, 404, 5, `try /v1/characters/c:fund without the trailing slash`},
 		"path and body":              {"POST", "/v1/characters/c1:fund", `{"id":"c2"}`, [2]string{}, 400, 3, `id is "c1" in the path and "c2" in the body`},
 		"path and body, escaped":     {"POST", "/v1/characters/c1:fund", `{"\u0069d":"c2"}`, [2]string{}, 400, 3, `id is "c1" in the path and "c2" in the body`},
 		"path and a field of it":     {"PATCH", "/v1/players/p1", `{"id":"p2","active":true}`, [2]string{}, 400, 3, `player.id is "p1" in the path and "p2" in the body`},
@@ -174,14 +174,14 @@ func TestBadRequests(t *testing.T) {
 		"bad query":                  {"POST", "/v1/players?x=%zz", "{}", [2]string{}, 400, 3, "query is malformed"},
 		"no such path":               {"GET", "/v1/playrs/1", "", [2]string{}, 404, 5, "nothing is served at"},
 		"root":                       {"GET", "/", "", [2]string{}, 404, 5, "/openapi.json"},
-		"wrong method":               {"PUT", "/v1/players/1", "{}", [2]string{}, 405, 12, "allowed is DELETE, GET, HEAD, PATCH"},
-		"POST health":                {"POST", "/healthz", "", [2]string{}, 405, 12, "allowed is GET, HEAD"},
+		"wrong method":               {"PUT", "/v1/players/1", "{}", [2]string{}, 405, 12, "allowed methods: DELETE, GET, HEAD, PATCH"},
+		"POST health":                {"POST", "/healthz", "", [2]string{}, 405, 12, "allowed methods: GET, HEAD"},
 		"not implemented":            {"POST", "/v1/characters:trade", "{}", [2]string{}, 501, 12, "Trade"},
 		"compressed":                 {"POST", "/v1/players", "x", [2]string{"Content-Encoding", "gzip"}, 400, 3, "gzip"},
 		"bad timeout":                {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "5"}, 400, 3, "grpc-timeout"},
 		"negative timeout":           {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "-5S"}, 400, 3, "grpc-timeout"},
 		"zero timeout":               {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "0S"}, 400, 3, "grpc-timeout"},
-		"a day and an hour":          {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "25H"}, 400, 3, "longer than 24h0m0s, the longest that an edge waits"},
+		"a day and an hour":          {"POST", "/v1/players", "{}", [2]string{"Grpc-Timeout", "25H"}, 400, 3, "longer than the maximum of 24h0m0s"},
 		"method override":            {"POST", "/v1/players/1", "", [2]string{"X-HTTP-Method-Override", "DELETE"}, 405, 12, "POST is not served"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -202,7 +202,7 @@ func TestBadRequests(t *testing.T) {
 // A Struct holds numbers as doubles. What that would change is refused; all else is kept.
 func TestNumbersAreKeptOrRefused(t *testing.T) {
 	for body, want := range map[string]string{
-		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be kept as 9007199254740992`,
+		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
 		`{"value":{"score":9007199254740992,"n":[0.1,1e300]}}`: "",
 	} {
 		m := &nested.Tree{}

@@ -83,7 +83,7 @@ func (c *calls) unary(m *method) grpc.StreamHandler {
 		}
 		answer, ok := out.(proto.Message)
 		if !ok || !answer.ProtoReflect().IsValid() {
-			return errors.New("the method returned neither an answer nor an error")
+			return errors.New("the method returned neither a response nor an error")
 		}
 		if e := entryOf(ctx); e != nil {
 			e.setBytes(proto.Size(answer))

@@ -128,7 +128,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 		m.paths = append(m.paths, r.Pattern())
 	}
 	if m.lasting && (!d.IsStreamingServer() || d.IsStreamingClient()) {
-		return m, errors.New(m.name[1:] + " is marked lasting, and is no stream of the server")
+		return m, errors.New(m.name[1:] + " is marked lasting but is not a server-streaming method")
 	}
 	return m, nil
 }
@@ -187,7 +187,7 @@ func isReadOnly(m protoreflect.MethodDescriptor) bool {
 func (t methodTable) find(name string) (*method, *status.Status) {
 	name = "/" + strings.TrimPrefix(name, "/")
 	if name == edgev1.BatchService_Batch_FullMethodName {
-		return nil, newStatus(codes.InvalidArgument, "", nil, "a batch cannot be an item of a batch, or a request of a frame")
+		return nil, newStatus(codes.InvalidArgument, "", nil, "a batch cannot be sent in an envelope; batches do not nest, and a WebSocket has a batch frame")
 	}
 	m := t[name]
 	switch {
@@ -207,9 +207,9 @@ func (t methodTable) unknown(name string) *status.Status {
 	const longest = 200 // longer names are not plausible typos
 	switch {
 	case name == "":
-		return newStatus(codes.InvalidArgument, "", nil, "no method is named")
+		return newStatus(codes.InvalidArgument, "", nil, "the method name is missing")
 	case len(name) > longest:
-		return newStatus(codes.Unimplemented, "", nil, "a name of %d bytes is not a method of this edge", len(name))
+		return newStatus(codes.Unimplemented, "", nil, "unknown method (the name is %d bytes long)", len(name))
 	}
 	var names []string
 	for _, n := range slices.Sorted(maps.Keys(t)) {
@@ -237,5 +237,5 @@ func (t methodTable) verbs(path string) (out []string) {
 }
 
 func (m *method) refuseInternal() *status.Status {
-	return newStatus(codes.PermissionDenied, errreason.Internal, nil, "%s is for the inside of the platform; no client may call it", m.name[1:])
+	return newStatus(codes.PermissionDenied, errreason.Internal, nil, "%s is internal to the platform; clients cannot call it", m.name[1:])
 }

@@ -68,7 +68,7 @@ func mergeOpenAPI(into object, document []byte) error {
 	}
 	for path, item := range objectIn(from, "paths") {
 		if was, ok := have[pathVariable.ReplaceAllString(path, "{}")]; ok && !reflect.DeepEqual(paths[was], item) {
-			return fmt.Errorf("%s is described in another way by an earlier service, as %s", path, was)
+			return fmt.Errorf("path %s conflicts with %s of an earlier service", path, was)
 		}
 		paths[path] = item
 	}
@@ -77,7 +77,7 @@ func mergeOpenAPI(into object, document []byte) error {
 		for name, value := range objectIn(objectIn(from, "components"), kind) {
 			own := kind != "schemas" || strings.HasPrefix(name, "rkcy.") || strings.HasPrefix(name, "google.")
 			if was, ok := all[name]; ok && !own && !reflect.DeepEqual(was, value) {
-				return fmt.Errorf("%s is described in another way by an earlier service", name)
+				return fmt.Errorf("schema %s conflicts with the definition of an earlier service", name)
 			}
 			all[name] = value
 		}

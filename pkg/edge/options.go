@@ -120,7 +120,7 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	// The handler may have replaced errAccepted with another error, so ask o instead of checking
 	// err.
 	if o.tellApplied(ctx) && err != nil {
-		return m.output.New().Interface(), nil //nolint:nilerr // it says that the transaction is not waited for
+		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
 	}
 	if err != nil {
 		return nil, err

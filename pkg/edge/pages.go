@@ -21,7 +21,7 @@ func withPages(services []Service, next http.Handler) (http.Handler, error) {
 		}
 		path := service.PagesPath
 		if !strings.HasPrefix(path, "/") || !strings.HasSuffix(path, "/") || len(path) < 3 || strings.ContainsAny(path, "{} ") || strings.HasPrefix(path, "/v1/") || paths[path] {
-			return nil, fmt.Errorf("pages of service %d: the path %q is not /name/, is for the edge itself, or is there twice", i, path)
+			return nil, fmt.Errorf("pages of service %d: the path %q must have the form /name/, be outside /v1/ and be unique", i, path)
 		}
 		paths[path], last = true, path
 		files := http.StripPrefix(strings.TrimSuffix(path, "/"), http.FileServerFS(service.Pages))

@@ -48,7 +48,7 @@ func (o *requestOptions) parsePrefer(values []string) error {
 			value = strings.Trim(strings.TrimSpace(value), `"`)
 			n, err := strconv.ParseUint(value, 10, 31)
 			if err != nil || n == 0 && !o.async {
-				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it is a whole number of seconds, more than 0", PreferKey, value)
+				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it must be a positive whole number of seconds", PreferKey, value)
 			}
 			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, longestTimeout)
 		}
@@ -96,7 +96,7 @@ func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Bui
 }
 
 func errAccepted(id txn.ID) error {
-	return txn.Errorf(errcode.Aborted, "transaction %v was accepted, and its end is not waited for", id).With(errdetail.TxnID, id.String())
+	return txn.Errorf(errcode.Aborted, "transaction %v was accepted and continues asynchronously", id).With(errdetail.TxnID, id.String())
 }
 
 // tellApplied sets the Preference-Applied header. If a transaction continues asynchronously, it

@@ -38,7 +38,7 @@ func parseProxies(list []string) (out proxies, err error) {
 		if err != nil {
 			var a netip.Addr
 			if a, err = netip.ParseAddr(text); err != nil {
-				return nil, fmt.Errorf("TrustedProxies: %q is no address, and no range like 10.0.0.0/8", text)
+				return nil, fmt.Errorf("TrustedProxies: %q is not an IP address or a range like 10.0.0.0/8", text)
 			}
 			p = netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen())
 		}

@@ -182,7 +182,7 @@ func newGRPC(cfg Config, encrypted *tls.Config, outer grpc.StreamServerIntercept
 // called only once.
 func (s *Server) Run(ctx context.Context) error {
 	if !s.started.CompareAndSwap(false, true) {
-		return errors.New("edge: Run was called before")
+		return errors.New("edge: Run was already called")
 	}
 	defer s.Close()
 	var listen net.ListenConfig
@@ -307,7 +307,7 @@ func (s *Server) drain(web *http.Server, delay time.Duration, cut context.Cancel
 	last, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	if stuck := s.calls.limit.wait(last); stuck > 0 {
-		return errors.Join(cutOff, fmt.Errorf("%d requests ignore that their context has ended", stuck))
+		return errors.Join(cutOff, fmt.Errorf("%d requests are still running after their context was canceled", stuck))
 	}
 	return cutOff
 }

@@ -27,7 +27,7 @@ type sockets struct {
 	origins  *origins
 	draining <-chan struct{}
 	// work is canceled when the drain times out. Run sets it before serving.
-	work context.Context //nolint:containedctx // of connections that are no request any more
+	work context.Context //nolint:containedctx // connections outlive their requests
 
 	mu     sync.Mutex
 	open   int
@@ -80,7 +80,7 @@ func (c *sockets) wait() {
 }
 
 func stopping() *status.Status {
-	return retriable(newStatus(codes.Unavailable, "", nil, "the edge stops; nothing was done, try another one"))
+	return retriable(newStatus(codes.Unavailable, "", nil, "the edge is stopping; nothing was done, try another one"))
 }
 
 // ServeHTTP upgrades a request to a WebSocket, which it serves in a new goroutine.
@@ -144,7 +144,7 @@ func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
 func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Status) {
 	if !slices.ContainsFunc(headerTokens(r.Header, "Upgrade"), func(t string) bool { return strings.EqualFold(t, "websocket") }) ||
 		r.ProtoMajor != 1 {
-		return 0, http.StatusUpgradeRequired, newStatus(codes.InvalidArgument, "", nil, "%s is for WebSockets, over HTTP/1.1", SocketPath)
+		return 0, http.StatusUpgradeRequired, newStatus(codes.InvalidArgument, "", nil, "%s requires a WebSocket upgrade over HTTP/1.1", SocketPath)
 	}
 	if st := c.origins.misdirected(r); st != nil {
 		return 0, http.StatusMisdirectedRequest, st
@@ -159,7 +159,7 @@ func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Statu
 		}
 	}
 	return 0, http.StatusBadRequest, newStatus(codes.InvalidArgument, "", nil,
-		"none of the subprotocols %q is spoken here; there are %s and %s", offered, frame.SubprotocolJSON, frame.SubprotocolProto)
+		"none of the subprotocols %q is supported; use %s or %s", offered, frame.SubprotocolJSON, frame.SubprotocolProto)
 }
 
 func headerTokens(h http.Header, name string) (out []string) {

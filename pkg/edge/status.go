@@ -209,7 +209,7 @@ type grpcStatus interface {
 	GRPCStatus() *status.Status
 }
 
-// newStatus makes a status with an ErrorInfo. An empty reason is the code's
+// newStatus returns a status with an ErrorInfo. An empty reason defaults to the code's
 // name.
 func newStatus(c codes.Code, reason string, details map[string]string, format string, args ...any) *status.Status {
 	if reason == "" {

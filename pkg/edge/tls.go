@@ -32,7 +32,7 @@ func (c TLSConfig) Enabled() bool { return c.CertFile != "" }
 func (c TLSConfig) Validate() error {
 	switch {
 	case (c.CertFile == "") != (c.KeyFile == ""):
-		return errors.New("TLS: CertFile and KeyFile belong together, and one is missing")
+		return errors.New("TLS: CertFile and KeyFile must be set together")
 	case c.ClientCAFile != "" && c.CertFile == "":
 		return errors.New("TLS: ClientCAFile needs CertFile and KeyFile")
 	}
@@ -71,7 +71,7 @@ func serverTLS(contents [][]byte) (*tls.Config, error) {
 	if len(contents) > 2 {
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(contents[2]) {
-			return nil, errors.New("the file of client authorities has no certificate")
+			return nil, errors.New("the client CA file contains no certificate")
 		}
 		cfg.ClientCAs, cfg.ClientAuth = pool, tls.RequireAndVerifyClientCert
 	}

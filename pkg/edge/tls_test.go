@@ -231,8 +231,8 @@ func TestTLSRefused(t *testing.T) {
 		cfg  edge.TLSConfig
 		want string
 	}{
-		"no key":          {edge.TLSConfig{CertFile: one.CertFile}, "belong together"},
-		"no certificate":  {edge.TLSConfig{KeyFile: one.KeyFile}, "belong together"},
+		"no key":          {edge.TLSConfig{CertFile: one.CertFile}, "must be set together"},
+		"no certificate":  {edge.TLSConfig{KeyFile: one.KeyFile}, "must be set together"},
 		"only clients":    {edge.TLSConfig{ClientCAFile: ca.CertFile}, "needs CertFile"},
 		"another's key":   {edge.TLSConfig{CertFile: one.CertFile, KeyFile: two.KeyFile}, "does not match"},
 		"no file":         {edge.TLSConfig{CertFile: "/no/such", KeyFile: one.KeyFile}, "no such file"},

@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	errReconnect = errors.New("the edge stops")
+	errReconnect = errors.New("the edge is stopping")
 	errSlow      = errors.New("the client does not read")
 )
 
@@ -27,7 +27,7 @@ type watches struct {
 	slowReader time.Duration
 	running    *limiter
 	faults     faults
-	drain      context.Context //nolint:containedctx // ends them
+	drain      context.Context //nolint:containedctx // canceled to end all watches
 	end        context.CancelFunc
 
 	mu     sync.Mutex
@@ -76,7 +76,7 @@ func (w *watches) leave(own *caller, conn string) {
 
 func reconnect() *status.Status {
 	return retriable(newStatus(codes.Unavailable, errreason.Reconnect, nil,
-		"the edge stops; go on at another one, or here in a moment, from the position of the last event"))
+		"the edge is stopping; reconnect to any edge and resume from the position of the last event"))
 }
 
 // connectionOf returns the peer address of a call, which identifies its connection.
@@ -125,7 +125,7 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 			<-ended
 		}
 		return newStatus(codes.ResourceExhausted, errreason.SlowReader, nil,
-			"the client took nothing for %v; go on from the position of the last event, and read faster", w.slowReader).Err()
+			"the client read nothing for %v; resume from the position of the last event and read faster", w.slowReader).Err()
 	case <-w.drain.Done():
 		last := make(<-chan time.Time)
 		if remote {

@@ -62,7 +62,7 @@ func Consume[M proto.Message](name string, do func(context.Context, Change[M]) e
 		}
 		m := message.New().Interface()
 		err := proto.Unmarshal(raw, m)
-		return m.(M), err //nolint:forcetypeassert // of its own type
+		return m.(M), err //nolint:forcetypeassert // created from the type of M
 	}
 	return Consumer{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
 		id, err := protocol.IDFromBytes(c.GetTxnId())
@@ -73,10 +73,10 @@ func Consume[M proto.Message](name string, do func(context.Context, Change[M]) e
 			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(), TxnID: id, ID: consumer.ID(c),
 		}
 		if change.Before, err = decode(c.GetBefore(), c.Before != nil); err != nil {
-			return fmt.Errorf("the instance before the change: %w", err)
+			return fmt.Errorf("decoding the previous state: %w", err)
 		}
 		if change.After, err = decode(c.GetAfter().GetValue(), change.Version > 0); err != nil {
-			return fmt.Errorf("the instance: %w", err)
+			return fmt.Errorf("decoding the new state: %w", err)
 		}
 		return do(ctx, change)
 	}}

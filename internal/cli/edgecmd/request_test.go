@@ -130,7 +130,7 @@ func TestInvalidArgumentsAreReported(t *testing.T) {
 		{true, []string{"make", "thing", "labels.a=1", "labels.a=2"}, `field "labels.a": thing.labels.a is given twice`},
 		{true, []string{"make", "thing", "left=l", "right=1"}, `field "right": set either thing.right or thing.left, not both`},
 		{true, []string{"make", "thing", "ratio=x"}, `field "ratio": "x" is not a number; use a value like 1.5, -2e3, NaN, Infinity or -Infinity`},
-		{true, []string{"make", "thing", "ratio=9007199254740993"}, `field "ratio": 9007199254740993 would be kept as 9007199254740992, since a double has 53 bits; text keeps all of it`},
+		{true, []string{"make", "thing", "ratio=9007199254740993"}, `field "ratio": 9007199254740993 would be rounded to 9007199254740992, because a double has 53 bits of precision; use a string to keep the exact value`},
 		{true, []string{"make", "thing", "small=1e39"}, `field "small": "1e39" is out of range for a 32-bit float`},
 		{true, []string{"make", "thing", "count=-1"}, `field "count": "-1" is not a whole number between 0 and 4294967295`},
 		{true, []string{"make", "thing", "raw=%"}, `field "raw": "%" is not base64`},

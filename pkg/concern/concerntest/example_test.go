@@ -32,7 +32,7 @@ func ExampleRun() {
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 3})).
 		Becomes(&account.Account{Id: "alice", Balance: 8})
 	// Output:
-	// account Debit on "alice" made something else of the instance
+	// account Debit on "alice" left the instance in an unexpected state
 	//     --- want
 	//     +++ got
 	//      {

@@ -59,7 +59,7 @@ func pure(t testing.TB, d concern.Definition) concern.Definition {
 // check fails the test if the two runs of a handler had different outcomes.
 func check(t testing.TB, what string, before proto.Message, first, second []proto.Message, err, errSecond error) {
 	t.Helper()
-	const text = "the handler of %s is not pure: run twice on the same, it did not do the same (clocks, random numbers, the order of maps?)\n"
+	const text = "the handler of %s is not pure: two runs on the same input had different outcomes (does it use the clock, random numbers or map order?)\n"
 	if a, b := refusal(err), refusal(errSecond); a != b {
 		t.Errorf(text+"first:  %s\nsecond: %s", what, a, b)
 		return

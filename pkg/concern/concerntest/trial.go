@@ -106,7 +106,7 @@ func Run[R proto.Message](t testing.TB, c Concern, step txn.TypedStep[R]) *Outco
 	}
 	if len(c.children) > 0 {
 		if c.instance == nil {
-			t.Fatalf("%s: nothing that children could refer to is given", out.what)
+			t.Fatalf("%s: WithChild requires a parent instance; call Given", out.what)
 		}
 		i := proto.CloneOf(r.rehearsal.Instance(d.Name, step.Key))
 		for _, k := range c.children {
@@ -160,7 +160,7 @@ func (o *Outcome[R]) Returns(want R) *Outcome[R] {
 		return o
 	}
 	if !proto.Equal(o.Result, want) {
-		o.t.Errorf("%s returned something else\n%s", o.what, difference("want", Text(want), "got", Text(o.Result)))
+		o.t.Errorf("%s returned an unexpected result\n%s", o.what, difference("want", Text(want), "got", Text(o.Result)))
 	}
 	return o
 }
@@ -172,7 +172,7 @@ func (o *Outcome[R]) Becomes(want proto.Message) *Outcome[R] {
 		return o
 	}
 	if o.Instance == nil || !proto.Equal(o.Instance, want) {
-		o.t.Errorf("%s made something else of the instance\n%s", o.what, difference("want", Text(want), "got", Text(o.Instance)))
+		o.t.Errorf("%s left the instance in an unexpected state\n%s", o.what, difference("want", Text(want), "got", Text(o.Instance)))
 	}
 	return o
 }
@@ -212,7 +212,7 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 		got = append(got, c.Events...)
 	}
 	if a, b := text(want), text(got); a != b {
-		o.t.Errorf("%s published something else\n%s", o.what, difference("want", a, "got", b))
+		o.t.Errorf("%s published unexpected events\n%s", o.what, difference("want", a, "got", b))
 	}
 	return o
 }
@@ -230,11 +230,11 @@ func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
 	}
 	for _, w := range words {
 		if !strings.Contains(o.Err.Message, w) {
-			o.t.Errorf("%s was refused without a word of %q\n    %s", o.what, w, o.Err.Message)
+			o.t.Errorf("%s was refused with a message that does not contain %q\n    %s", o.what, w, o.Err.Message)
 		}
 	}
 	if Text(o.Instance) != Text(o.given) || len(o.Changes) > 0 {
-		o.t.Errorf("%s was refused, and has had an effect\n%s", o.what, difference("given", Text(o.given), "got", Text(o.Instance)))
+		o.t.Errorf("%s was refused but had an effect\n%s", o.what, difference("given", Text(o.given), "got", Text(o.Instance)))
 	}
 	return o
 }
@@ -243,7 +243,7 @@ func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
 func (o *Outcome[R]) About(field string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
-		o.t.Errorf("%s was not refused, want something about %s", o.what, field)
+		o.t.Errorf("%s was not refused, want an error about %s", o.what, field)
 	} else if got := o.Err.Details[errdetail.Field]; got != field {
 		o.t.Errorf("%s was refused about field %q, want %q\n    %v: %s", o.what, got, field, o.Err.Code, o.Err.Message)
 	}

@@ -41,7 +41,7 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	var faults []error
 	if c.KeyFile == "" && c.JWT.JWKS == "" {
-		faults = append(faults, errors.New("neither a key file nor a JWKS: nobody would be let in"))
+		faults = append(faults, errors.New("neither a key file nor a JWKS is configured, so every caller would be rejected"))
 	}
 	return errors.Join(append(faults, c.JWT.Validate())...)
 }
@@ -121,7 +121,7 @@ func (a *Authenticator) Authenticate(ctx context.Context, c Credentials) (Princi
 			return a.ofKey(token)
 		}
 		if a.tokens == nil {
-			return Principal{}, unauthenticated("tokens are not accepted here; show an API key")
+			return Principal{}, unauthenticated("tokens are not accepted here; use an API key")
 		}
 		return a.tokens.of(ctx, token)
 	case c.Certificate != nil && a.keys != nil:
@@ -144,7 +144,7 @@ func (a *Authenticator) accepted() string {
 
 func (a *Authenticator) ofKey(key string) (Principal, error) {
 	if a.keys == nil {
-		return Principal{}, unauthenticated("API keys are not accepted here; show a token")
+		return Principal{}, unauthenticated("API keys are not accepted here; use a token")
 	}
 	p, ok := a.keys.Get().ofKey(key)
 	if !ok {

@@ -128,14 +128,14 @@ func TestKeys(t *testing.T) {
 func TestKeyFileRefused(t *testing.T) {
 	key, line := newKey(t, "ci", auth.Submitter)
 	for name, c := range map[string]struct{ text, want string }{
-		"nothing":     {"# nobody\n", "nobody would be let in"},
-		"key itself":  {"ci submitter " + key, "key itself"},
+		"nothing":     {"# nobody\n", "every caller would be rejected"},
+		"plaintext API key":  {"ci submitter " + key, "plaintext API key"},
 		"role":        {strings.Replace(line, "submitter", "submiter", 1), `did you mean "submitter"`},
 		"words":       {"ci submitter", "want NAME ROLE"},
 		"hash":        {"ci submitter sha256:12", "hexadecimal"},
 		"other":       {"ci submitter md5:12", "neither"},
-		"twice":       {line + strings.Replace(line, "ci", "di", 1), "di has the key of ci"},
-		"certificate": {"a viewer cert:x\nb admin cert:x", "b has the certificate of a"},
+		"twice":       {line + strings.Replace(line, "ci", "di", 1), "di has the same key as ci"},
+		"certificate": {"a viewer cert:x\nb admin cert:x", "b has the same certificate as a"},
 		"empty name":  {"a viewer cert:", "neither"},
 		"no file":     {"", "no such file"},
 	} {
@@ -166,7 +166,7 @@ func TestConfigRefused(t *testing.T) {
 		cfg  auth.Config
 		want string
 	}{
-		"nothing":           {auth.Config{}, "nobody would be let in"},
+		"nothing":           {auth.Config{}, "every caller would be rejected"},
 		"audience":          {auth.Config{JWT: auth.JWT{JWKS: "https://id.example/jwks"}}, "audience is missing"},
 		"no JWKS":           {auth.Config{KeyFile: "x", JWT: auth.JWT{Audience: "rpg"}}, "no JWKS"},
 		"http":              {auth.Config{JWT: auth.JWT{JWKS: "http://id.example/jwks", Audience: "a"}}, "use https"},

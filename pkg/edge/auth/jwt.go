@@ -48,13 +48,13 @@ type JWT struct {
 func (c JWT) Validate() error {
 	if c.JWKS == "" {
 		if c.Audience+c.Issuer+c.RoleClaim+c.TenantClaim != "" || len(c.Roles) > 0 {
-			return errors.New("JWT: there is no JWKS file or URL, so no token is accepted")
+			return errors.New("JWT: token settings require a JWKS file or URL")
 		}
 		return nil
 	}
 	var faults []error
 	if c.Audience == "" {
-		faults = append(faults, errors.New("JWT: the audience is missing; without it a token that was made for another service would be accepted"))
+		faults = append(faults, errors.New("JWT: the audience is missing; without it, tokens issued for other services would be accepted"))
 	}
 	if c.Leeway < 0 {
 		faults = append(faults, errors.New("JWT: the leeway is negative"))
@@ -75,7 +75,7 @@ func checkURL(text string) error {
 	}
 	ip := net.ParseIP(u.Hostname())
 	if u.Scheme != "https" && u.Hostname() != "localhost" && (ip == nil || !ip.IsLoopback()) {
-		return fmt.Errorf("JWT: keys of %s could be changed on their way; use https", u.Host)
+		return fmt.Errorf("JWT: keys from %s could be tampered with in transit; use https", u.Host)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func newTokens(ctx context.Context, cfg JWT, now func() time.Time, logger *slog.
 		RefreshErrorHandlerFunc: func(string) func(context.Context, error) {
 			return func(ctx context.Context, err error) {
 				if ctx.Err() == nil {
-					logger.ErrorContext(ctx, "the keys of the issuer of tokens cannot be fetched; those that were fetched before hold", "error", err)
+					logger.ErrorContext(ctx, "cannot fetch the token issuer's keys; keeping the previous keys", "error", err)
 				}
 			}
 		},
@@ -194,7 +194,7 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	p := Principal{Kind: KindJWT, Name: subject, Role: t.role(claims), Expires: expires.Add(t.cfg.Leeway)}
 	if tenant := claimAt(claims, t.cfg.TenantClaim); tenant != nil {
 		if p.Tenant, _ = tenant.(string); !usable(p.Tenant) {
-			return Principal{}, unauthenticated("the token names no tenant in %s that can be used", t.cfg.TenantClaim)
+			return Principal{}, unauthenticated("the token's claim %s is not a valid tenant name", t.cfg.TenantClaim)
 		}
 	}
 	return p, nil
@@ -223,20 +223,20 @@ func (t *tokens) refusal(ctx context.Context, keys keyfunc.Keyfunc, err error) e
 	case errors.Is(err, jwt.ErrTokenNotValidYet):
 		return unauthenticated("the token is not valid yet")
 	case errors.Is(err, jwt.ErrTokenInvalidAudience):
-		return unauthenticated("the token is for another audience; here it is %q", t.cfg.Audience)
+		return unauthenticated("the token is for another audience; expected %q", t.cfg.Audience)
 	case errors.Is(err, jwt.ErrTokenInvalidIssuer):
-		return unauthenticated("the token is of another issuer; here it is %q", t.cfg.Issuer)
+		return unauthenticated("the token is from another issuer; expected %q", t.cfg.Issuer)
 	case errors.Is(err, jwt.ErrTokenRequiredClaimMissing):
 		return unauthenticated("the token lacks one of exp, aud, iss")
 	case errors.Is(err, jwt.ErrTokenUnverifiable):
 		if all, err := keys.Storage().KeyReadAll(ctx); err == nil && len(all) == 0 {
-			return txn.Errorf(errcode.Unavailable, "the keys of the issuer of tokens are not known at the moment; try again later")
+			return txn.Errorf(errcode.Unavailable, "the token issuer's keys are unavailable; try again later")
 		}
-		return unauthenticated("the token is not signed with a key that is known here")
+		return unauthenticated("the token is not signed with a known key")
 	case errors.Is(err, jwt.ErrTokenSignatureInvalid):
-		return unauthenticated("the signature of the token is not right, or of a kind that is not accepted; accepted are %s", strings.Join(methods, ", "))
+		return unauthenticated("the token's signature is invalid or uses an unsupported algorithm; supported: %s", strings.Join(methods, ", "))
 	default:
-		return unauthenticated("the token is not a JWT that can be used")
+		return unauthenticated("the token is not a valid JWT")
 	}
 }
 

@@ -117,19 +117,19 @@ func TestTokens(t *testing.T) {
 		"audience":         {id.sign(claims(jwt.MapClaims{"aud": "billing"})), "another audience"},
 		"no audience":      {id.sign(claims(jwt.MapClaims{"aud": nil})), "lacks"},
 		"issuer":           {id.sign(claims(jwt.MapClaims{"iss": "https://evil.example"})), "another issuer"},
-		"strange tenant":   {id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": 7}})), "names no tenant in org.id"},
+		"strange tenant":   {id.sign(claims(jwt.MapClaims{"org": map[string]any{"id": 7}})), "claim org.id is not a valid tenant name"},
 		"no subject":       {id.sign(claims(jwt.MapClaims{"sub": ""})), "no usable sub"},
 		"strange subject":  {id.sign(claims(jwt.MapClaims{"sub": "a\nb"})), "no usable sub"},
 		"long subject":     {id.sign(claims(jwt.MapClaims{"sub": strings.Repeat("a", 300)})), "no usable sub"},
 		"another's key":    {stranger.sign(claims(nil)), "signature"},
-		"unknown key":      {sign(t, jwt.SigningMethodES256, "k2", stranger.key, claims(nil)), "not signed with a key that is known"},
+		"unknown key":      {sign(t, jwt.SigningMethodES256, "k2", stranger.key, claims(nil)), "not signed with a known key"},
 		"other algorithm":  {sign(t, jwt.SigningMethodRS256, "k1", other, claims(nil)), "signature"},
 		"unsigned":         {sign(t, jwt.SigningMethodNone, "k1", jwt.UnsafeAllowNoneSignatureType, claims(nil)), "signature"},
 		"public as secret": {sign(t, jwt.SigningMethodHS256, "k1", public, claims(nil)), "signature"},
 		"changed":          {good[:len(good)-8] + "AAAAAAAA", "signature"},
 		"critical":         {critical([]string{"exp2"}), "critical extensions that are not known here: [exp2]"},
 		"critical nothing": {critical([]string{}), "critical"},
-		"no token":         {"hello", "not a JWT"},
+		"no token":         {"hello", "not a valid JWT"},
 		"long":             {strings.Repeat("x", 20<<10), "longer than"},
 		"a key":            {"rkcy_x", "API keys are not accepted"},
 	} {
@@ -203,7 +203,7 @@ func TestTokensOfURL(t *testing.T) {
 	token := bearer(id.sign(claims(nil)))
 	// An issuer that is away does not keep the edge from starting.
 	_, err := open().Authenticate(t.Context(), token)
-	refused(t, err, "UNAVAILABLE", "not known at the moment")
+	refused(t, err, "UNAVAILABLE", "keys are unavailable")
 	jwks.Store(newIssuer(t, "k0").jwks)
 	a := open()
 	jwks.Store(id.jwks)
@@ -214,7 +214,7 @@ func TestTokensOfURL(t *testing.T) {
 	before := asked.Load()
 	for range 20 {
 		_, err := a.Authenticate(t.Context(), bearer(sign(t, jwt.SigningMethodES256, "no such", id.key, claims(nil))))
-		refused(t, err, "UNAUTHENTICATED", "not signed with a key that is known")
+		refused(t, err, "UNAUTHENTICATED", "not signed with a known key")
 	}
 	if n := asked.Load() - before; n > 1 {
 		t.Errorf("asked %d times", n)

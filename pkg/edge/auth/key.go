@@ -77,7 +77,7 @@ func parseKeys(contents [][]byte) (*keyring, error) {
 		faults = append(faults, err)
 	}
 	if len(ring.keys)+len(ring.certificates) == 0 && len(faults) == 0 {
-		faults = append(faults, errors.New("it has no line: nobody would be let in"))
+		faults = append(faults, errors.New("the key file has no entries, so every caller would be rejected"))
 	}
 	return ring, errors.Join(faults...)
 }
@@ -103,20 +103,20 @@ func (k *keyring) add(words []string) error {
 		}
 		sum := [sha256.Size]byte(raw)
 		if other, taken := k.keys[sum]; taken {
-			return fmt.Errorf("%s has the key of %s", p.Name, other.Name)
+			return fmt.Errorf("%s has the same key as %s", p.Name, other.Name)
 		}
 		k.keys[sum] = p
 	case strings.HasPrefix(what, certificatePrefix) && len(what) > len(certificatePrefix):
 		p.Kind = KindCertificate
 		name := strings.TrimPrefix(what, certificatePrefix)
 		if other, taken := k.certificates[name]; taken {
-			return fmt.Errorf("%s has the certificate of %s", p.Name, other.Name)
+			return fmt.Errorf("%s has the same certificate as %s", p.Name, other.Name)
 		}
 		k.certificates[name] = p
 	case strings.HasPrefix(what, keyPrefix):
-		return errors.New("this is a key itself, which does not belong into the file; it has the key's hash")
+		return errors.New("the line contains a plaintext API key; store its hash (sha256:HEX) instead")
 	default:
-		return fmt.Errorf("%s has neither %s nor %s in the third place", p.Name, hashPrefix, certificatePrefix)
+		return fmt.Errorf("the third field for %s must start with %s or %s", p.Name, hashPrefix, certificatePrefix)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items
 		return nil, err
 	}
 	if len(out.GetResults()) != len(items) {
-		return nil, status.Errorf(codes.Internal, "%d results came for %d items", len(out.GetResults()), len(items))
+		return nil, status.Errorf(codes.Internal, "received %d results for %d items", len(out.GetResults()), len(items))
 	}
 	faults := make([]error, len(items))
 	for i, a := range out.GetResults() {

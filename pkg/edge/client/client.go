@@ -36,7 +36,7 @@ const (
 type Client struct {
 	cfg     Config
 	session session
-	life    context.Context //nolint:containedctx // ends with Close
+	life    context.Context //nolint:containedctx // canceled by Close
 	end     context.CancelFunc
 	calls   sync.WaitGroup
 
@@ -226,7 +226,7 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 		return r.conn.NewStream(r.outgoing(ctx, nil), desc, method, opts...)
 	}
 	if desc.ClientStreams {
-		return nil, status.Errorf(codes.Unimplemented, "%s is a stream of the client, which only gRPC has", method)
+		return nil, status.Errorf(codes.Unimplemented, "%s is a client stream, which requires gRPC", method)
 	}
 	return newServerStream(ctx, c, t, method), nil
 }
@@ -297,7 +297,7 @@ func hasKey(md metadata.MD) bool {
 // pause waits before the next attempt. It returns false if ctx ends, or would end, first.
 func (c *Client) pause(ctx context.Context, attempt int, least time.Duration) bool {
 	d := min(c.cfg.Backoff<<min(attempt-1, 16), c.cfg.MaxBackoff)
-	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // so that not all come at once
+	d = max(d/2+rand.N(d/2+1), least) //nolint:gosec // jitter
 	if at, ok := ctx.Deadline(); ok && time.Until(at) < d {
 		return false
 	}
@@ -339,7 +339,7 @@ func onlyReads(method string) bool {
 // contextError returns the status for a call whose context has ended.
 func contextError(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return status.Error(codes.DeadlineExceeded, "the deadline passed; whether the request took effect is not known, its idempotency key tells")
+		return status.Error(codes.DeadlineExceeded, "the deadline passed; the request may have taken effect, so retry with the same idempotency key")
 	}
 	return status.Error(codes.Canceled, "the caller stopped waiting")
 }

@@ -88,7 +88,7 @@ func (c Config) Validate() error {
 		faults = append(faults, errors.New("a limit is negative"))
 	}
 	if c.WebSocket && c.HTTP {
-		faults = append(faults, errors.New("WebSocket and HTTP are two ways; choose one"))
+		faults = append(faults, errors.New("WebSocket and HTTP are mutually exclusive; choose one"))
 	}
 	return errors.Join(faults...)
 }

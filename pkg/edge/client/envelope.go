@@ -71,7 +71,7 @@ func container(ctx context.Context, in *edgev1.BatchRequest, md metadata.MD) (*e
 	}
 	for _, name := range []string{idempotencyKey, "if-match", "if-none-match"} {
 		if len(md.Get(name)) > 0 {
-			return nil, status.Errorf(codes.InvalidArgument, "a batch has no %s; its items have", name)
+			return nil, status.Errorf(codes.InvalidArgument, "a batch cannot have %s; set it on each item", name)
 		}
 	}
 	for _, item := range in.GetItems() {

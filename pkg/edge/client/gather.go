@@ -21,7 +21,7 @@ const gatherBytes = 256 << 10
 type gatherer struct {
 	transport
 	cfg  Config
-	life context.Context //nolint:containedctx // ends with close
+	life context.Context //nolint:containedctx // canceled by close
 	end  context.CancelFunc
 
 	mu     sync.Mutex
@@ -136,11 +136,11 @@ func (g *gatherer) send(b *gathered) {
 		defer cancel()
 	}
 	out := &edgev1.BatchResponse{}
-	in := &edgev1.BatchRequest{Mode: edgev1.BatchRequest_PARALLEL, Items: b.items, MaxParallel: uint32(len(b.items))} //nolint:gosec // few
+	in := &edgev1.BatchRequest{Mode: edgev1.BatchRequest_PARALLEL, Items: b.items, MaxParallel: uint32(len(b.items))} //nolint:gosec // a small count
 	if _, b.err = g.transport.invoke(ctx, edgev1.BatchService_Batch_FullMethodName, in, out, metadata.MD{}); b.err != nil {
 		return
 	}
 	if b.answers = out.GetResults(); len(b.answers) != len(b.items) {
-		b.err = status.Errorf(codes.Internal, "%d results came for %d items", len(b.answers), len(b.items))
+		b.err = status.Errorf(codes.Internal, "received %d results for %d items", len(b.answers), len(b.items))
 	}
 }

@@ -19,7 +19,7 @@ const (
 
 // errBehind reports that a stream's queue overflowed. It is returned after the queued parts have
 // been delivered, so the stream can resume after them.
-var errBehind = errors.New("the taker of a stream is slower than what it is told")
+var errBehind = errors.New("the stream's receiver has fallen behind")
 
 // slowReader is the reason with which an edge ends a stream that the client does not read.
 const slowReader = "SLOW_READER"

@@ -29,7 +29,7 @@ const (
 type socket struct {
 	cfg  Config
 	addr string
-	life context.Context //nolint:containedctx // ends with close
+	life context.Context //nolint:containedctx // canceled by close
 	end  context.CancelFunc
 
 	mu      sync.Mutex
@@ -138,7 +138,7 @@ func (s *socket) dialed() (*opened, error) {
 		scheme, transport.TLSClientConfig = "wss", s.cfg.TLS
 	}
 	defer transport.CloseIdleConnections()
-	ws, res, err := websocket.Dial(ctx, scheme+"://"+s.addr+socketPath, &websocket.DialOptions{ //nolint:bodyclose // by the library
+	ws, res, err := websocket.Dial(ctx, scheme+"://"+s.addr+socketPath, &websocket.DialOptions{ //nolint:bodyclose // the library closes it
 		HTTPClient: &http.Client{Transport: transport}, HTTPHeader: header, Subprotocols: []string{frame.SubprotocolProto},
 	})
 	if err != nil {

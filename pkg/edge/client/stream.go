@@ -16,7 +16,7 @@ import (
 // It is not safe for concurrent use.
 type serverStream struct {
 	client *Client
-	ctx    context.Context //nolint:containedctx // what Context returns
+	ctx    context.Context //nolint:containedctx // returned by Context
 	t      transport
 	method string
 
@@ -60,7 +60,7 @@ func (s *serverStream) SendMsg(m any) error {
 		case s.client.life.Err() != nil:
 			s.err = errClosed()
 		case errors.Is(s.err, errBehind):
-			s.err = status.Error(codes.ResourceExhausted, "more came than may wait; go on from the position of the last event, and read faster")
+			s.err = status.Error(codes.ResourceExhausted, "the stream's queue overflowed; resume from the position of the last event and read faster")
 		}
 	}()
 	return nil
@@ -73,7 +73,7 @@ func (s *serverStream) CloseSend() error { return nil }
 func (s *serverStream) RecvMsg(m any) error {
 	out, ok := m.(proto.Message)
 	if !ok || !s.begun {
-		return status.Errorf(codes.Internal, "%s answers one request with messages", s.method)
+		return status.Errorf(codes.Internal, "%s: RecvMsg requires a protobuf message and a prior SendMsg", s.method)
 	}
 	select {
 	case raw := <-s.parts:

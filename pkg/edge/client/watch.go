@@ -88,7 +88,7 @@ func (c *Client) lasting(ctx context.Context, method string, in proto.Message, t
 		})
 		return fresh, err
 	})
-	if own, ok := err.(ownError); ok { //nolint:errorlint // as it was made
+	if own, ok := err.(ownError); ok { //nolint:errorlint // never wrapped
 		return own.error
 	}
 	return err

@@ -87,7 +87,7 @@ func (w *web) do(ctx context.Context, method, path string, body []byte, md metad
 		if res.StatusCode == http.StatusBadGateway || res.StatusCode == http.StatusServiceUnavailable || res.StatusCode == http.StatusGatewayTimeout {
 			code = codes.Unavailable
 		}
-		return nil, status.Errorf(code, "the answer is %s, and not of an edge", res.Status)
+		return nil, status.Errorf(code, "received %s from a server that is not an edge", res.Status)
 	}
 	return nil, status.FromProto(st).Err()
 }
@@ -113,7 +113,7 @@ func (w *web) invoke(ctx context.Context, method string, in, out proto.Message, 
 		return nil, err
 	}
 	if len(one.GetResults()) != 1 {
-		return nil, status.Errorf(codes.Internal, "%d results came for one request", len(one.GetResults()))
+		return nil, status.Errorf(codes.Internal, "received %d results for one request", len(one.GetResults()))
 	}
 	return answerOf(one.GetResults()[0], out)
 }
@@ -166,18 +166,18 @@ func (w *web) stream(ctx context.Context, method string, in proto.Message, take 
 		}
 		var line struct{ Result, Error json.RawMessage }
 		if err := json.Unmarshal(text, &line); err != nil {
-			return status.Errorf(codes.Internal, "a line of the stream: %v", err)
+			return status.Errorf(codes.Internal, "invalid line in stream: %v", err)
 		}
 		if line.Error != nil {
 			st := &spb.Status{}
 			if err := protojson.Unmarshal(line.Error, st); err != nil {
-				return status.Errorf(codes.Internal, "the end of the stream: %v", err)
+				return status.Errorf(codes.Internal, "invalid final status in stream: %v", err)
 			}
 			return status.FromProto(st).Err()
 		}
 		m := output.New().Interface()
 		if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(line.Result, m); err != nil {
-			return status.Errorf(codes.Internal, "a message of the stream: %v", err)
+			return status.Errorf(codes.Internal, "invalid message in stream: %v", err)
 		}
 		raw, err := proto.Marshal(m)
 		if err == nil {

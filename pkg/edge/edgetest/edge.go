@@ -109,10 +109,10 @@ func (c Config) Validate() error {
 		faults = append(faults, errors.New("there are no services"))
 	}
 	if c.Runner == nil {
-		faults = append(faults, errors.New("there is nobody to run transactions; give a Runner, of package concerntest or platformtest say"))
+		faults = append(faults, errors.New("the Runner is missing; use one from package concerntest or platformtest"))
 	}
 	if c.Edge.TLS != (edge.TLSConfig{}) {
-		faults = append(faults, errors.New("the clients of a test do not encrypt; leave TLS out"))
+		faults = append(faults, errors.New("the test clients do not support TLS; leave it unset"))
 	}
 	if c.Patience < 0 {
 		faults = append(faults, errors.New("the patience is negative"))

@@ -28,7 +28,7 @@ func Refuse(err error) Fault {
 // Away returns a fault that simulates unavailable brokers: nothing is submitted, and the caller may
 // retry.
 func Away() Fault {
-	return Refuse(txn.Errorf(errcode.Unavailable, "the test has taken the platform away; nothing was submitted"))
+	return Refuse(txn.Errorf(errcode.Unavailable, "injected fault: the platform is unavailable; nothing was submitted"))
 }
 
 // LoseAnswer returns a fault that runs the transaction but reports an unknown outcome, as if the
@@ -39,7 +39,7 @@ func LoseAnswer() Fault {
 		if err != nil {
 			return nil, err
 		}
-		return nil, txn.Errorf(errcode.Unavailable, "the test has lost the answer; transaction %v may have taken effect", result.ID).
+		return nil, txn.Errorf(errcode.Unavailable, "injected fault: the response was lost; transaction %v may have taken effect", result.ID).
 			With(errdetail.TxnID, result.ID.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	}
 }

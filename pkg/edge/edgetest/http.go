@@ -57,7 +57,7 @@ func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, o
 	if err != nil {
 		return brokenCall(ctx, err)
 	}
-	defer response.Body.Close() //nolint:errcheck // it is read
+	defer response.Body.Close() //nolint:errcheck // the body is only read
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return brokenCall(ctx, err)
@@ -78,14 +78,14 @@ func (c *httpConn) Invoke(ctx context.Context, method string, args, reply any, o
 		return nil
 	}
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, rule.AnswerIn(out)); err != nil {
-		return status.Errorf(codes.Internal, "the answer is not the JSON of a %s: %v", out.ProtoReflect().Descriptor().FullName(), err)
+		return status.Errorf(codes.Internal, "the response is not valid JSON for %s: %v", out.ProtoReflect().Descriptor().FullName(), err)
 	}
 	return nil
 }
 
 // NewStream implements grpc.ClientConnInterface.
 func (c *httpConn) NewStream(_ context.Context, _ *grpc.StreamDesc, method string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-	return nil, status.Errorf(codes.Unimplemented, "%s is a stream; ask for it by gRPC, or with an HTTP client of your own at Clients.URL", method)
+	return nil, status.Errorf(codes.Unimplemented, "%s is a stream; call it over gRPC, or use an http.Client with Clients.URL", method)
 }
 
 func (c *httpConn) headers(ctx context.Context, r *http.Request) {

@@ -54,10 +54,10 @@ func (c Config) WithDefaults() Config {
 func (c Config) Validate() error {
 	faults := []error{c.Application.Validate()}
 	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Patience < 0 {
-		faults = append(faults, errors.New("a number is negative"))
+		faults = append(faults, errors.New("none of Partitions, Processors, SessionTimeout and Patience may be negative"))
 	}
 	if c.DSN != "" && c.Application.Migrations == nil {
-		faults = append(faults, errors.New("a database is given, and the application has no migrations to make its tables"))
+		faults = append(faults, errors.New("DSN is set, but the application has no migrations to create its tables"))
 	}
 	known := map[string]bool{}
 	for _, d := range c.Application.ConfigConcerns {

@@ -187,7 +187,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	}
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
 	defer cancel()
-	partition := kafka.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // few
+	partition := kafka.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // a small count
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
 		p.t.Fatal(err)
 	}
@@ -304,7 +304,7 @@ func (p *Platform) await(what string, done func(ctx context.Context) (why string
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			p.t.Fatalf("%s: not after %v: %s", what, p.cfg.Patience, errors.Join(errors.New(last), err))
+			p.t.Fatalf("%s: still waiting after %v: %s", what, p.cfg.Patience, errors.Join(errors.New(last), err))
 		}
 	}
 }

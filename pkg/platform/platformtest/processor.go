@@ -81,7 +81,7 @@ func (m *member) stop() {
 type Processor struct{ m *member }
 
 // StartProcessor starts an additional processor, which takes over some partitions, and waits until
-// it is ready.
+// the body is only ready.
 func (p *Platform) StartProcessor() *Processor {
 	p.t.Helper()
 	x := p.newProcessor()

@@ -60,7 +60,7 @@ func (p *Platform) unsent() string {
 		return s.Sending > 0
 	}
 	if sends(p.edge) || slices.ContainsFunc(p.Processors, func(x *Processor) bool { return sends(x.m) }) {
-		return "a processor still sends what it has committed"
+		return "a processor is still sending committed changes"
 	}
 	return ""
 }
@@ -84,7 +84,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	}
 	for _, c := range p.router.Config().GetSources() {
 		for n := range p.cfg.Partitions {
-			tp := kafka.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // few
+			tp := kafka.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // a small count
 			groups[names.SourceGroup(c.GetName())] = append(groups[names.SourceGroup(c.GetName())], tp)
 			if !slices.Contains(all, tp) {
 				all = append(all, tp)
@@ -112,7 +112,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 		return "", nil, err
 	}
 	for _, topic := range slices.Sorted(maps.Keys(left)) {
-		words = append(words, fmt.Sprintf("%d records of %s were not worked on", left[topic], topic))
+		words = append(words, fmt.Sprintf("%d records of %s are unprocessed", left[topic], topic))
 	}
 	return strings.Join(words, ", "), ends, nil
 }
@@ -265,12 +265,12 @@ func (p *Platform) Verify() {
 		committed, stored := p.Committed(name), p.Stored(name)
 		for key, want := range committed {
 			if got := stored[key]; got == nil || !proto.Equal(got, want) {
-				p.t.Errorf("the database has another %s %q\n  committed %v\n  stored    %v", name, key, want, got)
+				p.t.Errorf("the database differs from the log for %s %q\n  committed %v\n  stored    %v", name, key, want, got)
 			}
 			delete(stored, key)
 		}
 		for key, got := range stored {
-			p.t.Errorf("the database has a %s %q that does not exist: %v", name, key, got)
+			p.t.Errorf("the database has a %s %q that is not in the log: %v", name, key, got)
 		}
 	}
 }
