@@ -20,7 +20,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Fields go where the options of a method want them.
+// Fields are placed in the path, query or body according to the method's options.
 func TestRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		method string
@@ -75,7 +75,7 @@ func TestRequest(t *testing.T) {
 			if !proto.Equal(before, c.in) {
 				t.Error("the caller's message was changed")
 			}
-			// What was made of a message is read as the same message.
+			// Decoding the HTTP request gives the original message.
 			back := c.in.ProtoReflect().New().Interface()
 			if err := r.Read(back, received(t, r, target, string(body)), nil); err != nil || !proto.Equal(back, c.in) {
 				t.Errorf("%v is read as %v, %v", c.in, back, err)
@@ -84,7 +84,6 @@ func TestRequest(t *testing.T) {
 	}
 }
 
-// What cannot be sent says why.
 func TestRequestRefused(t *testing.T) {
 	r, err := httprule.Of(rpgv1.RpgService_ReadPlayer_FullMethodName)
 	if err != nil {
@@ -100,7 +99,7 @@ func TestRequestRefused(t *testing.T) {
 	}
 }
 
-// received is what a router makes of a request to a rule.
+// received builds the input that a router would pass to Rule.Read.
 func received(t *testing.T, r *httprule.Rule, target, body string) httprule.Received {
 	t.Helper()
 	u, err := url.Parse(target)
@@ -121,7 +120,7 @@ func received(t *testing.T, r *httprule.Rule, target, body string) httprule.Rece
 	return in
 }
 
-// What would be left out, changed or contradicted is refused.
+// Read rejects input that would be ignored or rounded, or that contradicts the path.
 func TestReadRefused(t *testing.T) {
 	get := &httprule.Rule{Verb: "GET", Path: "/x/{a_double}"}
 	post := &httprule.Rule{Verb: "POST", Path: "/x/{a_string}", Body: "*"}
@@ -151,7 +150,7 @@ func TestReadRefused(t *testing.T) {
 	}
 }
 
-// Of several rules that match a path, the one that says most about it comes first.
+// The most specific rule that matches a path sorts first.
 func TestOrder(t *testing.T) {
 	want := []string{"/x/new", "/x/{id}/y", "/x/{a}:watch", "/x/{id}"}
 	got := slices.Clone(want)

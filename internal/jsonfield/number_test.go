@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
 )
 
-// A number that would be changed is refused with its field, and no other is.
+// Only numbers that would be rounded are rejected, and the error names the field.
 func TestCheck(t *testing.T) {
 	tree, all := (&nested.Tree{}).ProtoReflect().Descriptor(), (&kinds.Everything{}).ProtoReflect().Descriptor()
 	for text, want := range map[string]string{
@@ -27,7 +27,7 @@ func TestCheck(t *testing.T) {
 		`{"value":9007199254740992}`:                         "",
 		`{"value":"9007199254740993"}`:                       "",
 		`{"value":[0.1,-0.5e-7,1.0000,0,-0,0.0,0e0,1e300,100000000000000000000,1.7976931348623157e308]}`: "",
-		// Programs print doubles with 17 digits, and JavaScript with zeros behind those.
+		// Many programs print doubles with 17 digits, and JavaScript pads them with zeros.
 		`{"value":[0.10000000000000001,123456789012345680000]}`:               "",
 		`{"value":0.1000000000000000055511151231257827021181583404541015625}`: "",
 	} {
@@ -36,7 +36,7 @@ func TestCheck(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"aDouble":9007199254740993}`:             `field "aDouble": 9007199254740993 would be rounded to 9007199254740992`,
 		`{"many_double":[1,9007199254740993]}`:     `field "many_double": 9007199254740993`,
-		`{"a_double":3.14159265358979323846}`:      "", // a double is known to round
+		`{"a_double":3.14159265358979323846}`:      "", // a double field is expected to round fractions
 		`{"a_float":16777217}`:                     `field "a_float": 16777217 would be rounded to 16777216, because a float has 24 bits`,
 		`{"a_float":16777216,"an_int32":16777217}`: "",
 		`{"an_int64":9007199254740993}`:            "",
@@ -46,7 +46,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// So is one in a path or a query.
+// The same check applies to numbers in a path or query.
 func TestCheckText(t *testing.T) {
 	fields := (&kinds.Everything{}).ProtoReflect().Descriptor().Fields()
 	for _, c := range [][3]string{
@@ -68,7 +68,7 @@ func check(t *testing.T, text, want string, err error) {
 	}
 }
 
-// Whatever a double can be, its JSON is taken.
+// The JSON form of any double is accepted.
 func TestCheckTakesEveryDouble(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	md := (&structpb.Value{}).ProtoReflect().Descriptor()

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// teller are the rules of accounts, whose definition the generator makes.
+// teller implements the account handlers. The Definition is generated.
 type teller struct{}
 
 func (teller) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
@@ -20,7 +20,7 @@ func (teller) Credit(_ concern.Context, a *account.Account, in *account.Amount) 
 	return a, nil
 }
 
-// Debit refuses what is not there; what it has changed by then does not count.
+// Debit rejects an overdraft. Changes made before an error are discarded.
 func (teller) Debit(ctx concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
 	if a.Balance -= in.GetValue(); a.Balance < 0 {
 		return nil, txn.Errorf(errcode.FailedPrecondition, "%s has not enough on %s", ctx.Key(), ctx.EffectiveTime().Format(time.DateOnly))
@@ -40,7 +40,7 @@ func ExampleDefinition() {
 	// Debit
 }
 
-// A handler is called with what its transaction fixed when it was submitted.
+// A handler's Context holds values that were fixed when the transaction was submitted.
 func ExampleContext() {
 	ctx := concern.NewContext(txn.NewID(), account.AccountConcern, "alice", time.Date(2026, time.May, 4, 0, 0, 0, 0, time.UTC))
 	_, err := teller{}.Debit(ctx, &account.Account{Id: "alice", Balance: 3}, &account.Amount{Value: 4})
@@ -49,7 +49,7 @@ func ExampleContext() {
 	// CODE_FAILED_PRECONDITION alice has not enough on 2026-05-04
 }
 
-// What a processor knows of config Concerns when a handler runs.
+// A handler reads config Concerns through its Context.
 func ExampleConfigOf() {
 	var set *concern.ConfigSet
 	set = set.With(1, "rates", map[string]proto.Message{"loan": &account.Amount{Value: 7}})

@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// line is one of the access log.
+// line is a parsed access log line.
 type line struct {
 	Level, Msg, Protocol, Method, Path, Peer, Principal string
 	Code                                                any
@@ -28,7 +28,7 @@ func (l *logs) json(level slog.Level) *slog.Logger {
 	return slog.New(slog.NewJSONHandler(l, &slog.HandlerOptions{Level: level}))
 }
 
-// lines returns those of requests, without the ones of connections.
+// lines returns the logged requests, excluding WebSocket upgrades.
 func (l *logs) lines(t *testing.T) (out []line) {
 	t.Helper()
 	for text := range strings.Lines(l.String()) {
@@ -43,8 +43,7 @@ func (l *logs) lines(t *testing.T) (out []line) {
 	return out
 }
 
-// A request has one line on every way, with what it became, and without what it
-// said.
+// On every protocol, a request logs one line with its outcome and without its payload.
 func TestContractAccessLog(t *testing.T) {
 	const trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 	for _, w := range ways() {
@@ -97,9 +96,9 @@ func TestContractAccessLog(t *testing.T) {
 	}
 }
 
-// Lines can be left out; those of failures only with all of them.
+// Sampling drops successes; failures are dropped only if the log is off.
 func TestAccessLogSampling(t *testing.T) {
-	for mode, want := range map[string][2]int{ // of 10 that succeed, and 3 that fail
+	for mode, want := range map[string][2]int{ // lines expected for 10 successes and 3 failures
 		"off": {0, 0}, "failed": {0, 3}, "all": {10, 3}, "1/5": {2, 3}, "1/100": {1, 3}, "": {0, 0},
 	} {
 		t.Run(mode, func(t *testing.T) {
@@ -133,7 +132,7 @@ func TestAccessLogSampling(t *testing.T) {
 	}
 }
 
-// By default all are there at level Debug.
+// By default, all requests are logged at level Debug.
 func TestAccessLogDebug(t *testing.T) {
 	l := &logs{}
 	s := start(t, edge.Config{Logger: l.json(slog.LevelDebug)}, &fake{})

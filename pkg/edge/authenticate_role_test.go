@@ -13,8 +13,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// What acts on a platform is not for those who only use it; nor is what somebody
-// adds and forgets to say so.
+// Methods that operate the platform need more than the submitter role. This also catches a new
+// method without a role option.
 func TestRolesOfOwnServices(t *testing.T) {
 	acting := map[string]auth.Role{
 		"CancelTransaction": auth.Operator, "RetryTransaction": auth.Operator,

@@ -32,7 +32,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// guarded is an edge with an API key for each role.
+// guarded returns an authenticator with one API key per role.
 func guarded(t testing.TB) (a *auth.Authenticator, file string, keys map[auth.Role]string) {
 	t.Helper()
 	file = filepath.Join(t.TempDir(), "keys")
@@ -56,7 +56,7 @@ func guarded(t testing.TB) (a *auth.Authenticator, file string, keys map[auth.Ro
 	return a, file, keys
 }
 
-// whoami answers with who the handler sees.
+// whoami responds with the principal that the handler sees.
 func whoami(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 	p, ok := auth.PrincipalFrom(ctx)
 	if !ok {
@@ -65,7 +65,7 @@ func whoami(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, err
 	return &rpgv1.Player{Id: p.String()}, nil
 }
 
-// What a caller may do does not depend on the way that it came.
+// Authorization is the same on every protocol.
 func TestContractRoles(t *testing.T) {
 	var mu sync.Mutex
 	created := 0
@@ -131,7 +131,7 @@ func TestContractRoles(t *testing.T) {
 	}
 }
 
-// always is an Authenticator to whom all are the same.
+// always is an Authenticator that returns the same principal for every caller.
 type always auth.Principal
 
 func (p always) Authenticate(context.Context, auth.Credentials) (auth.Principal, error) {
@@ -140,7 +140,7 @@ func (p always) Authenticate(context.Context, auth.Credentials) (auth.Principal,
 
 func (always) Now() time.Time { return time.Now() }
 
-// Whoever issues tokens may name people in any language.
+// Principal names may contain non-ASCII characters.
 func TestContractNames(t *testing.T) {
 	for _, name := range []string{"jürgen", "李", "a\nb"} {
 		s := startServices(t, edge.Config{Authenticator: always{Kind: auth.KindJWT, Name: name, Role: auth.Viewer}}, (&fake{read: whoami}).service(t))
@@ -153,7 +153,7 @@ func TestContractNames(t *testing.T) {
 	}
 }
 
-// Nothing that a client sends makes it somebody else.
+// A client cannot impersonate another principal.
 func TestForgedPrincipal(t *testing.T) {
 	a, _, keys := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a}, (&fake{read: whoami}).service(t))
@@ -177,14 +177,13 @@ func TestForgedPrincipal(t *testing.T) {
 	if err != nil || p.GetId() != "key:the-viewer (viewer)" {
 		t.Errorf("gRPC: %v %v", p, err)
 	}
-	// Twice is once too often: which of them counts?
+	// Two sets of credentials are ambiguous, and are rejected.
 	if a := s.do(http.MethodGet, "/v1/players/p", "", "X-Api-Key", keys[auth.Viewer], "Authorization", "Bearer "+keys[auth.Admin]); a.Code != http.StatusUnauthorized {
 		t.Errorf("two: %d %s", a.Code, a.Body)
 	}
 }
 
-// What tells nothing of the application is told to everybody: whether the edge
-// lives, and what it looks like.
+// Health checks and API descriptions need no credentials.
 func TestOpenWithoutCredentials(t *testing.T) {
 	a, _, _ := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a, AllowedOrigins: []string{"https://game.example"}}, (&fake{}).service(t))
@@ -196,7 +195,7 @@ func TestOpenWithoutCredentials(t *testing.T) {
 	if _, err := healthv1.NewHealthClient(s.conn()).Check(t.Context(), &healthv1.HealthCheckRequest{}); err != nil {
 		t.Error(err)
 	}
-	// A browser shows no credentials when it asks whether it may.
+	// Browsers send no credentials with a preflight request.
 	a2 := s.do(http.MethodOptions, "/v1/players", "", "Origin", "https://game.example", "Access-Control-Request-Method", "POST",
 		"Access-Control-Request-Headers", "x-api-key")
 	if a2.Code >= 300 || !strings.Contains(a2.Header.Get("Access-Control-Allow-Headers"), "x-api-key") {
@@ -207,7 +206,7 @@ func TestOpenWithoutCredentials(t *testing.T) {
 	}
 }
 
-// The body of nobody is not read.
+// The body of an unauthenticated request is not read.
 func TestBodyOfNobody(t *testing.T) {
 	a, _, _ := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a, MaxRequestBytes: 1000}, (&fake{}).service(t))
@@ -216,7 +215,7 @@ func TestBodyOfNobody(t *testing.T) {
 	}
 }
 
-// A browser can give a WebSocket no header.
+// Browsers cannot set headers on a WebSocket, so the token can be a subprotocol.
 func TestSocketBearerProtocol(t *testing.T) {
 	a, _, keys := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a}, (&fake{read: whoami}).service(t))
@@ -250,8 +249,7 @@ func TestSocketBearerProtocol(t *testing.T) {
 	}
 }
 
-// short is an Authenticator of a principal that expires soon, or is let in until
-// it is not any more.
+// short is an Authenticator whose principal expires soon or can be revoked.
 type short struct {
 	mu      sync.Mutex
 	expires time.Duration
@@ -279,7 +277,7 @@ func (s *short) leave() {
 	s.gone = true
 }
 
-// A connection does not outlive what it was opened with.
+// A WebSocket is closed when its credentials expire or are revoked.
 func TestSocketEndsWithCredentials(t *testing.T) {
 	for name, c := range map[string]struct {
 		short *short
@@ -300,12 +298,12 @@ func TestSocketEndsWithCredentials(t *testing.T) {
 	}
 }
 
-// Streams end with the token, too.
+// A stream ends when its token expires.
 func TestStreamEndsWithCredentials(t *testing.T) {
 	calls := &labCalls{}
-	_ = calls.service(t) // makes the descriptor known
+	_ = calls.service(t) // registers the descriptor
 	entered := make(chan struct{}, 2)
-	// Its stream lasts as long as its context.
+	// This service's stream runs until its context ends.
 	lasting := edge.Service{Register: func(r grpc.ServiceRegistrar) {
 		r.RegisterService(&grpc.ServiceDesc{
 			ServiceName: "lab.edge.v1.Lab", HandlerType: (*any)(nil), Metadata: "lab/edge/v1/lab.proto",
@@ -333,8 +331,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 	}
 }
 
-// Two principals that use the same idempotency key have nothing to do with each
-// other.
+// Two principals can use the same idempotency key independently.
 func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
 	var mu sync.Mutex
 	var seen []string
@@ -382,13 +379,13 @@ func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
 			t.Errorf("%d bytes", len(key))
 		}
 	}
-	// What is too long stays so.
+	// An overlong key is still rejected.
 	if a := send(keys[auth.Submitter], long+"k"); a.Code != http.StatusBadRequest || !strings.Contains(a.Body, "257 bytes") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
 }
 
-// noLog is a log that takes nothing.
+// noLog is a sender that never writes to a log.
 type noLog func(value []byte) error
 
 func (f noLog) Send(_ context.Context, _ string, _ int32, _, value []byte) error { return f(value) }

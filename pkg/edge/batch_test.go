@@ -28,7 +28,7 @@ import (
 
 const readPlayer = rpgv1.RpgService_ReadPlayer_FullMethodName
 
-// post sends a batch in JSON, and reads the results.
+// post sends a JSON batch and returns the results.
 func (r *running) post(b *edgev1.BatchRequest, headers ...string) (answer, []*edgev1.Answer) {
 	r.t.Helper()
 	body, err := frame.JSON.Marshal(b)
@@ -62,8 +62,7 @@ func numbers(n int) []string {
 	return out
 }
 
-// A batch of N has N results, in the order of the items, whatever becomes of
-// them.
+// A batch has one result per item, in order, whether the items succeed or fail.
 func TestBatchHasAResultForEach(t *testing.T) {
 	f := &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		n, _ := strconv.Atoi(in.GetId()[1:])
@@ -114,7 +113,7 @@ func TestBatchModes(t *testing.T) {
 			for old := most.Load(); now > old && !most.CompareAndSwap(old, now); old = most.Load() {
 			}
 			if now == 3 {
-				close(together) // the items wait for each other, so three have to run at once
+				close(together) // the items wait for each other, so three must run concurrently
 			}
 			<-together
 			running.Add(-1)
@@ -151,7 +150,7 @@ func TestBatchModes(t *testing.T) {
 	}
 }
 
-// Items take no more slots than there are, and are not refused for it.
+// On a busy edge, items use only the free slots and are not rejected.
 func TestBatchOfABusyEdge(t *testing.T) {
 	b := newBlocker()
 	f := &fake{read: b.read}
@@ -179,7 +178,7 @@ func TestBatchOfABusyEdge(t *testing.T) {
 	other.Wait()
 }
 
-// What cannot be a batch is refused as a whole, before an item runs.
+// An invalid batch is rejected before any item runs.
 func TestBatchesThatAreRefused(t *testing.T) {
 	s := start(t, edge.Config{MaxBatchItems: 3, MaxRequestBytes: 4096}, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		t.Error("an item ran")
@@ -208,7 +207,7 @@ func TestBatchesThatAreRefused(t *testing.T) {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
 		}
 	}
-	// An idempotency key would mean that the batch is one thing.
+	// An idempotency key on the batch would imply that it is atomic.
 	if a := s.do(http.MethodPost, edge.BatchPath, `{"mode":"ORDERED","items":[`+item+`]}`, "Idempotency-Key", "k"); a.Code != 400 {
 		t.Errorf("key: %d %s", a.Code, a.Body)
 	}
@@ -221,7 +220,7 @@ func TestBatchesThatAreRefused(t *testing.T) {
 	}
 }
 
-// A batch that is named by an item is refused where the item is.
+// A nested batch fails only the item that contains it.
 func TestNestedBatch(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	inner := reads(t, frame.Proto, edgev1.BatchRequest_ORDERED, "p")
@@ -233,7 +232,7 @@ func TestNestedBatch(t *testing.T) {
 	}
 }
 
-// Items that have not begun when the batch has to end are told so.
+// Items that have not started by the batch's deadline fail with NOT_RUN.
 func TestBatchDeadline(t *testing.T) {
 	f := &fake{read: func(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		if in.GetId() == "p1" {
@@ -269,7 +268,7 @@ func TestBatchDeadline(t *testing.T) {
 	check("gRPC", out.GetResults())
 }
 
-// Answers are bounded, too: what has not begun by then does not.
+// Once the responses exceed their size limit, the remaining items do not run.
 func TestBatchAnswerBytes(t *testing.T) {
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 1000)}, nil
@@ -285,15 +284,15 @@ func TestBatchAnswerBytes(t *testing.T) {
 	}
 }
 
-// Ordered batches by the ten thousand: the items of each run in their order,
-// and its results are its own, on many connections at once.
+// Under load on many connections, each ordered batch runs its items in order and receives only its
+// own results.
 func TestOrderedBatches(t *testing.T) {
 	connections, batches, items := 8, 1250, 3
 	if testing.Short() {
 		batches = 100
 	}
 	var mu sync.Mutex
-	next := map[string]int{} // by batch, what item has to come
+	next := map[string]int{} // the next expected item, by batch
 	f := &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		batch, item, _ := strings.Cut(in.GetId(), "/")
 		n, err := strconv.Atoi(item)

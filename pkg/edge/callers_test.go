@@ -15,7 +15,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// shop has places for requests, and a clock that stands still.
+// shop is a pool of request slots with a manual clock.
 type shop struct {
 	*callers
 	t        *testing.T
@@ -30,7 +30,7 @@ func newShop(t *testing.T, places int, limits ...*platformv1.CallerLimit) *shop 
 	return s
 }
 
-// enter takes places until one is refused, which it returns, or most are taken.
+// fill takes up to most slots, and returns the first rejection, if any.
 func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) {
 	for range most {
 		own, st := s.enter(s.requests, name)
@@ -60,10 +60,10 @@ func (s *shop) empty(taken []*caller) {
 func TestShares(t *testing.T) {
 	s := newShop(t, 100, &platformv1.CallerLimit{Caller: new("*"), Share: new(int32(10))},
 		&platformv1.CallerLimit{Caller: new("tenant:*"), Share: new(int32(20))}, &platformv1.CallerLimit{Caller: new("key:ops")})
-	// One caller may use what nobody else wants, and no more.
+	// A single caller can exceed its share until the pool is nearly full.
 	greedy := s.want("key:a", 200, 75, errreason.CallerLimit)
 	s.want("key:a", 1, 0, errreason.CallerLimit)
-	// The others get their shares of the rest: of the entry that fits them best.
+	// Other callers get their shares of the rest, according to their most specific limit.
 	b := s.want("key:b", 200, 10, errreason.CallerLimit)
 	s.want("tenant:c", 10, 10, "")
 	s.want("key:ops", 200, 5, errreason.Overloaded)
@@ -91,15 +91,15 @@ func TestRates(t *testing.T) {
 	}
 	s.at = s.at.Add(500 * time.Millisecond)
 	s.want("key:a", 10, 1, errreason.CallerLimit)
-	// The items of a batch are requests. What came at once is paid back.
+	// Batch items count as requests, and any excess delays later requests.
 	s.at = s.at.Add(time.Minute)
 	s.want("key:a", 1, 1, "")
-	s.charge("key:a", 13) // 5 may come at once, so 9 are owed
+	s.charge("key:a", 13) // the burst is 5, so the debt is 9
 	s.at = s.at.Add(4900 * time.Millisecond)
 	s.want("key:a", 1, 0, errreason.CallerLimit)
 	s.at = s.at.Add(100 * time.Millisecond)
 	s.want("key:a", 10, 1, errreason.CallerLimit)
-	// Other limits count at once, and what was used up stays so.
+	// New limits apply immediately, and usage is not reset.
 	s.limit([]*platformv1.CallerLimit{{Caller: new("key:a"), Rate: new(int32(10))}})
 	s.want("key:a", 1, 0, errreason.CallerLimit)
 	s.want("key:b", 100, 100, "")
@@ -113,7 +113,7 @@ func TestRates(t *testing.T) {
 	s.want("key:a", 100, 100, "")
 }
 
-// Whoever sends from ever new addresses takes no more memory for it.
+// Memory stays bounded when requests come from ever more addresses.
 func TestManyCallers(t *testing.T) {
 	s := newShop(t, 10, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(1))})
 	for i := range 3 * fewCallers {

@@ -20,12 +20,12 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// carrier is a way for batches, and for bytes that are none.
+// carrier sends batches and malformed bytes over one protocol.
 type carrier struct {
 	name string
-	// batch sends one; the status is nil if it was taken.
+	// batch sends a batch. The status is nil if it was accepted.
 	batch func(s *running, b func(frame.Codec) *edgev1.BatchRequest) (*edgev1.BatchResponse, *status.Status, error)
-	// raw sends bytes in the place of one. nil: gRPC makes its own frames.
+	// raw sends arbitrary bytes instead of a batch. It is nil for gRPC, which does its own framing.
 	raw func(s *running, data []byte) (*status.Status, error)
 }
 
@@ -83,7 +83,7 @@ func carriers(t *testing.T) []carrier {
 				ws := s.socket(codec)
 				ws.sendRaw(data)
 				_, st, err := receive(ws)
-				if err == nil { // the connection goes on
+				if err == nil { // the connection must still be usable
 					ws.send(request(envelope(t, codec, "2", readPlayer, &rpgv1.ReadPlayerRequest{Id: "p"})))
 					if a := ws.answer(); a.GetError() != nil {
 						return nil, fmt.Errorf("after that: %v", a)
@@ -105,8 +105,8 @@ func carriers(t *testing.T) []carrier {
 	}}
 }
 
-// A batch that is none is refused as a whole, and one within another where it
-// is, whatever brings it.
+// On every protocol, an invalid batch is rejected as a whole, and a nested batch fails only its
+// item.
 func TestContractBatchRefusals(t *testing.T) {
 	ran := make(chan string, 100)
 	s := start(t, edge.Config{MaxBatchItems: 3}, &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
@@ -155,7 +155,7 @@ func TestContractBatchRefusals(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if c.reason == "" { // of the item; the others run
+				if c.reason == "" { // only the item fails; the others run
 					if st != nil || codes.Code(out.GetResults()[0].GetError().GetCode()) != c.code { //nolint:gosec // small
 						t.Fatalf("%v %v", st, out)
 					}
@@ -178,7 +178,7 @@ func TestContractBatchRefusals(t *testing.T) {
 	}
 }
 
-// What cannot be decoded is answered, and harms nothing else.
+// A malformed request receives an error and does not affect other requests.
 func TestContractUndecodable(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	for name, data := range map[string]string{
@@ -198,7 +198,7 @@ func TestContractUndecodable(t *testing.T) {
 	}
 }
 
-// A request that is too large is refused on every way, before it is decoded.
+// An oversized request is rejected before decoding, on every protocol.
 func TestContractTooLarge(t *testing.T) {
 	s := start(t, edge.Config{MaxRequestBytes: 4096}, &fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
 		t.Error("it ran")
@@ -210,7 +210,7 @@ func TestContractTooLarge(t *testing.T) {
 	for _, w := range ways() {
 		t.Run(w.name, func(t *testing.T) {
 			got, err := w.ask(t.Context(), s, a)
-			if strings.HasPrefix(w.name, "WebSocket") { // what is behind it could not be told apart
+			if strings.HasPrefix(w.name, "WebSocket") { // closed, since later frames could not be delimited
 				if websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 					t.Errorf("%v %v", got.status, err)
 				}

@@ -25,7 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// What a client learns does not depend on the way that it came.
+// A client receives the same result on every protocol.
 func TestContract(t *testing.T) {
 	const method = rpgv1.RpgService_ReadPlayer_FullMethodName
 	id := txn.NewID()
@@ -68,7 +68,7 @@ func TestContract(t *testing.T) {
 	s := startServices(t, edge.Config{DefaultTimeout: time.Minute}, f.service(t), calls.service(t))
 	type want struct {
 		code   codes.Code
-		reason string // "": that of the code
+		reason string // "" means the name of the code
 		text   string
 		player string
 		txnID  string
@@ -98,7 +98,7 @@ func TestContract(t *testing.T) {
 	for c := codes.Canceled; c <= codes.Unauthenticated; c++ {
 		own := edge.TxnCode(c)
 		if edge.GRPCCode(own) != c {
-			continue // has none of its own
+			continue // not applicable to this protocol
 		}
 		cases["code "+c.String()] = check{ask{method: method, player: "code-" + strconv.Itoa(int(own))}, want{
 			code: c, text: "no way", detail: [2]string{errdetail.Concern, "Player"}, retry: c == codes.Unavailable || c == codes.ResourceExhausted,
@@ -112,10 +112,10 @@ func TestContract(t *testing.T) {
 			t.Run(name+"/"+w.name, func(t *testing.T) {
 				a := c.ask
 				if a.timeout != 0 {
-					t.Parallel() // they wait
+					t.Parallel() // these cases spend their time waiting
 				}
 				if w.name == "WebSocket JSON" && strings.HasPrefix(a.bodyFor, "{") {
-					a.bodyFor = `{"playr":{}}` // else the frame itself is broken
+					a.bodyFor = `{"playr":{}}` // otherwise the frame itself would be malformed
 				} else if w.name == "HTTP batch" && a.bodyFor != "" {
 					a.bodyFor = `{"playr":{}}`
 				}
@@ -125,7 +125,7 @@ func TestContract(t *testing.T) {
 				}
 				expected := c.want
 				if w.name == "HTTP" && expected.code == codes.Unimplemented && strings.HasPrefix(name, "unknown") {
-					expected.code, expected.text = codes.NotFound, "" // there are paths, not methods
+					expected.code, expected.text = codes.NotFound, "" // HTTP routes by path, not by method name
 				}
 				if got.code() != expected.code || !strings.Contains(got.status.Message(), expected.text) || strings.Contains(got.status.Message(), "secret") {
 					t.Fatalf("got %v, want %+v", got.status, expected)
@@ -155,7 +155,7 @@ func TestContract(t *testing.T) {
 	}
 }
 
-// Internal streams, too; and what is not marked works, so the test can fail.
+// Internal methods and streams are rejected. Unmarked methods serve as the control.
 func TestInternalMethods(t *testing.T) {
 	calls := &labCalls{}
 	s := startServices(t, edge.Config{}, calls.service(t))
@@ -193,7 +193,7 @@ func TestInternalMethods(t *testing.T) {
 			t.Errorf("%s: %v", name, a)
 		}
 	}
-	// A name that is nearly right does not give an internal one away.
+	// The suggestion for a misspelled name does not reveal an internal method.
 	ws.send(request(envelope(t, ws.codec, "1", "lab.edge.v1.Lab/Secre", wrapperspb.String("x"))))
 	if a := ws.answer(); strings.Contains(a.GetError().GetMessage(), "did you mean \"lab.edge.v1.Lab/Secret") {
 		t.Errorf("hint: %v", a)
@@ -203,7 +203,7 @@ func TestInternalMethods(t *testing.T) {
 	}
 }
 
-// A caller that stops waiting ends its request, on every way.
+// Canceling a call cancels its handler, on every protocol.
 func TestContractCancel(t *testing.T) {
 	entered, ended := make(chan struct{}, 1), make(chan error, 1)
 	f := &fake{read: func(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
@@ -234,8 +234,8 @@ func TestContractCancel(t *testing.T) {
 	}
 }
 
-// A client gets a code, a sentence and an id; what a dependency said is in the log under
-// that id.
+// The client receives a code, a generic message and an error ID. The underlying error is logged
+// under that ID.
 func TestContractWithholdsCauses(t *testing.T) {
 	cause := errors.New("failed to connect to `user=app database=game`: 10.0.0.1:5432")
 	for name, c := range map[string]struct {
@@ -271,7 +271,7 @@ func TestContractWithholdsCauses(t *testing.T) {
 	}
 }
 
-// The limit is one for all ways, and its slots come back.
+// All protocols share the in-flight limit, and release their slots.
 func TestContractInFlight(t *testing.T) {
 	for _, first := range ways() {
 		t.Run(first.name, func(t *testing.T) {
@@ -293,7 +293,7 @@ func TestContractInFlight(t *testing.T) {
 			close(b.release)
 			waiting.Wait()
 			for _, w := range ways() {
-				eventually(t, w.name+" has a slot", func() bool { // it comes back after the answer
+				eventually(t, w.name+" has a slot", func() bool { // the slot is released after the response
 					a, err := w.ask(t.Context(), s, ask{method: rpgv1.RpgService_ReadPlayer_FullMethodName, player: "p"})
 					return err == nil && a.status == nil
 				})
@@ -302,7 +302,7 @@ func TestContractInFlight(t *testing.T) {
 	}
 }
 
-// runnerFunc runs no transaction.
+// runnerFunc is a stub txn.Runner.
 type runnerFunc func() (*txn.Result, error)
 
 func (f runnerFunc) Run(context.Context, *txn.Builder) (*txn.Result, error) { return f() }

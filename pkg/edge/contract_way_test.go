@@ -28,23 +28,23 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// ask is a request as a client means it, whatever it travels on.
+// ask is a protocol-independent request.
 type ask struct {
 	method  string
-	player  string        // of ReadPlayer
-	body    []byte        // in protobuf, instead
-	bodyFor string        // or in JSON, instead, where it travels as JSON
-	key     string        // idempotency
+	player  string        // player ID for ReadPlayer
+	body    []byte        // overrides the body, in protobuf
+	bodyFor string        // overrides the body on JSON protocols
+	key     string        // idempotency key
 	timeout time.Duration // 0: none
 	auth    string
 	request string // x-request-id
-	update  bool   // it is UpdatePlayer of the player instead
+	update  bool   // call UpdatePlayer instead of ReadPlayer
 	// match, none and prefer are If-Match, If-None-Match and Prefer; trace is the
 	// traceparent.
 	match, none, prefer, trace string
 }
 
-// headers are what goes along with a request, by lower-case name.
+// headers returns the request's headers, keyed by lowercase name.
 func (a ask) headers() map[string]string {
 	out := map[string]string{}
 	for name, v := range map[string]string{
@@ -64,18 +64,18 @@ func (a ask) message() proto.Message {
 	return &rpgv1.ReadPlayerRequest{Id: a.player}
 }
 
-// told is what a client learns.
+// told is a protocol-independent response.
 type told struct {
 	status *status.Status // nil: success
 	player *rpgv1.PlayerView
 	txnID  string
-	// etag, applied, location and trace are headers of the answer.
+	// etag, applied, location and trace are response headers.
 	etag, applied, location, trace string
-	// pending: the answer is that there is none yet.
+	// pending is set if the transaction continues asynchronously.
 	pending bool
 }
 
-// take takes the headers of the answer.
+// take copies the response headers.
 func (a *told) take(header func(name string) string) {
 	a.txnID, a.etag, a.applied = header("rkcy-txn-id"), header("etag"), header("preference-applied")
 	a.location, a.trace = header("location"), header("traceparent")
@@ -101,7 +101,7 @@ func (a told) retry() bool {
 	return false
 }
 
-// way is a way into an edge. An error is one of the connection.
+// way is one protocol for calling an edge. Its errors are connection failures.
 type way struct {
 	name string
 	json bool
@@ -212,7 +212,7 @@ func askGRPC(ctx context.Context, s *running, a ask) (told, error) {
 	return out, err
 }
 
-// bytesCodec sends and receives bytes as they are.
+// bytesCodec sends and receives raw bytes.
 type bytesCodec struct{ rawCodec }
 
 func (bytesCodec) Unmarshal(data []byte, v any) error {
@@ -257,7 +257,7 @@ func askHTTP(ctx context.Context, s *running, a ask) (told, error) {
 	case strings.HasPrefix(a.method, "/lab."):
 		method, path = http.MethodPost, "/v1/lab/"+a.method[strings.LastIndex(a.method, "/")+1:]
 	case a.method != rpgv1.RpgService_ReadPlayer_FullMethodName && !a.update:
-		path = "/v1/" + a.method // there is none
+		path = "/v1/" + a.method // a path that does not exist
 	}
 	timeout := ""
 	if a.timeout != 0 {
@@ -341,7 +341,7 @@ func askGRPCBatch(ctx context.Context, s *running, a ask) (told, error) {
 	return toldOf(frame.Proto, out.GetResults()[0])
 }
 
-// askSocket opens a connection for one request. ctx ends with a Cancel.
+// askSocket opens a connection for one request, and sends Cancel when ctx ends.
 func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, ask) (told, error) {
 	return func(ctx context.Context, s *running, a ask) (told, error) {
 		ws, _, err := s.open(codec, "Authorization", a.auth) //nolint:bodyclose // by the library
@@ -390,7 +390,7 @@ func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, as
 	}
 }
 
-// conn returns a gRPC connection that lasts as long as the test.
+// conn returns a gRPC connection that is closed when the test ends.
 func (r *running) conn() *grpc.ClientConn {
 	r.once.Do(func() { r.shared = r.dial() })
 	return r.shared

@@ -11,8 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// A browser asks before it sends a page's request; it hears yes for allowed
-// origins only, and nothing at all unless some are.
+// A preflight request succeeds only for allowed origins. Without any, no CORS headers are sent.
 func TestPagesOfOtherOrigins(t *testing.T) {
 	for _, c := range []struct {
 		allowed []string
@@ -56,7 +55,7 @@ func TestPagesOfOtherOrigins(t *testing.T) {
 		if exposed := then.Get("Access-Control-Expose-Headers"); (c.yes != "") != strings.Contains(exposed, "Rkcy-Txn-Id") {
 			t.Errorf("%v: pages may read %q", c.allowed, exposed)
 		}
-		// Sent without being asked for, as a form would be.
+		// Sent without a preflight, like a form.
 		code, _ = ask(http.MethodPost, "Content-Type", "text/plain")
 		if refused := code == http.StatusForbidden; refused != (c.yes == "") {
 			t.Errorf("%v, sent by %s: %d", c.allowed, c.origin, code)
@@ -67,8 +66,8 @@ func TestPagesOfOtherOrigins(t *testing.T) {
 	}
 }
 
-// A page whose own name points to this machine has the edge's origin, as the browser
-// sees it. Where nobody is asked who he is, its name gives it away.
+// After DNS rebinding, the browser treats the attacker's page as same-origin. An unauthenticated
+// edge detects this from the Host header.
 func TestPagesThatPointHere(t *testing.T) {
 	for name, c := range map[string]struct {
 		cfg  edge.Config
@@ -97,7 +96,7 @@ func TestPagesThatPointHere(t *testing.T) {
 				headers      []string
 				code         int
 			}{
-				{http.MethodGet, "/v1/players/p", nil, http.StatusOK}, // without an Origin, as browsers do
+				{http.MethodGet, "/v1/players/p", nil, http.StatusOK}, // browsers send no Origin with such a GET
 				{http.MethodPost, "/v1/players", []string{"Origin", "http://" + c.host + ":" + port}, http.StatusOK},
 				{http.MethodGet, edge.SocketPath, []string{
 					"Origin", "http://" + c.host + ":" + port, "Connection", "Upgrade", "Upgrade", "websocket", "Sec-WebSocket-Version", "13",

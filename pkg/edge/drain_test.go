@@ -30,8 +30,8 @@ func open(t *testing.T, addr string) net.Conn {
 	return c
 }
 
-// Connections on which nobody ever says anything, as port scanners and TCP
-// health checks leave them, neither outlast the drain nor make it fail.
+// Silent connections, such as those from port scanners and TCP health checks, are closed by the
+// drain and do not make it fail.
 func TestDrainWithSilentConnections(t *testing.T) {
 	s := start(t, edge.Config{DrainTimeout: time.Second}, &fake{})
 	if _, err := s.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{}); err != nil {
@@ -54,8 +54,7 @@ func TestDrainWithSilentConnections(t *testing.T) {
 	}
 }
 
-// A watch hears that the server does not serve any more before it ends, also
-// where the drain has nothing to wait for.
+// A health watch receives NOT_SERVING before it ends, even if the drain has nothing to wait for.
 func TestEveryWatchIsTold(t *testing.T) {
 	for range 20 {
 		s := start(t, edge.Config{}, &fake{})
@@ -87,7 +86,7 @@ func TestEveryWatchIsTold(t *testing.T) {
 	}
 }
 
-// A request that is answered without its body must not wait for it for ever.
+// A request that is rejected without reading its body must not wait for the body forever.
 func TestBodyThatIsNeverSent(t *testing.T) {
 	s := start(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	for _, path := range []string{"/healthz", "/openapi.json", "/v1/players?x=%ff", "/v1/players"} {
@@ -107,8 +106,7 @@ func TestBodyThatIsNeverSent(t *testing.T) {
 	}
 }
 
-// A request may last longer than the default time-out if it says so, and the
-// connection is as good as new afterwards.
+// A request may ask for more than the default timeout, and the connection is reusable afterwards.
 func TestLongRequestOnAKeptConnection(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{DefaultTimeout: time.Second}, &fake{read: b.read})
@@ -122,7 +120,7 @@ func TestLongRequestOnAKeptConnection(t *testing.T) {
 			long <- a
 		}()
 		<-b.entered
-		// Meanwhile the default passes for others.
+		// Meanwhile, other requests time out after the default.
 		if a := s.do(http.MethodGet, "/v1/players/2", ""); a.Code != 504 {
 			t.Errorf("default time-out: %d %s", a.Code, a.Body)
 		}
@@ -134,7 +132,7 @@ func TestLongRequestOnAKeptConnection(t *testing.T) {
 	}
 }
 
-// Headers are bounded on both protocols.
+// Header size is limited on both protocols.
 func TestHeaderLimit(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	big := strings.Repeat("x", 200<<10)
@@ -159,7 +157,7 @@ func TestHeaderLimit(t *testing.T) {
 	}
 }
 
-// A server that is stopped as soon as it is ready has drained like any other.
+// A server that is stopped as soon as it is ready drains cleanly.
 func TestStoppedAtOnce(t *testing.T) {
 	for range 100 {
 		s := start(t, edge.Config{}, &fake{})
@@ -170,8 +168,7 @@ func TestStoppedAtOnce(t *testing.T) {
 	}
 }
 
-// A method that goes on whatever happens does not keep the edge from ending, on any
-// way, and is told.
+// A method that ignores its context is reported, and does not prevent shutdown on any protocol.
 func TestDrainWithDeafMethods(t *testing.T) {
 	for _, w := range ways()[:3] { // each protocol
 		t.Run(w.name, func(t *testing.T) {

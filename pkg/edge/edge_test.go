@@ -25,8 +25,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fake is a service whose methods do what the test says. What is not set
-// echoes.
+// fake is a service whose methods the test supplies. Unset methods echo the request.
 type fake struct {
 	rpgv1.UnimplementedRpgServiceServer
 	create func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error)
@@ -83,7 +82,7 @@ func (f *fake) service(t testing.TB) edge.Service {
 	}
 }
 
-// running is a server that runs for the length of a test.
+// running is a server that runs until the test ends.
 type running struct {
 	*edge.Server
 	t      testing.TB
@@ -138,7 +137,7 @@ func (r *running) dial() *grpc.ClientConn {
 
 func (r *running) client() rpgv1.RpgServiceClient { return rpgv1.NewRpgServiceClient(r.dial()) }
 
-// answer is what came back over HTTP.
+// answer is an HTTP response.
 type answer struct {
 	Code   int
 	Header http.Header

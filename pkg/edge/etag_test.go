@@ -21,8 +21,8 @@ import (
 
 const updatePlayer = rpgv1.RpgService_UpdatePlayer_FullMethodName
 
-// Conditions on versions mean the same on every way, and nobody writes over what
-// it has not seen.
+// Conditional requests behave the same on every protocol, and prevent overwriting an unseen
+// version.
 func TestContractConditions(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))
@@ -41,7 +41,7 @@ func TestContractConditions(t *testing.T) {
 		"update":                       {update(ask{}), 0, "", "", `"4"`, true},
 		"if-match":                     {update(ask{match: `"3"`}), 0, "", "", `"4"`, true},
 		"if-match, of a read":          {update(ask{match: `"3-5a0c"`}), 0, "", "", `"4"`, true},
-		"if-match, with a suffix":      {update(ask{match: `"3-gzip"`}), 0, "", "", `"4"`, true}, // of Apache
+		"if-match, with a suffix":      {update(ask{match: `"3-gzip"`}), 0, "", "", `"4"`, true}, // as Apache rewrites it
 		"if-match, one of several":     {update(ask{match: `"7", "3" ,"foreign"`}), 0, "", "", `"4"`, true},
 		"if-match *":                   {update(ask{match: "*"}), 0, "", "", `"4"`, true},
 		"if-match on a read":           {read(ask{match: `"3"`}), 0, "", "", `"3-`, true},
@@ -94,8 +94,8 @@ func TestContractConditions(t *testing.T) {
 	}
 }
 
-// A read with an idempotency key tells what is true now, on every way; a change with one
-// takes effect once.
+// With an idempotency key, a read returns current data and a write takes effect once, on every
+// protocol.
 func TestContractKeyOfARead(t *testing.T) {
 	for _, w := range ways() {
 		t.Run(w.name, func(t *testing.T) {
@@ -121,8 +121,8 @@ func TestContractKeyOfARead(t *testing.T) {
 	}
 }
 
-// An answer that the client has is not sent again, on every way; one that tells
-// something new is, also if the version is the same.
+// A read returns "not modified" only if the response is unchanged. An unchanged version is not
+// sufficient.
 func TestContractNotModified(t *testing.T) {
 	for _, w := range ways() {
 		t.Run(w.name, func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestContractNotModified(t *testing.T) {
 					t.Errorf("%s: %v %s", none, got.status, got.etag)
 				}
 			}
-			for _, none := range []string{`"3"`, `"2-1"`} { // nobody was told that answer
+			for _, none := range []string{`"3"`, `"2-1"`} { // tags that the edge never issued for a read
 				if got := get(none); got.status != nil || got.player.GetId() != "p" {
 					t.Errorf("%s: %v", none, got.status)
 				}
@@ -159,8 +159,7 @@ func TestContractNotModified(t *testing.T) {
 	}
 }
 
-// Of many that saw a version one wins, whichever way they come, as often as they
-// try.
+// When clients on different protocols update the same version, exactly one succeeds.
 func TestContractLostUpdates(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))
@@ -209,11 +208,11 @@ func TestConditionsOverHTTP(t *testing.T) {
 	if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match", `"2"`); a.Code != http.StatusPreconditionFailed || a.Status.Code != 9 {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	// What is about several instances has no version.
+	// A request for several instances has no single version.
 	if a := s.do(http.MethodPost, "/v1/characters:trade", `{}`, "If-Match", `"2"`); a.Code != http.StatusBadRequest || !strings.Contains(a.Status.Message, "About") {
 		t.Errorf("%d %s", a.Code, a.Body)
 	}
-	// The same key with another condition is another request.
+	// The same key with a different condition is a different request.
 	for tag, code := range map[string]int{`"3"`: 200} {
 		if a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "If-Match", tag, "Idempotency-Key", "k"); a.Code != code {
 			t.Errorf("%d %s", a.Code, a.Body)
@@ -221,7 +220,7 @@ func TestConditionsOverHTTP(t *testing.T) {
 	}
 }
 
-// A batch is about no instance; its items are.
+// Conditions are valid on the items of a batch, but not on the batch itself.
 func TestConditionOnABatch(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))

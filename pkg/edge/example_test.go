@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// inn is a service; those of an application run transactions.
+// inn is a minimal service. A real one would run transactions.
 type inn struct {
 	rpgv1.UnimplementedRpgServiceServer
 }
@@ -27,9 +27,9 @@ func (inn) ReadCharacter(_ context.Context, in *rpgv1.ReadCharacterRequest) (*rp
 	return &rpgv1.Character{Id: "brock", Fullname: "Brock the Bold"}, nil
 }
 
-// A service, asked by HTTP.
+// Serve a gRPC service and call it over HTTP.
 func ExampleNew() {
-	server, err := edge.New(edge.Config{}, edge.Service{ // ports that are free
+	server, err := edge.New(edge.Config{}, edge.Service{ // listens on free ports
 		Register: func(r grpc.ServiceRegistrar) { rpgv1.RegisterRpgServiceServer(r, inn{}) },
 	})
 	if err != nil {
@@ -54,7 +54,7 @@ func ExampleNew() {
 		fmt.Println(res.StatusCode, answer.Fullname+answer.Message)
 	}
 	http.DefaultClient.CloseIdleConnections()
-	stop() // it finishes what it has accepted
+	stop() // the server finishes the requests that it has accepted
 	if err := <-done; err != nil {
 		log.Fatal(err)
 	}

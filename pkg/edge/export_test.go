@@ -10,8 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// MethodRoles is what the option role, and what follows without it, says of the
-// methods of a service.
+// MethodRoles returns the role that each method of a service requires, explicitly or by default.
 func MethodRoles(service string) map[string]auth.Role {
 	out := map[string]auth.Role{}
 	d, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service))
@@ -22,12 +21,12 @@ func MethodRoles(service string) map[string]auth.Role {
 	return out
 }
 
-// GRPCCode maps a code of the platform to gRPC's.
+// GRPCCode converts a platform error code to a gRPC code.
 var GRPCCode = grpcCode
 
-// Handler is what a server answers HTTP with, for tests whose http.Server has
-// time-outs of their own.
+// Handler returns a server's HTTP handler, for tests that need an http.Server with different
+// timeouts.
 func Handler(s *Server) http.Handler { return s.gateway }
 
-// ReadJSON reads a body as every way in does that takes JSON.
+// ReadJSON decodes a body as all JSON protocols do.
 func ReadJSON(body string, m proto.Message) error { return unmarshalJSON([]byte(body), m) }

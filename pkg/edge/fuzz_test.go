@@ -16,9 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// FuzzHTTPBody sends any bytes as a body. What is accepted reached the service
-// as the same message and comes back as the same message; anything else is the
-// client's fault and is told so.
+// FuzzHTTPBody sends arbitrary request bodies. An accepted body must reach the service and return
+// unchanged; any other must fail with a client error.
 func FuzzHTTPBody(f *testing.F) {
 	for _, body := range []string{
 		``, ` `, `{}`, `[]`, `null`, `"x"`, `{"id":"1","currency":{"gold":5},"items":[{"id":"i"}]}`, `{"currency":{"gold":"9223372036854775807"}}`,

@@ -26,7 +26,7 @@ func TestJSON(t *testing.T) {
 		if err := json.Unmarshal([]byte(a.Body), &got); err != nil {
 			t.Fatal(err)
 		}
-		// Names of the .proto file, and fields that are not set, too.
+		// The response uses proto field names and includes unset fields.
 		if a.Code != 200 || got["username"] != "brock01" || got["limits_id"] != "l1" || got["active"] != false || len(got) != 4 {
 			t.Errorf("%d %s", a.Code, a.Body)
 		}
@@ -38,14 +38,13 @@ func TestJSON(t *testing.T) {
 		!strings.Contains(strings.ReplaceAll(a.Body, " ", ""), `"gold":"5","faction_0":"7"`) {
 		t.Errorf("fund: %d %s", a.Code, a.Body)
 	}
-	// What curl -d sends without a content type is JSON all the same.
+	// The body is parsed as JSON even with the default content type of curl -d.
 	if a := s.do(http.MethodPost, "/v1/players", `{"username":"x"}`, "Content-Type", "application/x-www-form-urlencoded"); a.Code != 200 {
 		t.Errorf("form: %d %s", a.Code, a.Body)
 	}
 }
 
-// No answer is kept by a cache that has not asked whether it is still true, and none is
-// taken for something else than it says.
+// Responses must not be cached without revalidation, or have their content type sniffed.
 func TestAnswersAreNotCached(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))
@@ -61,7 +60,7 @@ func TestAnswersAreNotCached(t *testing.T) {
 	}
 }
 
-// HEAD is answered wherever GET is, with the headers of GET and no body.
+// HEAD works on every GET route, with the same headers and no body.
 func TestHead(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))
@@ -86,7 +85,7 @@ func TestHead(t *testing.T) {
 	}
 }
 
-// A body may repeat what the path says.
+// The body may repeat a field of the path if the values agree.
 func TestPathAndBodyAgree(t *testing.T) {
 	f := &fake{update: func(_ context.Context, in *rpgv1.UpdatePlayerRequest) (*rpgv1.Player, error) {
 		return in.GetPlayer(), nil
@@ -131,7 +130,7 @@ func TestIdsWithAnyCharacter(t *testing.T) {
 	if a := s.do(http.MethodGet, "/v1/players/a/b", ""); a.Code != 404 {
 		t.Errorf("a plain slash: %d %s", a.Code, a.Body)
 	}
-	// What is checked by path is so with them, too.
+	// Query validation also applies to paths with escaped IDs.
 	if a := s.do(http.MethodGet, "/v1/players/a%2Fb?x=1", ""); a.Code != 400 || !strings.Contains(a.Body, "unknown query parameter") {
 		t.Errorf("a slash, and an unknown parameter: %d %s", a.Code, a.Body)
 	}
@@ -140,7 +139,7 @@ func TestIdsWithAnyCharacter(t *testing.T) {
 	}
 }
 
-// Whatever a client gets wrong is answered with a coded Status that says what.
+// Every client error produces a Status with a code and a specific message.
 func TestBadRequests(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	for name, c := range map[string]struct {
@@ -199,7 +198,7 @@ func TestBadRequests(t *testing.T) {
 	}
 }
 
-// A Struct holds numbers as doubles. What that would change is refused; all else is kept.
+// A Struct stores numbers as doubles, so numbers that would be rounded are rejected.
 func TestNumbersAreKeptOrRefused(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
@@ -258,7 +257,7 @@ func TestPanicsAndNothing(t *testing.T) {
 		create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) { return nil, nil }, //nolint:nilnil // on purpose
 	}
 	s := start(t, edge.Config{Logger: l.logger()}, f)
-	for range 2 { // the server goes on
+	for range 2 { // the server survives
 		if a := s.do(http.MethodGet, "/v1/players/1", ""); a.Code != 500 || a.Status.Code != 13 || strings.Contains(a.Body, "secret") {
 			t.Errorf("panic: %d %s", a.Code, a.Body)
 		}
@@ -274,8 +273,7 @@ func TestPanicsAndNothing(t *testing.T) {
 	}
 }
 
-// A header that gRPC cannot carry would be left out on the way, and the request run
-// without it.
+// A header that is invalid in gRPC metadata is rejected rather than silently dropped.
 func TestHeadersThatAreNotASCII(t *testing.T) {
 	var ran atomic.Int32
 	f := &fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {

@@ -17,9 +17,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Interceptors are around each request, on every way: the first is the outermost,
-// they may refuse and change the answer, and what the edge refuses never comes to
-// them.
+// Interceptors wrap each request on every protocol, the first outermost. They can reject a request
+// or change its response, and never see requests that the edge rejects.
 func TestContractInterceptors(t *testing.T) {
 	var mu sync.Mutex
 	var seen []string
@@ -80,7 +79,7 @@ func TestContractInterceptors(t *testing.T) {
 	}
 }
 
-// Those of streams, too, on each way that has streams.
+// Stream interceptors run on every protocol that supports streams.
 func TestStreamInterceptors(t *testing.T) {
 	calls := &labCalls{}
 	s := startServices(t, edge.Config{StreamInterceptors: []grpc.StreamServerInterceptor{
@@ -102,7 +101,7 @@ func TestStreamInterceptors(t *testing.T) {
 	}
 }
 
-// An edge can have WebSockets and no paths, or paths and no WebSockets.
+// REST and WebSockets can be disabled independently.
 func TestOneWayOnly(t *testing.T) {
 	s := start(t, edge.Config{RESTDisabled: true}, &fake{})
 	for _, path := range []string{"/v1/players/p", edge.BatchPath, "/openapi.json"} {

@@ -19,8 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Without TLS a client may begin with HTTP/2; with it the better one of both is
-// chosen. Either way everything works as on HTTP/1.1.
+// HTTP/2 works by prior knowledge without TLS and by ALPN with it, and behaves like HTTP/1.1.
 func TestHTTPVersions(t *testing.T) {
 	a := newAuthority(t)
 	encrypted := a.server("server")
@@ -84,7 +83,7 @@ func TestHTTPVersions(t *testing.T) {
 	}
 }
 
-// Connections end when their time has come, and what runs on them does not.
+// Connections close at their time limits without interrupting running requests.
 func TestKeepalive(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{Keepalive: edge.KeepaliveConfig{MaxAge: 50 * time.Millisecond, MaxAgeGrace: time.Minute, HTTPIdle: 50 * time.Millisecond}}, &fake{read: b.read})
@@ -101,7 +100,7 @@ func TestKeepalive(t *testing.T) {
 	<-b.entered
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	// It is told to open another one, perhaps before this looks.
+	// The server may already have asked the client to reconnect.
 	for now := conn.GetState(); now == connectivity.Ready; now = conn.GetState() {
 		if !conn.WaitForStateChange(ctx, now) {
 			t.Error("the connection stays for ever")

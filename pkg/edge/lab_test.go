@@ -18,7 +18,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// lab has what the rpg's service lacks: methods that are internal, and streams.
+// lab is a service with features that the rpg service lacks: internal methods and streams.
 const lab = `
 syntax = "proto3";
 package lab.edge.v1;
@@ -38,11 +38,10 @@ service Lab {
 }
 `
 
-// registerLab makes the descriptor known, as generated code does when it is
-// linked in.
+// registerLab registers the descriptor, as generated code would.
 var registerLab = sync.OnceValue(func() error { return registerProto("lab/edge/v1/lab.proto", lab) })
 
-// registerProto makes the descriptor of a file known.
+// registerProto compiles a .proto file and registers its descriptor.
 func registerProto(path, source string) error {
 	compiler := protocompile.Compiler{Resolver: protocompile.CompositeResolver{
 		&protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(map[string]string{path: source})},
@@ -70,7 +69,7 @@ func registerProto(path, source string) error {
 	return protoregistry.GlobalFiles.RegisterFile(fd)
 }
 
-// labCalls is an implementation that counts what it is asked.
+// labCalls implements the lab service and counts its calls.
 type labCalls struct {
 	mu    sync.Mutex
 	calls map[string]int
@@ -91,7 +90,7 @@ func (l *labCalls) count(method string) int {
 	return l.calls[method]
 }
 
-// service is the lab.
+// service returns the lab service.
 func (l *labCalls) service(t testing.TB) edge.Service {
 	t.Helper()
 	if err := registerLab(); err != nil {
@@ -129,7 +128,7 @@ func (l *labCalls) service(t testing.TB) edge.Service {
 	return edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, l) }}
 }
 
-// A service whose .proto file is not linked in could not mark a method.
+// A service without a descriptor is rejected, because its internal methods are unknown.
 func TestServiceWithoutDescriptor(t *testing.T) {
 	desc := &grpc.ServiceDesc{ServiceName: "no.such.Service", HandlerType: (*any)(nil)}
 	_, err := edge.New(edge.Config{}, edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }})
@@ -138,7 +137,7 @@ func TestServiceWithoutDescriptor(t *testing.T) {
 	}
 }
 
-// The option is what the tests believe it to be.
+// The lab's methods have the options that the other tests assume.
 func TestLabMarksItsMethods(t *testing.T) {
 	if err := registerLab(); err != nil {
 		t.Fatal(err)

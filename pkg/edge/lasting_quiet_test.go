@@ -14,14 +14,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// A watch of which there is nothing to tell is not one whose client does not read:
-// no time-out of the server, or of a slow reader, ends it.
+// A watch with no events is not ended by the server's timeouts or the slow-reader timeout.
 func TestLastingQuiet(t *testing.T) {
 	const limit = time.Second
 	quiet := func(_ string, out sending) error {
 		for i := range 2 {
 			select {
-			case <-time.After(2 * limit): // all of them pass
+			case <-time.After(2 * limit): // longer than every timeout
 			case <-out.Context().Done():
 				return out.Context().Err()
 			}
@@ -66,7 +65,7 @@ func TestLastingQuiet(t *testing.T) {
 	}
 }
 
-// A body that is announced and never comes does not keep a watch for ever.
+// A body that is announced but never sent does not hold a watch open forever.
 func TestLastingBodyThatNeverComes(t *testing.T) {
 	s := startServices(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
 	c := open(t, s.HTTPAddr())

@@ -74,8 +74,8 @@ func lastingService(t testing.TB, watch func(in string, out sending) error) edge
 	return edge.Service{Register: func(r grpc.ServiceRegistrar) { r.RegisterService(desc, 0) }}
 }
 
-// counting sends as many messages as the request says, and then fails if it says
-// so: "3", "3 bad", "3 on" for one that goes on until its client has enough.
+// counting sends the requested number of messages. "3" then ends, "3 bad" fails, and "3 on" stays
+// open until the client cancels.
 func counting(in string, out sending) error {
 	text, how, _ := strings.Cut(in, " ")
 	n, err := strconv.Atoi(text)
@@ -238,7 +238,7 @@ func (r *running) watchSocket(s *socket, id, in string) watcher {
 	return overSocket{s, id}
 }
 
-// ways are all that lasting streams can be had on.
+// ways returns a function to open a watch for each protocol that supports watches.
 func (r *running) ways() map[string]func(in string) watcher {
 	n := 0
 	onSocket := func(codec frame.Codec) func(string) watcher {
@@ -261,7 +261,7 @@ func reasonIn(err error) string {
 			return info.GetReason()
 		}
 	}
-	message := status.Convert(err).Message() // where the test has put it
+	message := status.Convert(err).Message()
 	return message[strings.LastIndex(message, " ")+1:]
 }
 
@@ -294,8 +294,7 @@ func TestLastingStreams(t *testing.T) {
 	}
 }
 
-// Watches take no place of requests, and requests none of theirs; each connection
-// has some, and the edge has some.
+// Watches and requests have separate limits. Watches are limited per connection and per edge.
 func TestLastingLimits(t *testing.T) {
 	s := startServices(t, edge.Config{MaxInFlight: 1, MaxWatches: 3, MaxWatchesPerConnection: 2}, lastingService(t, counting), (&fake{}).service(t))
 	ws, conn := s.socket(frame.JSON), s.dial()
@@ -316,7 +315,7 @@ func TestLastingLimits(t *testing.T) {
 			}
 			held = append(held, w)
 		}
-		// The third place of the edge.
+		// Take the edge's third slot.
 		w := s.watchHTTP("1 on")
 		if _, err := w.next(); err != nil {
 			t.Errorf("%s: another connection: %v", name, err)
@@ -332,7 +331,7 @@ func TestLastingLimits(t *testing.T) {
 		}
 		eventually(t, "watches end", func() bool { return s.Status().Watches == 0 })
 		if name == "websocket" {
-			for range 2 { // the answers to the watches
+			for range 2 { // the final responses of the watches
 				if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.Canceled { //nolint:gosec // a code
 					t.Errorf("%v", a)
 				}
@@ -341,7 +340,7 @@ func TestLastingLimits(t *testing.T) {
 	}
 }
 
-// The edge that stops tells watches to go on elsewhere, and waits for none.
+// A stopping edge tells watches to reconnect, and does not wait for them.
 func TestLastingDrain(t *testing.T) {
 	s := startServices(t, edge.Config{DrainTimeout: 20 * time.Second}, lastingService(t, counting))
 	held := map[string]watcher{}
@@ -363,7 +362,7 @@ func TestLastingDrain(t *testing.T) {
 	}
 }
 
-// A client that does not read is cut with a code, and its handler ends.
+// A watch whose client does not read ends with an error code, and its handler returns.
 func TestLastingSlowReader(t *testing.T) {
 	ended := make(chan error, 10)
 	text := strings.Repeat("y", 64<<10)
@@ -378,7 +377,7 @@ func TestLastingSlowReader(t *testing.T) {
 		}))
 	for way, watch := range s.ways() {
 		if way == "http" {
-			// Nothing can be told to a client of plain HTTP that does not read.
+			// A plain HTTP client that does not read cannot receive the code.
 			w := watch("x")
 			<-ended
 			w.stop()
@@ -437,21 +436,21 @@ func TestLastingRefusals(t *testing.T) {
 			t.Errorf("%s: %v", what, a)
 		}
 	}
-	// Not in a batch.
+	// A watch cannot be a batch item.
 	ws.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Batch{Batch: &edgev1.BatchRequest{
 		RequestId: "b", Mode: edgev1.BatchRequest_ORDERED, Items: []*edgev1.Envelope{{Method: watchName}},
 	}}})
 	if a := ws.receive().GetBatch().GetResults(); len(a) != 1 || codes.Code(a[0].GetError().GetCode()) != codes.Unimplemented { //nolint:gosec // a code
 		t.Errorf("batch: %v", a)
 	}
-	// With a deadline it ends by itself.
+	// A watch with a timeout ends when it expires.
 	ws.send(request(&edgev1.Envelope{Method: watchName, RequestId: "1", Timeout: durationpb.New(50 * time.Millisecond), Body: []byte(`"0 on"`)}))
 	if a := ws.answer(); codes.Code(a.GetError().GetCode()) != codes.DeadlineExceeded { //nolint:gosec // a code
 		t.Errorf("deadline: %v", a)
 	}
 }
 
-// The same bytes go to all.
+// A Prepared message is encoded once for all clients.
 func TestPreparedOnce(t *testing.T) {
 	p := edge.Prepare(wrapperspb.String("x"))
 	s := startServices(t, edge.Config{}, lastingService(t, func(_ string, out sending) error { return out.SendMsg(p) }))
@@ -461,12 +460,12 @@ func TestPreparedOnce(t *testing.T) {
 				t.Errorf("%s: %q %v", way, got, err)
 			}
 		}
-		// Were it encoded again, that would show.
+		// This change would be visible if the message were encoded again.
 		p.Message().(*wrapperspb.StringValue).Value = "changed"
 	}
 }
 
-// The id of a transaction is told before the answer to who asks for it.
+// A client that sets accepted receives the transaction ID before the response.
 func TestAccepted(t *testing.T) {
 	submitted, release := make(chan txn.ID, 1), make(chan struct{})
 	s := start(t, edge.Config{}, &fake{create: func(ctx context.Context, in *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
@@ -515,7 +514,7 @@ func (anywhere) Route(string, string) (string, int32, error) { return "t", 0, ni
 
 func (anywhere) IdempotencyHome() string { return "c" }
 
-// Who is nobody watches nothing, on any way.
+// Watches require authentication on every protocol.
 func TestLastingAuthenticated(t *testing.T) {
 	a, _, keys := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a}, lastingService(t, counting))

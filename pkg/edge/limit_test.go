@@ -29,10 +29,10 @@ import (
 
 func codeOf(err error) codes.Code { return status.Code(err) }
 
-// playerOfSize makes a request that is n bytes long when serialized.
+// playerOfSize returns a request whose serialized size is n bytes.
 func playerOfSize(t *testing.T, n int) *rpgv1.CreatePlayerRequest {
 	t.Helper()
-	for _, active := range []bool{false, true} { // some sizes need the odd bytes
+	for _, active := range []bool{false, true} { // some sizes are reachable only with this extra field
 		for length := n; length > n-20; length-- {
 			in := &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Username: strings.Repeat("x", length), Active: active}}
 			if proto.Size(in) == n {
@@ -77,8 +77,8 @@ func TestSizeLimit(t *testing.T) {
 	}
 }
 
-// JSON within the limit may be longer in protobuf, and answers may be longer
-// than gRPC's usual 4 MiB.
+// A JSON request within the limit may be larger in protobuf, and a response may exceed gRPC's
+// default limit of 4 MiB.
 func TestSizesInside(t *testing.T) {
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 6<<20)}, nil
@@ -115,14 +115,14 @@ func TestInvalidUTF8OverGRPC(t *testing.T) {
 	}
 }
 
-// rawCodec sends bytes as they are.
+// rawCodec sends raw bytes.
 type rawCodec struct{}
 
 func (rawCodec) Name() string                  { return "proto" }
 func (rawCodec) Marshal(v any) ([]byte, error) { return *v.(*[]byte), nil }
 func (rawCodec) Unmarshal([]byte, any) error   { return nil }
 
-// blocker is a handler that tells when it was entered and waits to be let go.
+// blocker is a handler that signals when it is entered, and blocks until it is released.
 type blocker struct {
 	entered chan struct{}
 	release chan struct{}
@@ -174,13 +174,13 @@ func TestInFlightLimit(t *testing.T) {
 	if codeOf(err) != codes.ResourceExhausted || retry.GetRetryDelay().AsDuration() != time.Second {
 		t.Errorf("gRPC: %v", err)
 	}
-	// Health is not a request.
+	// Health checks do not count against the limit.
 	if a := s.do(http.MethodGet, "/readyz", ""); a.Code != 200 {
 		t.Errorf("readyz: %d", a.Code)
 	}
 	close(b.release)
 	waiting.Wait()
-	// Every slot has come back.
+	// Every slot has been released.
 	for range 10 {
 		if a := s.do(http.MethodGet, "/v1/players/4", ""); a.Code != 200 {
 			t.Fatalf("afterwards: %d %s", a.Code, a.Body)
@@ -191,7 +191,7 @@ func TestInFlightLimit(t *testing.T) {
 	}
 }
 
-// Without the limit, whatever comes is worked on at once.
+// Below the limit, all requests run concurrently.
 func TestInFlightWithoutLimit(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{MaxInFlight: 1 << 20}, &fake{read: b.read})
@@ -242,7 +242,7 @@ func TestDeadlines(t *testing.T) {
 	}
 	create(t.Context())
 	within("gRPC, default", 15*time.Second, 20*time.Second)
-	// Metadata from outside does not set what only the gateway may set.
+	// Client metadata cannot override the timeout.
 	create(metadata.AppendToOutgoingContext(t.Context(), "rkcy-edge-timeout", "1h"))
 	within("gRPC, forged", 15*time.Second, 20*time.Second)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
@@ -260,14 +260,14 @@ func TestDeadlines(t *testing.T) {
 		within("HTTP "+header, most-most/4, most)
 	}
 
-	// A deadline that passes ends the handler, and its answer, which has the
-	// transaction's id, still reaches the client.
+	// An expired deadline ends the handler, and its error with the transaction ID still reaches the
+	// client.
 	a := s.do(http.MethodGet, "/v1/players/1", "", "Grpc-Timeout", "100m")
 	if a.Code != 504 || a.Status.Code != int(codes.DeadlineExceeded) || !strings.Contains(a.Body, "the-id") {
 		t.Errorf("HTTP: %d %s", a.Code, a.Body)
 	}
-	// Over gRPC the answer is 50 ms ahead of the client's own deadline, which is not
-	// always enough.
+	// Over gRPC the handler times out only 50 ms before the client, which is not always enough, so
+	// retry.
 	for told, end := false, time.Now().Add(time.Minute); !told; {
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, err := client.ReadPlayer(short, &rpgv1.ReadPlayerRequest{})
@@ -279,7 +279,7 @@ func TestDeadlines(t *testing.T) {
 	}
 }
 
-// A client that goes away ends its request.
+// A disconnect cancels the client's request.
 func TestClientGoes(t *testing.T) {
 	ended := make(chan struct{}, 2)
 	entered := make(chan struct{}, 2)
@@ -312,7 +312,7 @@ func TestClientGoes(t *testing.T) {
 	calls.Wait()
 }
 
-// A body that never arrives does not hold a slot for ever.
+// A body that never arrives does not hold a slot forever.
 func TestSlowBody(t *testing.T) {
 	s := start(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	r, w := io.Pipe()
@@ -323,7 +323,7 @@ func TestSlowBody(t *testing.T) {
 	}
 }
 
-// Nor does one whose request may take long once it is there.
+// A long timeout does not extend the time allowed for sending the body.
 func TestSlowBodyOfALongRequest(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	c := open(t, s.HTTPAddr())
@@ -342,8 +342,8 @@ func TestSlowBodyOfALongRequest(t *testing.T) {
 	eventually(t, "the place comes back", func() bool { return s.do(http.MethodGet, "/v1/players/1", "").Code == http.StatusOK })
 }
 
-// gRPC calls a method before its request is there. One that never comes gives its
-// place back, whatever the deadline.
+// gRPC calls the handler before the request arrives. If it never arrives, the slot is released
+// regardless of the deadline.
 func TestRequestThatNeverComes(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	conn := s.dial()
@@ -354,8 +354,8 @@ func TestRequestThatNeverComes(t *testing.T) {
 			ctx, cancel = context.WithTimeout(ctx, deadline)
 			defer cancel()
 		}
-		defer time.AfterFunc(20*time.Second, cancel).Stop() // what does not end fails
-		// Headers alone, of a method that has a single request.
+		defer time.AfterFunc(20*time.Second, cancel).Stop() // fail instead of hanging
+		// Send only the headers of a unary call.
 		stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true}, rpgv1.RpgService_ReadPlayer_FullMethodName)
 		if err != nil {
 			t.Fatal(err)
@@ -371,7 +371,7 @@ func TestRequestThatNeverComes(t *testing.T) {
 	})
 }
 
-// The same holds for a watch, and its place among watches.
+// A watch whose request never arrives releases its slot too.
 func TestWatchThatNeverComes(t *testing.T) {
 	s := startServices(t, edge.Config{MaxWatches: 1, DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
 	conn := s.dial()
@@ -385,7 +385,7 @@ func TestWatchThatNeverComes(t *testing.T) {
 		t.Errorf("%v", err)
 	}
 	eventually(t, "the place comes back", func() bool { return s.Status().Watches == 0 })
-	// One that has come may last.
+	// A watch whose request has arrived stays open.
 	w := s.watchGRPC(conn, "1 on")
 	if _, err := w.next(); err != nil {
 		t.Error(err)

@@ -17,7 +17,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// document is an OpenAPI document, as far as the tests look at it.
+// document holds the parts of an OpenAPI document that the tests check.
 type document struct {
 	Paths map[string]map[string]struct {
 		OperationID string
@@ -47,8 +47,8 @@ func documentOf(t *testing.T, s *running) (out document) {
 	return out
 }
 
-// What the edge does with requests is described with what services do.
-// test/openapiclient checks the whole against the specification.
+// The edge's own endpoints are merged with the services' documents. test/openapiclient validates
+// the result against the specification.
 func TestOpenAPIOfTheEdge(t *testing.T) {
 	service := (&fake{}).service(t)
 	s := startServices(t, edge.Config{}, service)
@@ -96,7 +96,7 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 	}
 }
 
-// nobody lets nobody in.
+// nobody is an Authenticator that rejects every caller.
 type nobody struct{}
 
 func (nobody) Authenticate(context.Context, auth.Credentials) (auth.Principal, error) {
@@ -104,7 +104,7 @@ func (nobody) Authenticate(context.Context, auth.Credentials) (auth.Principal, e
 }
 func (nobody) Now() time.Time { return time.Now() }
 
-// Documents that contradict each other are found when a program starts.
+// Conflicting documents are detected at startup.
 func TestOpenAPIFaults(t *testing.T) {
 	good := (&fake{}).service(t)
 	for name, c := range map[string]struct {
@@ -128,7 +128,7 @@ func TestOpenAPIFaults(t *testing.T) {
 	}
 }
 
-// gRPC would end the program.
+// Registering a service twice is an error; gRPC would exit the process.
 func TestServiceTwice(t *testing.T) {
 	service := (&fake{}).service(t)
 	service.OpenAPI = nil
@@ -137,7 +137,7 @@ func TestServiceTwice(t *testing.T) {
 	}
 }
 
-// What the document says of reasons is what the edge answers.
+// The document lists the error reasons that the edge returns.
 func TestOpenAPIReasons(t *testing.T) {
 	for _, reason := range []string{errreason.Domain, errreason.Role, errreason.Precondition, errreason.TooLarge, errreason.Overloaded} {
 		if !strings.Contains(string(edgev1.OpenAPI), `"`+reason+`"`) {

@@ -15,8 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// owner has players, and runs transactions of them as a processor does, as far as
-// edges can tell. Its client is what makes and waits for them.
+// owner is a fake processor that stores players and runs transactions on them. Its client submits
+// the transactions.
 type owner struct {
 	*txnclient.Client
 	t testing.TB
@@ -24,13 +24,12 @@ type owner struct {
 	mu       sync.Mutex
 	versions map[string]uint64
 	players  map[string]*rpgv1.Player
-	// view is what a read tells beside the instance, whose version does not tell of
-	// it.
+	// view is extra data in a read response that does not affect the instance's version.
 	view map[string]*rpgv1.CharacterSummary
 	ran  int
-	// done are the answers to idempotency keys.
+	// done holds the responses by idempotency key.
 	done map[string]*rkcyv1.Response
-	// held are answers that are not given yet, if hold is set.
+	// If hold is set, responses are kept in held instead of being delivered.
 	hold bool
 	held [][]byte
 }
@@ -49,7 +48,7 @@ func newOwner(t testing.TB) *owner {
 func (o *owner) Route(string, string) (string, int32, error) { return "topic", 0, nil }
 func (o *owner) IdempotencyHome() string                     { return rpgv1.PlayerConcern }
 
-// Send implements txnclient.Sender: the transaction is run at once.
+// Send implements txnclient.Sender. It runs the transaction immediately.
 func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) error {
 	r := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(value, r); err != nil {
@@ -121,7 +120,7 @@ func (o *owner) step(s *rkcyv1.Step) (*rkcyv1.StepResult, error) {
 	return out, nil
 }
 
-// set makes a player of a version.
+// set stores a player with the given version.
 func (o *owner) set(key string, version uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -141,7 +140,7 @@ func (o *owner) count() int {
 	return o.ran
 }
 
-// release gives the answers that were held.
+// release delivers the held responses.
 func (o *owner) release() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -160,7 +159,7 @@ func (o *owner) holdAnswers() {
 	o.hold = true
 }
 
-// owned is the game's service over an owner.
+// owned implements the game's service on top of an owner.
 type owned struct {
 	rpgv1.UnimplementedRpgServiceServer
 	runner txn.Runner
@@ -176,7 +175,7 @@ func (s *owned) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest)
 	return txn.Do(ctx, s.runner, rpgv1.PlayerUpdate(in.GetPlayer(), txn.AllFields))
 }
 
-// Trade implements rpgv1.RpgServiceServer: it is about two instances.
+// Trade implements rpgv1.RpgServiceServer. It involves two instances.
 func (s *owned) Trade(ctx context.Context, _ *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
 	b := txn.New()
 	txn.Add(b, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "a"}, txn.AllFields))

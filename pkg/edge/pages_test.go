@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Pages are served beside the API, to whoever asks, and load nothing from elsewhere.
+// Static pages are served without credentials, and are restricted to their own origin.
 func TestPages(t *testing.T) {
 	a, _, _ := guarded(t)
 	service := (&fake{}).service(t)

@@ -14,12 +14,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// What a client prefers is gone by on every way, and it is told.
+// Preferences are honored and reported on every protocol.
 func TestContractPrefer(t *testing.T) {
 	update := func(a ask) ask { a.method, a.update, a.player = updatePlayer, true, "p"; return a }
 	cases := map[string]struct {
 		ask     ask
-		hold    bool // the transaction does not end
+		hold    bool // the transaction does not finish
 		code    codes.Code
 		text    string
 		applied string
@@ -82,7 +82,7 @@ func TestPreferOverHTTP(t *testing.T) {
 	}
 }
 
-// twice is a service whose method runs two transactions that change something.
+// twice is a service whose method runs two writing transactions.
 type twice struct {
 	*owned
 	synchronous bool
@@ -99,7 +99,7 @@ func (s *twice) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest)
 	return p, errors.Join(first, err)
 }
 
-// readsFirst is a service whose method reads before it changes something.
+// readsFirst is a service whose method reads before it writes.
 type readsFirst struct{ *owned }
 
 func (s readsFirst) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequest) (*rpgv1.Player, error) {
@@ -109,7 +109,7 @@ func (s readsFirst) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequ
 	return s.owned.UpdatePlayer(ctx, in)
 }
 
-// What is pending is the transaction that was left, not one that ended before.
+// Pending identifies the asynchronous transaction, not an earlier one that finished.
 func TestPreferAfterARead(t *testing.T) {
 	o := newOwner(t)
 	service := o.service(t)
@@ -122,8 +122,8 @@ func TestPreferAfterARead(t *testing.T) {
 	}
 }
 
-// A handler that goes on after its transaction was left begins nothing new,
-// whatever it makes of the error; one that must not be cut short says so.
+// After a transaction becomes asynchronous, the handler cannot start another, even if it ignores
+// the error. Synchronous opts out.
 func TestPreferAndSeveralTransactions(t *testing.T) {
 	for _, synchronous := range []bool{false, true} {
 		o := newOwner(t)

@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Where a request comes from is what a trusted proxy says, and nobody else: on each
-// way in, for the method and for the log.
+// Only trusted proxies can set the client address that the method and the log see, on every
+// protocol.
 func TestClientAddress(t *testing.T) {
 	f := &fake{read: func(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		a, ok := edge.ClientAddr(ctx)
@@ -74,7 +74,7 @@ func TestClientAddress(t *testing.T) {
 			if _, text, err := ws.Read(t.Context()); err != nil || !strings.Contains(string(text), `"id":"`+c.want+`"`) {
 				t.Errorf("WebSocket: %s, %v", text, err)
 			}
-			// An envelope cannot say it.
+			// An envelope cannot set it.
 			if a := s.do(http.MethodPost, edge.BatchPath, strings.Replace(body, `"method"`, `"headers":{"x-forwarded-for":"1.1.1.1"},"method"`, 1)); !strings.Contains(a.Body, "cannot be set") {
 				t.Errorf("%d %s", a.Code, a.Body)
 			}

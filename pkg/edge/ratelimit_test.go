@@ -11,8 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Every answer over HTTP tells the limit and what is left; a refusal, when to try
-// again.
+// HTTP responses report the limit and the remaining capacity. A rejection also has a retry delay.
 func TestRateLimitHeaders(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{MaxInFlight: 2, AllowedOrigins: []string{"https://game.example"}}, &fake{read: b.read})
@@ -36,11 +35,11 @@ func TestRateLimitHeaders(t *testing.T) {
 	}
 	defer close(b.release)
 	check(s.do(http.MethodGet, "/v1/players/p", "", "Origin", "https://game.example"), 429, `"in-flight";r=0;t=1`, "1")
-	// What is no request to a service takes no place.
+	// Health checks take no slot.
 	if a := s.do(http.MethodGet, "/healthz", ""); a.Code != http.StatusOK || a.Header.Get("RateLimit") != "" {
 		t.Errorf("%d %v", a.Code, a.Header)
 	}
-	// On gRPC the time to wait is in the details, and the contract table has it.
+	// Over gRPC the retry delay is in the status details, which the contract tests check.
 	if _, err := s.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{}); codeOf(err) != codes.ResourceExhausted {
 		t.Error(err)
 	}

@@ -64,9 +64,8 @@ func TestReflection(t *testing.T) {
 	}
 }
 
-// Health says not serving while accepted requests still run; they are
-// answered; nothing new is accepted; streams that last for ever do not hold
-// the drain up.
+// During a drain, health reports not serving, accepted requests finish, new ones are rejected, and
+// built-in streams do not delay shutdown.
 func TestDrain(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{DrainTimeout: 20 * time.Second}, &fake{read: b.read})
@@ -135,7 +134,7 @@ func TestDrain(t *testing.T) {
 	}
 }
 
-// While the drain is delayed, requests are served and health says not serving.
+// During DrainDelay, requests are served while health reports not serving.
 func TestDrainDelay(t *testing.T) {
 	s := start(t, edge.Config{DrainDelay: 3 * time.Second}, &fake{})
 	client := s.client()

@@ -25,8 +25,8 @@ func big(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 	return &rpgv1.Player{Username: strings.Repeat("y", 1<<20)}, nil
 }
 
-// A client that does not read is closed with a code once too much waits for
-// it, and others do not notice.
+// A client that does not read is disconnected with a close code when its outbox overflows. Other
+// clients are not affected.
 func TestSlowReader(t *testing.T) {
 	f := &fake{read: func(ctx context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		if in.GetId() == "big" {
@@ -36,7 +36,7 @@ func TestSlowReader(t *testing.T) {
 	}}
 	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{OutboxBytes: 4 << 20}}, f)
 	slow, quick := s.socket(frame.Proto), s.socket(frame.Proto)
-	for i := range 60 { // far more than all buffers between
+	for i := range 60 { // far more than all the buffers hold
 		slow.send(read(t, slow.codec, strconv.Itoa(i), "big"))
 		quick.send(read(t, quick.codec, strconv.Itoa(i), "p"))
 		if a := quick.answer(); a.GetError() != nil || a.GetRequestId() != strconv.Itoa(i) {
@@ -52,8 +52,8 @@ func TestSlowReader(t *testing.T) {
 	}
 }
 
-// A client that never reads again is cut off after the time-out, and what it
-// holds is let go.
+// A client that stops reading is disconnected after the write timeout, and its resources are
+// released.
 func TestReaderThatStands(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, WebSocket: edge.WebSocketConfig{WriteTimeout: 100 * time.Millisecond, OutboxBytes: 1 << 30}}, &fake{read: big})
 	ws := s.socket(frame.Proto)
@@ -66,7 +66,7 @@ func TestReaderThatStands(t *testing.T) {
 	})
 }
 
-// A message above the limit is refused with a code, and one within it is not.
+// A message over the size limit is rejected with a close code; one within it is accepted.
 func TestSocketSizeLimit(t *testing.T) {
 	s := start(t, edge.Config{MaxRequestBytes: 4096}, &fake{})
 	for _, c := range []struct {
@@ -78,8 +78,8 @@ func TestSocketSizeLimit(t *testing.T) {
 		data = append(data, strings.Repeat("x", c.size-len(data)-4)...)
 		data = append(data, `"}}}`...)
 		if c.size > 10_000 {
-			// The server need not read it to the end, so the connection may break
-			// while it is sent, and the code be lost with it.
+			// The server need not read the whole message, so the connection may break during the
+			// write and lose the close code.
 			_ = ws.Write(t.Context(), ws.kind(), data)
 			_, err := ws.try()
 			if code := websocket.CloseStatus(err); err == nil || code >= 0 && code != websocket.StatusMessageTooBig {
@@ -100,8 +100,7 @@ func TestSocketSizeLimit(t *testing.T) {
 	}
 }
 
-// The length that a frame says it has is not believed: nothing is allocated for
-// it.
+// The server does not allocate memory for the length that a frame header claims.
 func TestFrameThatLies(t *testing.T) {
 	s := start(t, edge.Config{MaxRequestBytes: 64 << 10}, &fake{})
 	var before, after runtime.MemStats
@@ -150,7 +149,7 @@ func closeCode(t *testing.T, in *bufio.Reader) websocket.StatusCode {
 	return websocket.StatusCode(binary.BigEndian.Uint16(head[2:]))
 }
 
-// A request that is refused for the load of the edge is refused in its frame.
+// A request over the in-flight limit is rejected in a response frame.
 func TestSocketInFlight(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{MaxInFlight: 2}, &fake{read: b.read})

@@ -100,7 +100,7 @@ func (s *socket) receive() *edgev1.ServerFrame {
 	return f
 }
 
-// answer receives the answer to a request.
+// answer receives the response to a request.
 func (s *socket) answer() *edgev1.Answer {
 	s.t.Helper()
 	f := s.receive()
@@ -160,12 +160,12 @@ func bothCodecs(t *testing.T, test func(t *testing.T, codec frame.Codec)) {
 	}
 }
 
-// Many requests at once are each answered with their own id.
+// Each of many concurrent requests receives a response with its ID.
 func TestSocketAnswersWithIDs(t *testing.T) {
 	bothCodecs(t, func(t *testing.T, codec frame.Codec) {
 		s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{MaxInFlight: 4}}, &fake{})
 		ws := s.socket(codec)
-		const n = 500 // far more than are worked on at once
+		const n = 500 // far more than the connection runs concurrently
 		go func() {
 			for i := range n {
 				data, err := codec.Marshal(read(t, codec, string(rune('a'+i%26))+time.Duration(i).String(), time.Duration(i).String()))
@@ -194,7 +194,7 @@ func TestSocketAnswersWithIDs(t *testing.T) {
 	})
 }
 
-// Every frame has a reply, whatever is in it, and the connection goes on.
+// A malformed frame receives an error, and the connection stays usable.
 func TestBadFrames(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	js, pb := s.socket(frame.JSON), s.socket(frame.Proto)
@@ -236,7 +236,7 @@ func TestBadFrames(t *testing.T) {
 			t.Errorf("%s: %v", name, a)
 		}
 	}
-	// Of the other kind.
+	// A binary message on a JSON connection.
 	if err := js.Write(t.Context(), websocket.MessageBinary, []byte(`{}`)); err != nil {
 		t.Fatal(err)
 	}
@@ -251,7 +251,7 @@ func TestBadFrames(t *testing.T) {
 	}
 }
 
-// Two requests of a connection with one id could not be told apart.
+// A request ID that is still pending cannot be reused.
 func TestSocketIDInUse(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{}, &fake{read: b.read})
@@ -313,7 +313,7 @@ func TestUpgradesThatAreRefused(t *testing.T) {
 	}
 }
 
-// A client that is gone ends its requests.
+// A disconnect cancels the client's requests.
 func TestSocketCloses(t *testing.T) {
 	ended := make(chan error, 1)
 	entered := make(chan struct{}, 1)
@@ -341,8 +341,8 @@ func TestSocketCloses(t *testing.T) {
 	}
 }
 
-// What was accepted is answered, then the connection ends, with a code that
-// says why; what comes meanwhile is refused.
+// During a drain, accepted requests finish, new ones are rejected, and then the connection closes
+// with an explanatory code.
 func TestSocketDrain(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{}, &fake{read: b.read})
@@ -376,7 +376,7 @@ func TestSocketDrain(t *testing.T) {
 	}
 }
 
-// A drain that takes too long cuts off what is left, WebSockets too.
+// The drain timeout also cancels requests on WebSockets.
 func TestSocketDrainTimeout(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{DrainTimeout: 50 * time.Millisecond}, &fake{read: b.read})
@@ -399,7 +399,7 @@ func TestSocketIdle(t *testing.T) {
 	if code := s.socket(frame.JSON).closed(); code != websocket.StatusGoingAway {
 		t.Errorf("idle: %v", code)
 	}
-	// So the limit has passed, but something is pending here.
+	// The idle timeout has now passed, but this connection has a pending request.
 	close(b.release)
 	if a := ws.answer(); a.GetError() != nil {
 		t.Errorf("%v", a)
@@ -409,17 +409,16 @@ func TestSocketIdle(t *testing.T) {
 	}
 }
 
-// Nobody at the other end is noticed by a ping.
+// A ping detects an unresponsive client.
 func TestSocketPing(t *testing.T) {
 	s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{PingInterval: 20 * time.Millisecond, WriteTimeout: 100 * time.Millisecond}}, &fake{})
 	ws := s.socket(frame.JSON) // does not read, so it does not answer pings
 	eventually(t, "the connection has ended", func() bool {
-		time.Sleep(300 * time.Millisecond) // one that sends is not pinged
+		time.Sleep(300 * time.Millisecond) // a client that is sending is not pinged
 		return ws.Write(t.Context(), websocket.MessageText, []byte(`{}`)) != nil
 	})
 }
 
-// The deadline of an envelope.
 func TestEnvelopeTimeout(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{}, &fake{read: b.read})

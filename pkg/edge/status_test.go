@@ -118,7 +118,7 @@ func TestStatusOf(t *testing.T) {
 	}
 }
 
-// Clients are told to come back only where that is safe and may help.
+// A retry is suggested only if it is safe and may succeed.
 func TestRetryAfter(t *testing.T) {
 	unknown := txn.Errorf(errcode.Unavailable, "the edge stops").With(errdetail.Outcome, errdetail.OutcomeUnknown)
 	var err error
@@ -135,7 +135,7 @@ func TestRetryAfter(t *testing.T) {
 		{txn.Errorf(errcode.NotFound, "none"), ""},
 		{txn.Errorf(errcode.Unavailable, "the database is away").With(errdetail.Kept, "0"), ""},
 		{txn.Errorf(errcode.Unavailable, "the database is away").With(errdetail.Saga, errdetail.SagaStuck), ""},
-		{retryIn(t, 1400*time.Millisecond), "2"}, // not too early
+		{retryIn(t, 1400*time.Millisecond), "2"}, // rounded up
 		{retryIn(t, 2*time.Second), "2"},
 		{retryIn(t, time.Millisecond), "1"},
 	} {
@@ -146,7 +146,7 @@ func TestRetryAfter(t *testing.T) {
 	}
 }
 
-// retryIn is what a service may say by itself.
+// retryIn returns a status error with a retry delay chosen by the service.
 func retryIn(t *testing.T, d time.Duration) error {
 	s, err := status.New(codes.Unavailable, "later").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(d)})
 	if err != nil {

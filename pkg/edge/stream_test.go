@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Health and reflection are for everybody, and there is an end to them, for one
-// connection and for all.
+// Health and reflection streams need no credentials, so they are limited per connection and in
+// total.
 func TestOwnStreamsAreBounded(t *testing.T) {
 	s := start(t, edge.Config{MaxWatches: 3, MaxWatchesPerConnection: 2}, &fake{})
 	watch := func(conn *grpc.ClientConn) error {
@@ -46,7 +46,7 @@ func TestOwnStreamsAreBounded(t *testing.T) {
 	eventually(t, "there is a place again", func() bool { return watch(second) == nil })
 }
 
-// A connection says how many calls it takes at once.
+// The server advertises its limit on concurrent streams per connection.
 func TestStreamsOfAConnection(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	c := open(t, s.GRPCAddr())

@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// authority signs certificates.
+// authority is a test CA.
 type authority struct {
 	*devtls.Authority
 	t testing.TB
@@ -37,7 +37,7 @@ func newAuthority(t testing.TB) *authority {
 	return &authority{a, t}
 }
 
-// server makes a certificate for this machine.
+// server issues a certificate for localhost.
 func (a *authority) server(name string) edge.TLSConfig {
 	a.t.Helper()
 	files, err := a.Server(name)
@@ -47,7 +47,7 @@ func (a *authority) server(name string) edge.TLSConfig {
 	return edge.TLSConfig{CertFile: files.Cert, KeyFile: files.Key}
 }
 
-// client makes what a client knows and, with a name, has.
+// client returns a TLS configuration that trusts the CA, with a client certificate if name is set.
 func (a *authority) client(name string) *tls.Config {
 	a.t.Helper()
 	cfg := &tls.Config{RootCAs: a.Pool(), MinVersion: tls.VersionTLS12}
@@ -65,7 +65,7 @@ func (a *authority) client(name string) *tls.Config {
 	return cfg
 }
 
-// get asks over HTTP, and tells the version and the certificate of the server.
+// get sends an HTTP GET, and returns the response and the name in the server's certificate.
 func get(t testing.TB, cfg *tls.Config, addr, path string, protocols *http.Protocols) (*http.Response, string, error) {
 	t.Helper()
 	transport := &http.Transport{TLSClientConfig: cfg.Clone(), Protocols: protocols}
@@ -123,7 +123,7 @@ func TestTLS(t *testing.T) {
 	}
 	_ = ws.CloseNow()
 
-	// Nothing is served in the clear, or by what has been broken.
+	// Plaintext and obsolete TLS versions are rejected.
 	if _, err := s.client().ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "p"}); codeOf(err) != codes.Unavailable {
 		t.Errorf("gRPC in the clear: %v", err)
 	}
@@ -143,7 +143,7 @@ func TestTLS(t *testing.T) {
 	}
 }
 
-// A certificate that is renewed is used, without a restart; a broken one is not.
+// A renewed certificate is used without a restart, and an invalid one is ignored.
 func TestTLSRenewed(t *testing.T) {
 	ca := newAuthority(t)
 	files := ca.server("one")
@@ -175,8 +175,7 @@ func TestTLSRenewed(t *testing.T) {
 	}
 }
 
-// With an authority for clients, one without a certificate of it has no
-// connection; the certificate is who it is.
+// With a client CA, connecting requires a certificate from it, which identifies the caller.
 func TestClientCertificates(t *testing.T) {
 	ca := newAuthority(t)
 	files := ca.server("one")

@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// The trace of a client goes on, on every way, and is told: with a span of the
-// edge if it traces, else as it came; also where the request is refused.
+// The response continues the client's trace on every protocol, even for a rejected request. It has
+// the edge's span if tracing is on, and the client's otherwise.
 func TestContractTrace(t *testing.T) {
 	const id = "0af7651916cd43dd8448eb211c80319c"
 	const trace = "00-" + id + "-b7ad6b7169203331-01"
@@ -39,7 +39,7 @@ func TestContractTrace(t *testing.T) {
 				t.Errorf("%s: a traceparent that is none: %q %v %v", w.name, got.trace, got.status, err)
 			}
 		}
-		// What never becomes a request has its trace, too.
+		// A request for an unknown path echoes its trace too.
 		if a := s.do(http.MethodGet, "/v1/nothing", "", "Traceparent", trace); a.Code != 404 || a.Header.Get("Traceparent") != trace {
 			t.Errorf("%d %v", a.Code, a.Header)
 		}

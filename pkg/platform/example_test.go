@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
-// A program with a command line of its own mounts that of the platform in it. Others use
-// Main.
+// A program that has its own command line can mount the platform's commands in it. Other programs
+// use Main.
 func ExampleCommand() {
 	root := platform.Command(platform.Application{
 		Name:     "game",
@@ -27,13 +27,13 @@ func ExampleCommand() {
 	// game edge create player <nil>
 }
 
-// greet stands for the client of a mail provider.
+// greet stands in for a mail provider's client.
 func greet(_ context.Context, id, name string) error {
 	_, err := fmt.Println(len(id) > 0, "welcome", name)
 	return err
 }
 
-// Who has created a player is greeted, once the transaction has committed.
+// Greet each new player after the transaction has committed.
 func ExampleConsume() {
 	_ = platform.Application{
 		Name: "game",

@@ -27,7 +27,7 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/failures")
 
-// rules of the accounts. twice, where set, spoils them.
+// rules implements the account handlers. Setting twice makes them impure.
 type rules struct{ twice func() int64 }
 
 func (r rules) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
@@ -78,7 +78,7 @@ func TestUnique(t *testing.T) {
 	concerntest.Run(t, companies.Given(one), relation.CompanyDelete("c")).Releases("firm_name", "one").Gone()
 }
 
-// A context is what the test says.
+// The handler's Context reflects the fixture.
 func TestContext(t *testing.T) {
 	var seen []string
 	d := relation.NewCompany(nil)
@@ -101,7 +101,7 @@ func TestContext(t *testing.T) {
 	}
 }
 
-// witness is a test that is told of faults, and goes on.
+// witness is a testing.TB that records failures instead of failing.
 type witness struct {
 	testing.TB
 	said strings.Builder
@@ -122,7 +122,7 @@ func (w *witness) Fatalf(format string, args ...any) {
 
 func (w *witness) Fatal(args ...any) { w.Fatalf("%s", fmt.Sprint(args...)) }
 
-// failure returns what a test is told that f fails.
+// failure runs f and returns the failure messages that it produced.
 func failure(t *testing.T, f func(t testing.TB)) string {
 	w := &witness{TB: t}
 	func() {
@@ -136,7 +136,7 @@ func failure(t *testing.T, f func(t testing.TB)) string {
 	return w.said.String()
 }
 
-// What a test is told is readable, and nothing that is wrong is passed over.
+// Every assertion detects a mismatch and prints a readable message.
 func TestFailures(t *testing.T) {
 	given := accounts.Given(alice(10))
 	debit, credit := account.AccountDebit("alice", amount(3)), account.AccountCredit("alice", amount(3))
@@ -240,7 +240,7 @@ func TestRunner(t *testing.T) {
 	}
 }
 
-// stocks of a shop, whose compensation fails as often as the test says.
+// stocks implements stock handlers whose compensation fails a set number of times.
 type stocks struct{ refuse *int }
 
 func (s stocks) Take(_ concern.Context, k *saga.Stock, in *saga.Order) (*saga.Stock, error) {
@@ -287,7 +287,7 @@ func (s stocks) SendBack(ctx concern.Call, _ *saga.Stock, _ *saga.Order) (*saga.
 	return &saga.Reservation{}, nil
 }
 
-// A command that calls another service is tried again, which takes no time.
+// An external call is retried without any real delay.
 func TestOutside(t *testing.T) {
 	refuse := 5
 	supplier := concerntest.Of(saga.NewStock(stocks{&refuse})).Given(&saga.Stock{Id: "a", Pieces: 5})
@@ -305,7 +305,7 @@ func TestOutside(t *testing.T) {
 	concerntest.Run(t, supplier, saga.StockSendBack("a", &saga.Order{})).Ok()
 }
 
-// Time goes on to where something waits: nothing hangs.
+// The clock jumps to the next timer, so nothing hangs.
 func TestRunnerClock(t *testing.T) {
 	refuse := 3
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
@@ -331,7 +331,7 @@ func TestRunnerClock(t *testing.T) {
 	if _, err = r.Run(t.Context(), b); err != nil || r.Now().Sub(began) != 10*time.Second {
 		t.Errorf("%v after %v", err, r.Now().Sub(began))
 	}
-	// The deadline of a request counts from the time of the runner.
+	// A request's deadline is relative to the runner's clock.
 	r.Advance(1000 * time.Hour)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -340,8 +340,7 @@ func TestRunnerClock(t *testing.T) {
 	}
 }
 
-// A saga whose compensation is refused for good is stuck, until somebody says that
-// it may go on.
+// A saga whose compensation fails permanently is stuck until Retry is called.
 func TestRunnerStuck(t *testing.T) {
 	refuse := 1000
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
@@ -403,7 +402,7 @@ func TestRunnerPayout(t *testing.T) {
 	}
 }
 
-// What is put is as if it had been created.
+// Instances added by Put have the same relations as created ones.
 func TestRunnerRelations(t *testing.T) {
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{relation.NewCompany(nil), relation.NewEmployee(nil)}})
 	r.Configure(relation.NewWagesConfig(nil), &relation.Wages{Grade: "low", Most: 1})
@@ -447,7 +446,7 @@ func TestRunnerRelations(t *testing.T) {
 	}
 }
 
-// bills publish that they are paid. A payment of 13 publishes what is no event.
+// bills publishes an event on payment. A payment of 13 publishes a message that is not an event.
 type bills struct{ show bool }
 
 func (bills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
@@ -476,7 +475,7 @@ func TestPublishes(t *testing.T) {
 	d := event.NewBill(bills{})
 	d.Topics = []string{"others"}
 	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Refused(errcode.Internal, "shop.bills")
-	// A transaction publishes what each visit to an instance has.
+	// A transaction publishes the events of all its visits.
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{event.NewBill(bills{})}})
 	r.Put(bill, &event.Bill{Id: "c"})
 	b := txn.New()

@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// printer is a test that prints its faults; yours has a *testing.T.
+// printer is a testing.TB that prints failures. Real tests use their *testing.T.
 type printer struct{ testing.TB }
 
 func (printer) Helper()                           {}

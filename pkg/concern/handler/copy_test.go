@@ -15,7 +15,7 @@ func TestCopy(t *testing.T) {
 		Options: &descriptorpb.FieldOptions{Packed: proto.Bool(false)},
 	}
 	want := &descriptorpb.FieldDescriptorProto{Name: from.Name, Number: from.Number, Options: proto.CloneOf(from.GetOptions())}
-	// name, number, which is set to its zero value, options, and extendee, which is not set.
+	// Copy name, number (set to zero), options, and extendee (unset).
 	got := handler.Copy(from, 1, 3, 8, 2)
 	if !proto.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)

@@ -10,7 +10,7 @@ type strict struct{}
 
 func (strict) ValidateDelete(name string) error { return fmt.Errorf("%s stays", name) }
 
-// A rule that a handler may have, or not.
+// A handler may or may not implement a validation method.
 func ExampleOptional() {
 	for _, h := range []any{strict{}, struct{}{}} {
 		rule, ok := handler.Optional[interface{ ValidateDelete(string) error }](h)

@@ -52,7 +52,7 @@ func TestOptionalFinds(t *testing.T) {
 	}
 }
 
-// A rule that would never be asked is a mistake, not an option.
+// A method that would never be called is a programming error.
 func TestOptionalPanics(t *testing.T) {
 	for name, c := range map[string]struct {
 		h    any

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// put puts a file in place at once.
+// put replaces a file atomically.
 func put(t testing.TB, path, text string) {
 	t.Helper()
 	if err := os.WriteFile(path+".new", []byte(text), 0o600); err != nil {
@@ -79,7 +79,7 @@ func TestKeys(t *testing.T) {
 		{auth.Credentials{Authorization: []string{"bearer  " + ops}}, "key:ops (operator)"},
 		{auth.Credentials{Certificate: &x509.Certificate{Subject: pkix.Name{CommonName: "x"}, DNSNames: []string{"worker.example"}}}, "certificate:worker (viewer)"},
 		{auth.Credentials{Certificate: &x509.Certificate{URIs: []*url.URL{{Scheme: "spiffe", Host: "example", Path: "/robot"}}}}, "certificate:robot (admin)"},
-		// The certificate may be that of a proxy.
+		// The certificate may belong to a proxy.
 		{auth.Credentials{APIKey: []string{ci}, Certificate: &x509.Certificate{DNSNames: []string{"worker.example"}}}, "key:ci (submitter)"},
 	} {
 		if p, err := a.Authenticate(t.Context(), c.with); err != nil || p.String() != c.want {
@@ -109,12 +109,12 @@ func TestKeys(t *testing.T) {
 			t.Errorf("%s: tells what was shown: %v", name, err)
 		}
 	}
-	// A key that is taken out of the file lets nobody in any more.
+	// Removing a key from the file revokes it.
 	put(t, file, line2)
 	now = now.Add(2 * time.Second)
 	_, err := a.Authenticate(t.Context(), bearer(ci))
 	refused(t, err, "UNAUTHENTICATED", "not known")
-	// A mistake in the file locks nobody out.
+	// If the file becomes invalid, the previous keys stay valid.
 	put(t, file, "ops boss sha256:00\n")
 	now = now.Add(2 * time.Second)
 	if _, err := a.Authenticate(t.Context(), bearer(ops)); err != nil {
@@ -128,16 +128,16 @@ func TestKeys(t *testing.T) {
 func TestKeyFileRefused(t *testing.T) {
 	key, line := newKey(t, "ci", auth.Submitter)
 	for name, c := range map[string]struct{ text, want string }{
-		"nothing":     {"# nobody\n", "every caller would be rejected"},
-		"plaintext API key":  {"ci submitter " + key, "plaintext API key"},
-		"role":        {strings.Replace(line, "submitter", "submiter", 1), `did you mean "submitter"`},
-		"words":       {"ci submitter", "want NAME ROLE"},
-		"hash":        {"ci submitter sha256:12", "hexadecimal"},
-		"other":       {"ci submitter md5:12", "neither"},
-		"twice":       {line + strings.Replace(line, "ci", "di", 1), "di has the same key as ci"},
-		"certificate": {"a viewer cert:x\nb admin cert:x", "b has the same certificate as a"},
-		"empty name":  {"a viewer cert:", "neither"},
-		"no file":     {"", "no such file"},
+		"nothing":           {"# nobody\n", "every caller would be rejected"},
+		"plaintext API key": {"ci submitter " + key, "plaintext API key"},
+		"role":              {strings.Replace(line, "submitter", "submiter", 1), `did you mean "submitter"`},
+		"words":             {"ci submitter", "want NAME ROLE"},
+		"hash":              {"ci submitter sha256:12", "hexadecimal"},
+		"other":             {"ci submitter md5:12", "neither"},
+		"twice":             {line + strings.Replace(line, "ci", "di", 1), "di has the same key as ci"},
+		"certificate":       {"a viewer cert:x\nb admin cert:x", "b has the same certificate as a"},
+		"empty name":        {"a viewer cert:", "neither"},
+		"no file":           {"", "no such file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "keys")

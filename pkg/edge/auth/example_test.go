@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 )
 
-// A key for a program, and what comes of showing it.
+// Generate an API key and authenticate with it.
 func Example() {
 	key, line, err := auth.NewKey("nightly-report", auth.Viewer)
 	if err != nil {
@@ -22,7 +22,7 @@ func Example() {
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // of an example
 	file := filepath.Join(dir, "keys.txt")
-	if err := os.WriteFile(file, []byte(line+"\n"), 0o600); err != nil { // it has the key's hash
+	if err := os.WriteFile(file, []byte(line+"\n"), 0o600); err != nil { // the file holds only the key's hash
 		log.Fatal(err)
 	}
 	a, err := auth.New(auth.Config{KeyFile: file})

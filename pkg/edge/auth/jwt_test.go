@@ -67,7 +67,7 @@ func signWith(t testing.TB, method jwt.SigningMethod, key any, claims jwt.MapCla
 
 var tokenTime = time.Unix(1_800_000_000, 0)
 
-// claims are good ones, with what a test changes; nil takes one out.
+// claims returns valid claims with the given overrides. A nil value removes a claim.
 func claims(change jwt.MapClaims) jwt.MapClaims {
 	c := jwt.MapClaims{
 		"sub": "alice", "aud": "rpg", "iss": "https://id.example", "exp": tokenTime.Add(time.Minute).Unix(), "role": "submitter",
@@ -138,7 +138,7 @@ func TestTokens(t *testing.T) {
 			t.Fatal(name)
 		}
 	}
-	// Clocks differ a little.
+	// Small clock skew is tolerated.
 	now = tokenTime.Add(time.Minute + 5*time.Second)
 	if _, err := a.Authenticate(t.Context(), bearer(good)); err != nil {
 		t.Error(err)
@@ -146,7 +146,7 @@ func TestTokens(t *testing.T) {
 	now = tokenTime.Add(time.Minute + 11*time.Second)
 	_, err = a.Authenticate(t.Context(), bearer(good))
 	refused(t, err, "UNAUTHENTICATED", "expired")
-	// The issuer has new keys.
+	// The issuer rotates its keys.
 	put(t, file, stranger.jwks)
 	now = tokenTime.Add(20 * time.Second)
 	if _, err := a.Authenticate(t.Context(), bearer(stranger.sign(claims(nil)))); err != nil {
@@ -182,7 +182,7 @@ func TestRoleClaim(t *testing.T) {
 	}
 }
 
-// Keys come from a URL; a new one is asked for when a token names it.
+// Keys are fetched from a URL, and refetched when a token has an unknown key ID.
 func TestTokensOfURL(t *testing.T) {
 	var jwks atomic.Value
 	jwks.Store("")
@@ -201,7 +201,7 @@ func TestTokensOfURL(t *testing.T) {
 	}
 	id := newIssuer(t, "k1")
 	token := bearer(id.sign(claims(nil)))
-	// An issuer that is away does not keep the edge from starting.
+	// An unreachable issuer does not prevent startup.
 	_, err := open().Authenticate(t.Context(), token)
 	refused(t, err, "UNAVAILABLE", "keys are unavailable")
 	jwks.Store(newIssuer(t, "k0").jwks)
@@ -210,7 +210,7 @@ func TestTokensOfURL(t *testing.T) {
 	if p, err := a.Authenticate(t.Context(), token); err != nil || p.Name != "alice" {
 		t.Errorf("%v %v", p, err)
 	}
-	// Strangers' tokens do not make us ask each time.
+	// Tokens with unknown keys do not each cause a fetch.
 	before := asked.Load()
 	for range 20 {
 		_, err := a.Authenticate(t.Context(), bearer(sign(t, jwt.SigningMethodES256, "no such", id.key, claims(nil))))

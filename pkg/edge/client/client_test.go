@@ -27,7 +27,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// game is a service that does what a test says.
+// game is a service whose behavior the test controls.
 type game struct {
 	rpgv1.UnimplementedRpgServiceServer
 	edgev1.UnimplementedPushServiceServer
@@ -35,9 +35,9 @@ type game struct {
 	adminv1.UnimplementedTransactionServiceServer
 
 	mu     sync.Mutex
-	keys   []string // idempotency keys that came
+	keys   []string // idempotency keys received
 	before func(n int) error
-	after  []string // of the last read
+	after  []string // ReadRequest.after of the last read
 	watch  func(*edgev1.WatchRequest, grpc.ServerStreamingServer[edgev1.TransactionEvent]) error
 	follow func(*edgev1.SubscribeRequest, grpc.ServerStreamingServer[edgev1.InstanceEvent]) error
 }
@@ -68,7 +68,7 @@ func (g *game) CreatePlayer(ctx context.Context, in *rpgv1.CreatePlayerRequest) 
 	return in.GetPlayer(), nil
 }
 
-// DeletePlayer runs two transactions and, if the test says so, fails in a third.
+// DeletePlayer runs two transactions, and optionally fails in a third.
 func (g *game) DeletePlayer(ctx context.Context, in *rpgv1.DeletePlayerRequest) (*rpgv1.Player, error) {
 	for _, id := range []string{"first-of-", "second-of-"} {
 		_ = grpc.SetHeader(ctx, metadata.Pairs(edge.TxnIDKey, id+in.GetId()))
@@ -145,8 +145,8 @@ func serveServices(t testing.TB, cfg edge.Config, register func(grpc.ServiceRegi
 	return &running{s, stop}
 }
 
-// ways runs a test over gRPC, a WebSocket and HTTP, and with requests that are
-// gathered. at opens a client of edges.
+// ways runs a test over gRPC, WebSocket and HTTP, and with Gather. at returns a client for the
+// given edges.
 func ways(t *testing.T, test func(t *testing.T, at func(...*running) *client.Client)) {
 	for name, cfg := range map[string]client.Config{
 		"grpc": {}, "websocket": {WebSocket: true}, "http": {HTTP: true},
@@ -177,8 +177,8 @@ func create(ctx context.Context, c *client.Client, id string) (*rpgv1.Player, er
 	return rpgv1.NewRpgServiceClient(c).CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id}})
 }
 
-// A request is sent again with the same key, after as long as the edge asks for;
-// what is refused for good is not. Reads need no key.
+// A retry uses the same key and waits for the delay that the edge requests. Permanent errors are
+// not retried. Reads have no key.
 func TestRetries(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		asked := 30 * time.Millisecond
@@ -224,8 +224,8 @@ func TestRetries(t *testing.T) {
 	})
 }
 
-// What the platform does for an operator has no idempotency key: it is sent again only
-// where the edge says that nothing was done.
+// Operator requests have no idempotency key, so they are retried only if the edge reports that they
+// had no effect.
 func TestNotRepeatable(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		busy, err := status.New(codes.Unavailable, "stops").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Millisecond)})
@@ -269,8 +269,8 @@ func TestNotRepeatable(t *testing.T) {
 	})
 }
 
-// An empty key is none: a request with effects gets one of the client's, so that it can
-// be sent again, and others go without.
+// An empty key counts as absent: the client generates one for a request with side effects, and
+// sends none otherwise.
 func TestEmptyKey(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{before: func(n int) error {
@@ -293,8 +293,7 @@ func TestEmptyKey(t *testing.T) {
 	})
 }
 
-// An edge that is lost is replaced by the next, and the client's deadline and its end
-// are kept.
+// The client fails over to the next edge, and respects deadlines and Close.
 func TestEdgesAndDeadlines(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}
@@ -345,14 +344,14 @@ func TestCancel(t *testing.T) {
 			done <- err
 		}()
 		<-entered
-		c.Close() // ends what waits
+		c.Close() // cancels pending calls
 		if err := <-done; status.Code(err) != codes.Canceled {
 			t.Errorf("closed: %v", err)
 		}
 	})
 }
 
-// What the client was told of is what its reads ask for.
+// Reads list the transactions from the client's earlier responses.
 func TestSession(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}
@@ -377,8 +376,8 @@ func TestSession(t *testing.T) {
 	})
 }
 
-// A session has every transaction that took effect: of a request that became several,
-// also if it failed in the end, and of one that was watched.
+// The session includes every committed transaction: those from a request that ran several, even if
+// it then failed, and those seen by Watch.
 func TestSessionHasAll(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{watch: func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
@@ -440,8 +439,8 @@ func TestBatch(t *testing.T) {
 	})
 }
 
-// A watch that is cut goes on behind the last event, at the other edge; what an edge
-// refuses is not asked again.
+// An interrupted watch resumes after its last event on another edge. A rejected watch is not
+// retried.
 func TestWatchResumes(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}
@@ -485,7 +484,7 @@ func TestWatchResumes(t *testing.T) {
 	})
 }
 
-// A subscription goes on from its position, or begins anew where that is too old.
+// A subscription resumes from its position, or restarts if the position has expired.
 func TestSubscribeResumes(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g, n := &game{}, 0

@@ -54,7 +54,7 @@ func ExampleClient_Watch() {
 	// COMMITTED
 }
 
-// exampleEdge stands for edges of a platform.
+// exampleEdge starts a fake edge for the examples.
 func exampleEdge() (addr string, stop func()) {
 	g := &game{watch: func(_ *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
 		for i, kind := range []edgev1.TransactionEvent_Kind{edgev1.TransactionEvent_ACCEPTED, edgev1.TransactionEvent_COMMITTED} {
@@ -68,7 +68,7 @@ func exampleEdge() (addr string, stop func()) {
 	return r.GRPCAddr(), r.stop
 }
 
-// exampleTB lets examples use what tests use.
+// exampleTB lets examples call test helpers.
 type exampleTB struct{ testing.TB }
 
 func (*exampleTB) Helper()           {}

@@ -16,7 +16,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// echo is a transport that answers with what it was asked, and counts.
+// echo is a transport that echoes requests and counts them.
 type echo struct {
 	mu      sync.Mutex
 	batches []int
@@ -50,8 +50,8 @@ func (e *echo) invoke(ctx context.Context, _ string, in, out proto.Message, _ me
 func (e *echo) stream(context.Context, string, proto.Message, func([]byte) error) error { return nil }
 func (e *echo) close()                                                                  {}
 
-// Requests of a moment are sent together, no more than are allowed; each gets what is
-// its own. Of a batch that is refused each is sent by itself.
+// Concurrent requests are batched up to the limit, and each receives its own response. If the batch
+// is rejected, they are sent individually.
 func TestGather(t *testing.T) {
 	send := func(g *gatherer, n int) {
 		t.Helper()

@@ -10,9 +10,8 @@ func partOf(bytes int) *edgev1.ServerFrame {
 	return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Part{Part: &edgev1.Part{Body: make([]byte, bytes)}}}
 }
 
-// What waits is bounded by number and by bytes; one part may be of any length, and an
-// answer is always taken. What was taken before the overflow comes out, and then its
-// word.
+// The queue is bounded in count and bytes, but always accepts a single part or a final response.
+// Queued frames are delivered before the overflow is reported.
 func TestMailbox(t *testing.T) {
 	for name, c := range map[string]struct{ size, fits int }{
 		"small": {10, waitingParts}, "large": {waitingBytes / 4, 3}, "huge": {2 * waitingBytes, 1},

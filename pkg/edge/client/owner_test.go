@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// owner is an edge that says for each key where to ask instead; "": here.
+// owner is an edge that redirects each key to a configured address, or serves it if that is empty.
 type owner struct {
 	*game
 	name  string
@@ -45,8 +45,8 @@ func (o *owner) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRes
 	return out, nil
 }
 
-// A client that asks owners follows whom it is told, three times at most; what nobody
-// owns, who is away, and who goes round in circles, an edge reads for it.
+// The client follows up to three redirects. It falls back to the edge if the owner is unknown or
+// unreachable, or if the redirects loop.
 func TestAskOwners(t *testing.T) {
 	for name, cfg := range map[string]client.Config{"grpc": {}, "websocket": {WebSocket: true}, "http": {HTTP: true}} {
 		t.Run(name, func(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A taker that stands still holds nobody else up: requests and other streams of the
-// client go on. When it goes on it is told everything, each event once.
+// A blocked receiver does not delay the client's other requests and streams. When it continues, it
+// receives every event exactly once.
 func TestSlowTaker(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		const last = 1000
@@ -86,14 +86,13 @@ func TestSlowTaker(t *testing.T) {
 	})
 }
 
-// A taker that stands still for longer than the edge has patience for is told the rest
-// all the same.
+// A receiver that blocks until the edge ends its stream still receives the remaining events.
 func TestTakerThatIsCutOff(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		const last = 400
 		g, cut, once := &game{}, make(chan struct{}), sync.Once{}
 		g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			for p := in.GetAfter() + 1; p <= last; p++ { // more than sockets keep
+			for p := in.GetAfter() + 1; p <= last; p++ { // more than the socket buffers hold
 				if err := out.Send(&edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 64<<10)}); err != nil {
 					once.Do(func() { close(cut) })
 					return err
@@ -125,12 +124,12 @@ func TestTakerThatIsCutOff(t *testing.T) {
 	})
 }
 
-// mute is a connection to an edge that can fall silent: it takes what it is sent and
-// answers nothing, as a machine does that has lost its power.
+// mute is a proxy to an edge that can go silent, like a machine that has lost power: it accepts
+// data and never responds.
 type mute struct {
 	addr   string
 	silent chan struct{}
-	used   atomic.Int64 // when it was last, 0: never
+	used   atomic.Int64 // time of last use; 0 if never used
 }
 
 func newMute(t *testing.T, to string) *mute {
@@ -186,12 +185,11 @@ func newMute(t *testing.T, to string) *mute {
 	return m
 }
 
-// An edge that is there no more, without a word, is noticed, and a watch goes on at
-// the next one.
+// The client detects a silent edge and resumes its watch on the next one.
 func TestSilentEdge(t *testing.T) {
 	for name, ws := range map[string]bool{"grpc": false, "websocket": true} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // gRPC asks after 10 s only
+			t.Parallel() // gRPC's minimum ping interval is 10 s
 			g := &game{}
 			g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
 				if in.GetAfter() == 0 {
@@ -223,7 +221,7 @@ func TestSilentEdge(t *testing.T) {
 				if got = append(got, e.GetPosition()); len(got) > 1 {
 					return nil
 				}
-				// A pong that was late may have brought it to the other one already.
+				// A late pong may already have caused a failover.
 				if one.used.Load() > two.used.Load() {
 					close(one.silent)
 				} else {

@@ -14,8 +14,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Generated stubs have streams on each way: all messages and the end, refusals, a
-// caller that stops, a client that is closed.
+// Streams of generated stubs work on every transport, including errors, cancellation and Close.
 func TestStreamsOfStubs(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}

@@ -35,8 +35,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// start starts an edge of the game without a platform, and puts Brock into it, who
-// has 10 gold.
+// start starts an edge for the game on an in-memory runner, with the character Brock, who has 10
+// gold.
 func start(t *testing.T, cfg edge.Config) (*edgetest.Edge, *concerntest.Runner) {
 	t.Helper()
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{
@@ -68,7 +68,7 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 	}
 }
 
-// The same calls have the same effects, answers and errors on every way.
+// Calls have the same effects, responses and errors on every protocol.
 func TestEveryWay(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
@@ -109,7 +109,7 @@ func TestEveryWay(t *testing.T) {
 	}
 }
 
-// Every way counts for the rate of its caller, which a test has in its hands.
+// Requests on every protocol count against the caller's rate.
 func TestRateOfACaller(t *testing.T) {
 	var now atomic.Int64
 	e, r := start(t, edge.Config{
@@ -128,7 +128,7 @@ func TestRateOfACaller(t *testing.T) {
 				}
 				sent++
 			}
-			if n := sent - before; n < 1 || n > 3 { // to open a WebSocket counts, too
+			if n := sent - before; n < 1 || n > 3 { // opening a WebSocket counts too
 				t.Errorf("%d requests were let in", n)
 			}
 			now.Add(1)
@@ -139,7 +139,7 @@ func TestRateOfACaller(t *testing.T) {
 	}
 }
 
-// A platform that is away is told as such, and nothing has happened.
+// The client receives UNAVAILABLE, and the request has no effect.
 func TestAway(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	remove := e.Inject(edgetest.Away())
@@ -156,8 +156,7 @@ func TestAway(t *testing.T) {
 	}
 }
 
-// An answer that was lost: who asks again with the same key gets it, and the effect
-// comes once.
+// After a lost response, a retry with the same key returns the result without repeating the effect.
 func TestLoseAnswer(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	e.Inject(edgetest.Times(1, edgetest.LoseAnswer()))
@@ -177,7 +176,7 @@ func TestLoseAnswer(t *testing.T) {
 	}
 }
 
-// Several faults are asked one after the other, and each may hand on something else.
+// Faults run in the order of injection, and each can alter the outcome.
 func TestFaultsInOrder(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	var order []string
@@ -202,7 +201,7 @@ func TestFaultsInOrder(t *testing.T) {
 	}
 }
 
-// What is held goes on when it is let go, or its caller has waited long enough.
+// A held request continues when it is released or its caller times out.
 func TestHold(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	until, reached := make(chan struct{}), make(chan struct{})
@@ -219,7 +218,7 @@ func TestHold(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { _, err := fund(within(t), e.GRPC(), 1); done <- err }()
 	<-reached
-	// The edge stops, and waits for what it has accepted.
+	// A stopping edge waits for the requests that it has accepted.
 	ctx := within(t)
 	go func() {
 		defer close(until)
@@ -231,7 +230,7 @@ func TestHold(t *testing.T) {
 			request.Close = true
 			res, err := http.DefaultClient.Do(request)
 			if err != nil {
-				return // it does not listen any more
+				return // it has stopped listening
 			}
 			_ = res.Body.Close()
 			if res.StatusCode != http.StatusOK {
@@ -245,7 +244,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// An application's client finds the edge on every way.
+// A regular client reaches the edge on every protocol.
 func TestClient(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	for name, cfg := range map[string]client.Config{"gRPC": {}, "WebSocket": {WebSocket: true}, "HTTP": {HTTP: true}} {
@@ -258,8 +257,7 @@ func TestClient(t *testing.T) {
 	}
 }
 
-// A client that does not wait for the end is told so, as by any edge, also where a
-// fault stands between.
+// Asynchronous requests work as on a real edge, even with a fault injected.
 func TestRespondAsync(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	ask := func(want int, applied string) {
@@ -290,7 +288,7 @@ func TestRespondAsync(t *testing.T) {
 	}
 }
 
-// Connections that were cut are told as such, and made anew when they may be.
+// Calls fail while the clients are disconnected, and succeed after Reconnect.
 func TestDisconnect(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
@@ -313,7 +311,7 @@ func TestDisconnect(t *testing.T) {
 	})
 }
 
-// Roles are enforced on every way.
+// Roles are enforced on every protocol.
 func TestAs(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "keys.txt")
 	keys := map[auth.Role]string{}
@@ -373,7 +371,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// looker reads before it changes something.
+// looker is a service that reads before it writes.
 type looker struct {
 	rpgv1.UnimplementedRpgServiceServer
 	runner txn.Runner
@@ -387,8 +385,8 @@ func (l looker) FundCharacter(ctx context.Context, in *rpgv1.FundCharacterReques
 	return txn.Do(ctx, l.runner, rpgv1.CharacterFund(brock.GetId(), &rpgv1.Funds{Currency: in.GetCurrency()}))
 }
 
-// The plans of a request are those of all its transactions, as far as they can be known
-// while nothing changes.
+// Explain returns the plans of all transactions of a request that can be determined without
+// writing.
 func TestExplain(t *testing.T) {
 	_, r := start(t, edge.Config{})
 	e := edgetest.Start(t, edgetest.Config{Runner: r, Services: func(runner txn.Runner) []edge.Service {

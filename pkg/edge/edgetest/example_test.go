@@ -15,8 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 )
 
-// A test of an application: a platform that is away is told to clients as such,
-// whichever way they call.
+// Test that clients on every protocol see an unavailable platform as UNAVAILABLE.
 func ExampleStart() {
 	_ = func(t *testing.T) {
 		e := edgetest.Start(t, edgetest.Config{

@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// Several errors have the code RESOURCE_EXHAUSTED. The reason says whether to try again.
+// Several errors have the code RESOURCE_EXHAUSTED. Use the reason to decide whether to retry.
 func Example() {
 	received, _ := status.New(codes.ResourceExhausted, "too many requests").
 		WithDetails(&errdetails.ErrorInfo{Domain: errreason.Domain, Reason: errreason.Overloaded})

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// A test, TestTransfer, as it would be in an application.
+// TestTransfer shows a typical test of an application.
 func ExampleStart() {
 	_ = func(t *testing.T) {
 		p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2})

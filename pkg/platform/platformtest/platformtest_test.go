@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
-// rules of the accounts.
+// rules implements the account handlers.
 type rules struct{}
 
 func (rules) Credit(_ concern.Context, a *account.Account, in *account.Amount) (*account.Account, error) {
@@ -41,7 +41,7 @@ func (rules) Debit(_ concern.Context, a *account.Account, in *account.Amount) (*
 	return a, nil
 }
 
-// stocks of a shop.
+// stocks implements the stock handlers.
 type stocks struct{}
 
 func (stocks) Take(_ concern.Context, s *saga.Stock, in *saga.Order) (*saga.Stock, error) {
@@ -104,7 +104,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// open makes n accounts with 100 each.
+// open creates n accounts with a balance of 100.
 func open(t *testing.T, p *platformtest.Platform, n int) {
 	t.Helper()
 	b := txn.New()
@@ -207,7 +207,7 @@ func TestInject(t *testing.T) {
 	}
 }
 
-// A command that calls another service is tried again unless that refuses, and then the saga goes back.
+// An external call is retried unless it fails permanently, in which case the saga is compensated.
 func TestOutside(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application()})
 	_, err := txn.Do(within(t), p, saga.StockCreate(&saga.Stock{Id: "a", Pieces: 9}))
@@ -242,8 +242,8 @@ func TestOutside(t *testing.T) {
 	}
 }
 
-// load lets clients transfer between accounts, at least for a while, until stop is
-// called. It counts those that succeeded.
+// load runs transfers between accounts until stop is called, which returns the number that
+// succeeded.
 func load(t *testing.T, p *platformtest.Platform, accounts int) (stop func() (succeeded int)) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -271,8 +271,8 @@ func load(t *testing.T, p *platformtest.Platform, accounts int) (stop func() (su
 	}
 }
 
-// A processor is killed under load, one comes back from the dead, the broker and
-// the database are away for a while: nothing is lost or made.
+// Under load, one processor is killed, another is frozen and thawed, and the broker and database
+// are briefly unavailable. The total balance must not change.
 func TestFaults(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
 	const accounts = 5
@@ -281,7 +281,7 @@ func TestFaults(t *testing.T) {
 		t.Helper()
 		stop := load(t, p, accounts)
 		fault()
-		must(t, transfer(within(t), p, "0", "1", 1)) // it goes on
+		must(t, transfer(within(t), p, "0", "1", 1)) // the platform still makes progress
 		must(t, transfer(within(t), p, "1", "2", 1))
 		if n := stop(); n == 0 {
 			t.Errorf("%s: nothing succeeded", name)
@@ -293,7 +293,7 @@ func TestFaults(t *testing.T) {
 	}
 	step("freeze", func() {
 		p.Processors[0].Freeze()
-		// Whatever it has is taken over.
+		// Other processors take over all its partitions.
 		for i := range accounts {
 			_, err := txn.Do(within(t), p, account.AccountRead(fmt.Sprint(i)))
 			must(t, err)
@@ -340,7 +340,7 @@ func TestClock(t *testing.T) {
 	}
 	remove()
 
-	// A delayed start: it waits as long as the test wants.
+	// A delayed transaction waits until the test advances the clock.
 	b := txn.New()
 	b.NotBefore(clock.Now().Add(5 * time.Minute))
 	txn.Add(b, account.AccountCredit("1", amount(1)))
@@ -358,11 +358,11 @@ func TestClock(t *testing.T) {
 		default:
 		}
 	}
-	p.Idle() // what waits for a time is not waited for
+	p.Idle() // Idle does not wait for timers
 	clock.Advance(5 * time.Minute)
 	must(t, <-done)
 
-	// A compensation that is refused is tried again when the time has come.
+	// A failed compensation is retried when the clock reaches its retry time.
 	must(t, func() error {
 		b := txn.New()
 		txn.Add(b, saga.StockCreate(&saga.Stock{Id: "a", Pieces: 1}))
@@ -426,7 +426,7 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// bills are paid, and other programs hear of it.
+// bills implements bill handlers that publish an event on payment.
 type bills struct{}
 
 func (bills) Pay(ctx concern.Context, b *event.Bill, in *event.Payment) (*event.Bill, error) {
@@ -441,8 +441,8 @@ func (bills) Show(_ concern.Context, b *event.Bill, _ *event.Payment) (*event.Bi
 	return b, nil
 }
 
-// What has committed is published once, in the order of its instance, and nothing else, whatever happens to
-// the processors.
+// Only committed events are published, exactly once and in order per instance, despite processor
+// failures.
 func TestEvents(t *testing.T) {
 	tables, err := os.ReadFile("../../../internal/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
@@ -463,7 +463,7 @@ func TestEvents(t *testing.T) {
 			for j := range each {
 				b := txn.New()
 				txn.Add(b, event.BillPay(fmt.Sprint(i), &event.Payment{Cents: int64(j)}))
-				if j%5 == 4 { // with a second instance, which refuses
+				if j%5 == 4 { // add a second instance, which rejects the transaction
 					txn.Add(b, event.BillPay(fmt.Sprint((i+1)%n), &event.Payment{Cents: 1 << 50}))
 				}
 				if _, err := p.Run(within(t), b); (err != nil) != (j%5 == 4) {
