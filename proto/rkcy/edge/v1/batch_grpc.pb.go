@@ -26,10 +26,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// BatchService takes many requests at once. On HTTP it is POST /v1/batch.
+// BatchService runs many requests in one call. Over HTTP, use POST /v1/batch.
 type BatchServiceClient interface {
-	// Runs the items and returns one result for each, in their order. A batch
-	// within a batch is refused.
+	// Runs the items and returns one result per item, in the same order. Batches cannot be nested.
 	Batch(ctx context.Context, in *BatchRequest, opts ...grpc.CallOption) (*BatchResponse, error)
 }
 
@@ -55,10 +54,9 @@ func (c *batchServiceClient) Batch(ctx context.Context, in *BatchRequest, opts .
 // All implementations must embed UnimplementedBatchServiceServer
 // for forward compatibility.
 //
-// BatchService takes many requests at once. On HTTP it is POST /v1/batch.
+// BatchService runs many requests in one call. Over HTTP, use POST /v1/batch.
 type BatchServiceServer interface {
-	// Runs the items and returns one result for each, in their order. A batch
-	// within a batch is refused.
+	// Runs the items and returns one result per item, in the same order. Batches cannot be nested.
 	Batch(context.Context, *BatchRequest) (*BatchResponse, error)
 	mustEmbedUnimplementedBatchServiceServer()
 }

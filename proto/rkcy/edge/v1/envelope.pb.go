@@ -26,13 +26,13 @@ const (
 type BatchRequest_Mode int32
 
 const (
-	// Refused: there is no order that goes without saying.
+	// Invalid: the client must choose a mode.
 	BatchRequest_MODE_UNSPECIFIED BatchRequest_Mode = 0
-	// In any order, several at once.
+	// Run the items concurrently, in any order.
 	BatchRequest_PARALLEL BatchRequest_Mode = 1
-	// One after the other, each when the one before it is answered.
+	// Run the items sequentially, each after the previous one has finished.
 	BatchRequest_ORDERED BatchRequest_Mode = 2
-	// The same, and nothing after the first that failed.
+	// Like ORDERED, but skip all items after the first failure.
 	BatchRequest_ORDERED_STOP_ON_ERROR BatchRequest_Mode = 3
 )
 
@@ -79,29 +79,26 @@ func (BatchRequest_Mode) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{3, 0}
 }
 
-// Envelope is one request to a method of a service. Who sends it is known from
-// the connection; nothing in here says so.
+// Envelope is one request to a service method. The caller's identity comes from the connection,
+// never from the envelope.
 type Envelope struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Full name of the method, e.g. rpg.v1.RpgService/Trade. A slash before it
-	// may be left out.
+	// Full name of the method, such as rpg.v1.RpgService/Trade. A leading slash is optional.
 	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
-	// Chosen by the client and returned with the answer, at most 128 bytes. On a
-	// WebSocket it is needed, and no two requests of a connection that wait for
-	// their answer have the same.
+	// Chosen by the client and echoed in the response; at most 128 bytes. On a WebSocket it is
+	// required, and must be unique among the connection's pending requests.
 	RequestId string `protobuf:"bytes,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// The request takes effect once, however often it is sent with this key.
+	// A request that is retried with the same key takes effect only once.
 	IdempotencyKey string `protobuf:"bytes,3,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// traceparent, tracestate, x-request-id, if-match, if-none-match and prefer;
-	// others are refused.
+	// Allowed names: traceparent, tracestate, x-request-id, if-match, if-none-match and prefer.
 	Headers map[string]string `protobuf:"bytes,4,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// How long the answer is waited for. Default: what the edge is set to.
+	// Maximum time to wait for the response. Default: the edge's default timeout.
 	Timeout *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// The request message, in the encoding of what is around it: serialized, or
-	// in JSON as a member like any other. None is an empty message.
+	// The request message, in the same encoding as the envelope: binary protobuf, or a nested JSON
+	// value. If absent, the request is an empty message.
 	Body []byte `protobuf:"bytes,6,opt,name=body,proto3" json:"body,omitempty"`
-	// On a WebSocket: tell the id of the transaction that the request becomes, in a
-	// frame of its own, as soon as it is in the log.
+	// WebSocket only: send an Accepted frame with the transaction ID as soon as the transaction is in
+	// the log.
 	Accepted      bool `protobuf:"varint,7,opt,name=accepted,proto3" json:"accepted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -186,7 +183,7 @@ func (x *Envelope) GetAccepted() bool {
 	return false
 }
 
-// Answer is what became of one request.
+// Answer is the response to one request.
 type Answer struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -196,9 +193,9 @@ type Answer struct {
 	//	*Answer_Body
 	//	*Answer_Pending
 	Outcome isAnswer_Outcome `protobuf_oneof:"outcome"`
-	// rkcy-txn-id, idempotent-replayed, etag, preference-applied and traceparent,
-	// where the method tells them. A request that became several transactions has all
-	// their ids in rkcy-txn-id, with commas between.
+	// Response headers, when set: rkcy-txn-id, idempotent-replayed, etag, preference-applied,
+	// location and traceparent. If the request ran several transactions, rkcy-txn-id is a
+	// comma-separated list.
 	Headers       map[string]string `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -296,7 +293,7 @@ type Answer_Body struct {
 }
 
 type Answer_Pending struct {
-	// The transaction is in the log, and its end was not to be waited for.
+	// The transaction is in the log, and the client preferred not to wait for its result.
 	Pending *Pending `protobuf:"bytes,4,opt,name=pending,proto3,oneof"`
 }
 
@@ -306,12 +303,12 @@ func (*Answer_Body) isAnswer_Outcome() {}
 
 func (*Answer_Pending) isAnswer_Outcome() {}
 
-// Pending is the answer to a request that prefers not to wait for the end of its
-// transaction.
+// Pending is the response to a request with "Prefer: respond-async" whose transaction has not
+// finished yet.
 type Pending struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Path at which the end can be asked for, on HTTP at any edge.
+	// HTTP path at which any edge serves the transaction's result.
 	Location      string `protobuf:"bytes,2,opt,name=location,proto3" json:"location,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -361,19 +358,17 @@ func (x *Pending) GetLocation() string {
 	return ""
 }
 
-// BatchRequest is a container of requests that have nothing to do with each
-// other but their order. It is not a transaction: each item has an effect, or
-// none, by itself.
+// BatchRequest is a list of requests. It is not a transaction: each item succeeds or fails
+// independently.
 type BatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As that of an Envelope.
+	// See Envelope.request_id.
 	RequestId string            `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	Items     []*Envelope       `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
 	Mode      BatchRequest_Mode `protobuf:"varint,3,opt,name=mode,proto3,enum=rkcy.edge.v1.BatchRequest_Mode" json:"mode,omitempty"`
-	// How many items of a PARALLEL batch run at once. Default 16.
+	// Maximum number of concurrent items in a PARALLEL batch. Default 16.
 	MaxParallel uint32 `protobuf:"varint,4,opt,name=max_parallel,json=maxParallel,proto3" json:"max_parallel,omitempty"`
-	// How long the batch may take as a whole. Items that have not begun by then
-	// do not.
+	// Time limit for the whole batch. Items that have not started by then are not run.
 	Timeout       *durationpb.Duration `protobuf:"bytes,5,opt,name=timeout,proto3" json:"timeout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -447,7 +442,7 @@ func (x *BatchRequest) GetTimeout() *durationpb.Duration {
 type BatchResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	// One for each item, in the order of the items.
+	// One result per item, in the same order.
 	Results       []*Answer `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -497,7 +492,7 @@ func (x *BatchResponse) GetResults() []*Answer {
 	return nil
 }
 
-// ClientFrame is what a client sends on a WebSocket. Each is answered.
+// ClientFrame is a WebSocket message from the client.
 type ClientFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -596,8 +591,8 @@ func (*ClientFrame_Batch) isClientFrame_Kind() {}
 
 func (*ClientFrame_Cancel) isClientFrame_Kind() {}
 
-// Cancel ends the wait for a request or batch. It is answered as far as it got;
-// a transaction that was submitted goes on.
+// Cancel stops waiting for a request or batch, which then responds with its progress so far. A
+// transaction that was already submitted continues.
 type Cancel struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -642,7 +637,7 @@ func (x *Cancel) GetRequestId() string {
 	return ""
 }
 
-// ServerFrame is what a client receives on a WebSocket.
+// ServerFrame is a WebSocket message from the server.
 type ServerFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
@@ -734,8 +729,8 @@ type isServerFrame_Kind interface {
 }
 
 type ServerFrame_Answer struct {
-	// To a request; or the refusal of any frame, with its request_id if one
-	// could be read.
+	// The response to a request, or the rejection of any frame. A rejection includes the frame's
+	// request_id if it could be decoded.
 	Answer *Answer `protobuf:"bytes,1,opt,name=answer,proto3,oneof"`
 }
 
@@ -744,13 +739,12 @@ type ServerFrame_Batch struct {
 }
 
 type ServerFrame_Part struct {
-	// To a request of a lasting stream: any number of them, then an answer without
-	// a body.
+	// One message of a lasting stream. The stream ends with an Answer that has no body.
 	Part *Part `protobuf:"bytes,3,opt,name=part,proto3,oneof"`
 }
 
 type ServerFrame_Accepted struct {
-	// To a request that asked for it, before its answer.
+	// Sent before the Answer if the request set Envelope.accepted.
 	Accepted *Accepted `protobuf:"bytes,4,opt,name=accepted,proto3,oneof"`
 }
 
@@ -762,7 +756,7 @@ func (*ServerFrame_Part) isServerFrame_Kind() {}
 
 func (*ServerFrame_Accepted) isServerFrame_Kind() {}
 
-// Part is a message of a stream.
+// Part is one message of a stream.
 type Part struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -816,7 +810,7 @@ func (x *Part) GetBody() []byte {
 	return nil
 }
 
-// Accepted says that a request has become a transaction.
+// Accepted reports the ID of the transaction that a request has submitted.
 type Accepted struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`

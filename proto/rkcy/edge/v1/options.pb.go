@@ -4,8 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/options.proto
 
-// What clients and edges say to each other beside the services of an
-// application.
+// The edge protocol: messages and options that are independent of an application's services.
 
 package edgev1
 
@@ -25,18 +24,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Role is what a caller may do. Each includes the ones before it.
+// Role is a permission level. Each role includes all lower ones.
 type Role int32
 
 const (
 	Role_ROLE_UNSPECIFIED Role = 0
-	// Reads.
+	// May read.
 	Role_ROLE_VIEWER Role = 1
-	// Runs transactions.
+	// May run transactions.
 	Role_ROLE_SUBMITTER Role = 2
-	// Acts on what runs.
+	// May cancel, retry, pause, redrive and purge.
 	Role_ROLE_OPERATOR Role = 3
-	// Changes the platform.
+	// May change the platform.
 	Role_ROLE_ADMIN Role = 4
 )
 
@@ -88,19 +87,18 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 // MethodOptions describes a method of a service that edges serve.
 type MethodOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Not for clients: every public way in refuses it.
+	// The method is internal to the platform. Every public protocol rejects it.
 	Internal bool `protobuf:"varint,1,opt,name=internal,proto3" json:"internal,omitempty"`
-	// A stream of the server that lasts as long as its client likes. It takes none
-	// of the places for requests but one of those for watches, has no deadline
-	// unless the client sets one, and ends when the edge stops, with a code that
-	// says to go on elsewhere.
+	// The method is a watch: a server stream that stays open indefinitely. It counts against the
+	// limit on watches instead of the limit on requests, and has no deadline unless the client sets
+	// one. When the edge stops, the stream ends with the reason RECONNECT.
 	Lasting bool `protobuf:"varint,2,opt,name=lasting,proto3" json:"lasting,omitempty"`
-	// What a caller has to be, where the edge authenticates. Default: VIEWER if
-	// the method is marked idempotency_level = NO_SIDE_EFFECTS or is served by GET
-	// only, else SUBMITTER.
+	// Minimum role of the caller, if the edge authenticates callers. Default: VIEWER if the method is
+	// marked idempotency_level = NO_SIDE_EFFECTS or has only GET bindings, and SUBMITTER otherwise.
 	Role Role `protobuf:"varint,3,opt,name=role,proto3,enum=rkcy.edge.v1.Role" json:"role,omitempty"`
-	// A request and its response, as JSON, for the OpenAPI document. Default: made of the types.
-	RequestExample  string `protobuf:"bytes,4,opt,name=request_example,json=requestExample,proto3" json:"request_example,omitempty"`
+	// Example request in JSON, for the OpenAPI document. Default: generated from the type.
+	RequestExample string `protobuf:"bytes,4,opt,name=request_example,json=requestExample,proto3" json:"request_example,omitempty"`
+	// Example response in JSON, for the OpenAPI document. Default: generated from the type.
 	ResponseExample string `protobuf:"bytes,5,opt,name=response_example,json=responseExample,proto3" json:"response_example,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache

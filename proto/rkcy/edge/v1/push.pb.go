@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// What happens, told while it happens.
+// Live notifications about transactions and instances.
 
 package edgev1
 
@@ -31,20 +31,19 @@ type TransactionEvent_Kind int32
 
 const (
 	TransactionEvent_KIND_UNSPECIFIED TransactionEvent_Kind = 0
-	// It is in the log, with its steps.
+	// The transaction is in the log.
 	TransactionEvent_ACCEPTED TransactionEvent_Kind = 1
-	// A step has run. It counts once the transaction is committed; after a
-	// conflict the steps run again, in the next attempt. A step whose partition
-	// is that of the next one's processor is told of with the outcome.
+	// A step has run. Its effect is provisional until the transaction commits; after a conflict,
+	// the steps run again in a new attempt. If the same processor also runs the next step, the step
+	// is reported with the outcome instead.
 	TransactionEvent_STEP_DONE TransactionEvent_Kind = 2
 	// The compensation of a saga's step has run.
 	TransactionEvent_STEP_UNDONE TransactionEvent_Kind = 3
-	// It took effect. The last event.
+	// The transaction has committed. This is the last event.
 	TransactionEvent_COMMITTED TransactionEvent_Kind = 4
-	// It ended without effect, and error says why. The last event.
+	// The transaction ended without effect; see error. This is the last event.
 	TransactionEvent_ABORTED TransactionEvent_Kind = 5
-	// A saga that could not be undone so far. It is no end: somebody can have
-	// it tried again.
+	// A saga's compensation has failed. This is not final: an operator can retry it.
 	TransactionEvent_STUCK TransactionEvent_Kind = 6
 )
 
@@ -100,9 +99,9 @@ func (TransactionEvent_Kind) EnumDescriptor() ([]byte, []int) {
 type SubscribeRequest_Content int32
 
 const (
-	// The instance.
+	// Send the whole instance.
 	SubscribeRequest_STATE SubscribeRequest_Content = 0
-	// Its version only.
+	// Send only the version.
 	SubscribeRequest_VERSION SubscribeRequest_Content = 1
 )
 
@@ -149,12 +148,11 @@ type InstanceEvent_Kind int32
 
 const (
 	InstanceEvent_KIND_UNSPECIFIED InstanceEvent_Kind = 0
-	// What it is now.
+	// The state at the start of the subscription.
 	InstanceEvent_CURRENT InstanceEvent_Kind = 1
-	// It has changed.
+	// The instance has changed.
 	InstanceEvent_CHANGED InstanceEvent_Kind = 2
-	// Changes were left out, since the client was slower. The next event is the
-	// latest.
+	// Changes were skipped because the client fell behind. The next event has the latest state.
 	InstanceEvent_GAP InstanceEvent_Kind = 3
 )
 
@@ -204,9 +202,9 @@ func (InstanceEvent_Kind) EnumDescriptor() ([]byte, []int) {
 type WatchRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId string                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// The position of the last event that the client has; 0 for all.
+	// Position of the last event received; 0 for all events.
 	After uint64 `protobuf:"varint,2,opt,name=after,proto3" json:"after,omitempty"`
-	// With what the steps returned.
+	// Include the results of the steps.
 	Results       bool `protobuf:"varint,3,opt,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -263,21 +261,21 @@ func (x *WatchRequest) GetResults() bool {
 	return false
 }
 
-// TransactionEvent is something that happened to a transaction.
+// TransactionEvent is an event in the life of a transaction.
 type TransactionEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  TransactionEvent_Kind  `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.TransactionEvent_Kind" json:"kind,omitempty"`
 	TxnId string                 `protobuf:"bytes,2,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Grows from event to event of a transaction.
+	// Increases with each event of a transaction.
 	Position uint64 `protobuf:"varint,3,opt,name=position,proto3" json:"position,omitempty"`
-	// When its record was written.
+	// Time at which the event's record was written.
 	Time    *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=time,proto3" json:"time,omitempty"`
 	Attempt uint32                 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// Of ACCEPTED and COMMITTED, all steps; of STEP_DONE and STEP_UNDONE, that one.
+	// All steps for ACCEPTED and COMMITTED; the affected step for STEP_DONE and STEP_UNDONE.
 	Steps []*EventStep `protobuf:"bytes,6,rep,name=steps,proto3" json:"steps,omitempty"`
-	// Of ABORTED and STUCK.
+	// Set for ABORTED and STUCK.
 	Error *v1.Error `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
-	// The transaction that did the work, where this one was a repeat of it.
+	// If this transaction repeats an earlier one, the ID of the original.
 	OriginalTxnId string `protobuf:"bytes,8,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -369,18 +367,18 @@ func (x *TransactionEvent) GetOriginalTxnId() string {
 	return ""
 }
 
-// EventStep is a step of a transaction, and what became of it.
+// EventStep describes a step of a transaction and its outcome.
 type EventStep struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Index   uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	Concern string                 `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key     string                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Command string                 `protobuf:"bytes,4,opt,name=command,proto3" json:"command,omitempty"`
-	// Version of the instance that it saw or made.
+	// Version of the instance that the step read or wrote.
 	Version uint64 `protobuf:"varint,5,opt,name=version,proto3" json:"version,omitempty"`
-	// Its condition held, so it did not run.
+	// The step was skipped because of its condition.
 	Skipped bool `protobuf:"varint,6,opt,name=skipped,proto3" json:"skipped,omitempty"`
-	// What it returned, where results are asked for.
+	// The step's result, if WatchRequest.results is set.
 	Result        *anypb.Any `protobuf:"bytes,7,opt,name=result,proto3" json:"result,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -470,8 +468,8 @@ type SubscribeRequest struct {
 	Concern string                   `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Key     string                   `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
 	Content SubscribeRequest_Content `protobuf:"varint,3,opt,name=content,proto3,enum=rkcy.edge.v1.SubscribeRequest_Content" json:"content,omitempty"`
-	// The position of the last event that the client has: only what came after it
-	// is told. Without one, the first event says what the instance is now.
+	// Position of the last event received; the stream resumes after it. If empty, the stream starts
+	// with the current state.
 	After         string `protobuf:"bytes,4,opt,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -535,19 +533,20 @@ func (x *SubscribeRequest) GetAfter() string {
 	return ""
 }
 
-// InstanceEvent is what an instance is from a moment on.
+// InstanceEvent reports the state of an instance.
 type InstanceEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Kind  InstanceEvent_Kind     `protobuf:"varint,1,opt,name=kind,proto3,enum=rkcy.edge.v1.InstanceEvent_Kind" json:"kind,omitempty"`
-	// Where to go on after this event.
+	// Pass this as SubscribeRequest.after to resume after this event.
 	Position string `protobuf:"bytes,2,opt,name=position,proto3" json:"position,omitempty"`
-	// 0: there is no such instance.
+	// 0 if the instance does not exist.
 	Version  uint64     `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	Instance *anypb.Any `protobuf:"bytes,4,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Of CHANGED: who changed it, and when.
-	TxnId string                 `protobuf:"bytes,5,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	Time  *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
-	// Of GAP: how many changes.
+	// For CHANGED: the transaction that made the change.
+	TxnId string `protobuf:"bytes,5,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// For CHANGED: the time of the change.
+	Time *timestamppb.Timestamp `protobuf:"bytes,6,opt,name=time,proto3" json:"time,omitempty"`
+	// For GAP: the number of skipped changes.
 	Missed        uint64 `protobuf:"varint,7,opt,name=missed,proto3" json:"missed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/edge/v1/push.proto
 
-// What happens, told while it happens.
+// Live notifications about transactions and instances.
 
 package edgev1
 
@@ -29,14 +29,14 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PushService tells what becomes of transactions and instances. Whoever was cut
-// off goes on at any edge, from the position of the last event.
+// PushService streams the progress of transactions and the changes to instances. A disconnected
+// client can resume on any edge from the position of its last event.
 type PushServiceClient interface {
-	// Tells the events of a transaction from its beginning, live, and ends with
-	// its outcome. Outcomes are kept for an hour.
+	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
+	// kept for an hour.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TransactionEvent], error)
-	// Tells what an instance is now, and then every change, live. To a client that
-	// is slower than the changes the latest one is told, and how many were left out.
+	// Streams the current state of an instance, and then each change. A client that falls behind
+	// receives the number of skipped changes, followed by the latest one.
 	Subscribe(ctx context.Context, in *SubscribeRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[InstanceEvent], error)
 }
 
@@ -90,14 +90,14 @@ type PushService_SubscribeClient = grpc.ServerStreamingClient[InstanceEvent]
 // All implementations must embed UnimplementedPushServiceServer
 // for forward compatibility.
 //
-// PushService tells what becomes of transactions and instances. Whoever was cut
-// off goes on at any edge, from the position of the last event.
+// PushService streams the progress of transactions and the changes to instances. A disconnected
+// client can resume on any edge from the position of its last event.
 type PushServiceServer interface {
-	// Tells the events of a transaction from its beginning, live, and ends with
-	// its outcome. Outcomes are kept for an hour.
+	// Streams the events of a transaction from its start, and ends with its outcome. Outcomes are
+	// kept for an hour.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[TransactionEvent]) error
-	// Tells what an instance is now, and then every change, live. To a client that
-	// is slower than the changes the latest one is told, and how many were left out.
+	// Streams the current state of an instance, and then each change. A client that falls behind
+	// receives the number of skipped changes, followed by the latest one.
 	Subscribe(*SubscribeRequest, grpc.ServerStreamingServer[InstanceEvent]) error
 	mustEmbedUnimplementedPushServiceServer()
 }

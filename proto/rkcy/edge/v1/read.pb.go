@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/read.proto
 
-// Reads of instances that need no transaction.
+// Reading instances without a transaction.
 
 package edgev1
 
@@ -26,19 +26,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Consistency says what a read must have seen.
+// Consistency selects the transactions that a read must reflect.
 type Consistency int32
 
 const (
-	// As LINEARIZABLE.
+	// Same as LINEARIZABLE.
 	Consistency_CONSISTENCY_UNSPECIFIED Consistency = 0
-	// All that had been answered, to anybody, when the read began. It takes a step
+	// Every transaction whose response any client had received when the read began. The read goes
 	// through the log.
 	Consistency_CONSISTENCY_LINEARIZABLE Consistency = 1
-	// The transactions that the request names, and all of a single visit that have
-	// been answered to anybody.
+	// The transactions listed in the request, and every single-visit transaction whose response any
+	// client has received.
 	Consistency_CONSISTENCY_SESSION Consistency = 2
-	// What was committed a moment ago.
+	// A recent committed state, which may be slightly stale.
 	Consistency_CONSISTENCY_EVENTUAL Consistency = 3
 )
 
@@ -91,13 +91,14 @@ type ReadRequest struct {
 	// At most 1000.
 	Keys        []string    `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
 	Consistency Consistency `protobuf:"varint,3,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
-	// Ids of transactions, as in the header rkcy-txn-id of their answers, at most
-	// 64. Who was told of more names the last 64: what any other transaction is about to
-	// change is read through the log then, which shows them all. Only with SESSION.
+	// IDs of up to 64 transactions that the read must reflect, from the rkcy-txn-id response header.
+	// A client that has more sends the latest 64. With a full list, an instance that any other
+	// transaction is about to change is read through the log, so the omitted transactions are
+	// reflected too. Valid only with SESSION.
 	After []string `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`
-	// Do not ask the owner of what another node owns, and do not read it through the
-	// log: answer UNAVAILABLE, with the owner's addresses in the details, so that the
-	// client can ask it itself. Not with LINEARIZABLE.
+	// For an instance that another node owns, return UNAVAILABLE with the owner's addresses in the
+	// details, so that the client can contact the owner directly. By default, the edge forwards the
+	// read or goes through the log. Not valid with LINEARIZABLE.
 	Redirect      bool `protobuf:"varint,5,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -215,15 +216,15 @@ func (x *ReadResponse) GetAnswers() []*ReadAnswer {
 type ReadAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	// 0: there is no such instance.
+	// 0 if the instance does not exist.
 	Version  uint64     `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
 	Instance *anypb.Any `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
-	// Present if it could not be read.
+	// Set if the instance could not be read.
 	Error *v1.Error `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	// It was read by a step through the log, also where less was asked for: no
-	// owner could be asked.
+	// The read went through the log. At weaker consistency levels, this happens if the owner could
+	// not serve it.
 	ThroughLog bool `protobuf:"varint,5,opt,name=through_log,json=throughLog,proto3" json:"through_log,omitempty"`
-	// Id of the node that read it from its cache, where that is not the edge's own.
+	// ID of the node that served the read from its cache, if it is not the edge's node.
 	Node          string `protobuf:"bytes,6,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -304,21 +305,22 @@ func (x *ReadAnswer) GetNode() string {
 type ListRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Which instances, as in: player_id = "p1" AND currency.gold >= 100. AND, OR, NOT and
-	// parentheses; = != < <= > >=; : for an element of a list; "abc*" for a beginning. OR binds
-	// stronger than AND (AIP-160). Empty: all.
+	// Filter in AIP-160 syntax, such as: player_id = "p1" AND currency.gold >= 100. It supports AND,
+	// OR, NOT, parentheses, = != < <= > >=, ":" for list membership, and "abc*" for a prefix. OR has
+	// higher precedence than AND. An empty filter matches all instances.
 	Filter string `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
-	// As in: currency.gold desc, fullname. What is equal is in the order of the key, which is the
-	// order without this, too.
+	// Sort order, such as: currency.gold desc, fullname. Ties are ordered by key, which is also the
+	// default order.
 	OrderBy string `protobuf:"bytes,3,opt,name=order_by,json=orderBy,proto3" json:"order_by,omitempty"`
-	// How many, 1000 at most. Default 50.
+	// Maximum number of instances to return, up to 1000. Default 50.
 	PageSize int32 `protobuf:"varint,4,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
-	// Of the page before, whose other fields must be the same; but for page_size.
+	// next_page_token from the previous response. All other fields except page_size must be
+	// unchanged.
 	PageToken string `protobuf:"bytes,5,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
-	// What the list must have seen. Default: SESSION with after, else EVENTUAL. What is asked for
-	// is waited for, until the database has it.
+	// The request waits until the database reflects the transactions that this level requires.
+	// Default: SESSION if after is set, and EVENTUAL otherwise.
 	Consistency Consistency `protobuf:"varint,6,opt,name=consistency,proto3,enum=rkcy.edge.v1.Consistency" json:"consistency,omitempty"`
-	// Ids of transactions, as in ReadRequest, but any number of them.
+	// Transaction IDs, as in ReadRequest.after, but with no limit on their number.
 	After         []string `protobuf:"bytes,7,rep,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -405,11 +407,11 @@ func (x *ListRequest) GetAfter() []string {
 
 type ListResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Without error, through_log and node.
+	// The fields error, through_log and node are never set.
 	Instances []*ReadAnswer `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Empty: there are no more.
+	// Token for the next page; empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
-	// The index without which this list is slow once the table is large, as SQL.
+	// SQL for an index that this query needs to stay fast on a large table, if it is missing.
 	MissingIndex  string `protobuf:"bytes,3,opt,name=missing_index,json=missingIndex,proto3" json:"missing_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/edge/v1/read.proto
 
-// Reads of instances that need no transaction.
+// Reading instances without a transaction.
 
 package edgev1
 
@@ -31,7 +31,7 @@ const (
 //
 // ReadService reads committed instances of any Concern, many in one call.
 type ReadServiceClient interface {
-	// Returns one answer for each key, in their order.
+	// Returns one result per key, in the same order.
 	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (*ReadResponse, error)
 	// Lists the instances of a Concern from the database, a page at a time.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (*ListResponse, error)
@@ -71,7 +71,7 @@ func (c *readServiceClient) List(ctx context.Context, in *ListRequest, opts ...g
 //
 // ReadService reads committed instances of any Concern, many in one call.
 type ReadServiceServer interface {
-	// Returns one answer for each key, in their order.
+	// Returns one result per key, in the same order.
 	Read(context.Context, *ReadRequest) (*ReadResponse, error)
 	// Lists the instances of a Concern from the database, a page at a time.
 	List(context.Context, *ListRequest) (*ListResponse, error)

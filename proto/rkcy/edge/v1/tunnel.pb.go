@@ -4,7 +4,7 @@
 // 	protoc        (unknown)
 // source: rkcy/edge/v1/tunnel.proto
 
-// What the nodes of a platform ask each other. Clients cannot.
+// Requests between the nodes of a platform. Clients cannot make them.
 
 package edgev1
 
@@ -26,9 +26,9 @@ const (
 
 type TunnelSubmitRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At most one for each partition.
+	// At most one record per partition.
 	Records []*TunnelRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
-	// Which edge sends them.
+	// ID of the sending edge.
 	Edge          uint64 `protobuf:"fixed64,2,opt,name=edge,proto3" json:"edge,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -86,8 +86,9 @@ type TunnelRecord struct {
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
 	Headers   []*v1.PackedHeader     `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
-	// Number counts what writer sends to the partition.
-	Writer        uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
+	// ID of the record's producer.
+	Writer uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
+	// Sequence number of the record, per writer and partition.
 	Number        uint64 `protobuf:"varint,7,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -174,7 +175,8 @@ func (x *TunnelRecord) GetNumber() uint64 {
 
 type TunnelSubmitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// For each record, in the first message: it was not taken and will not be, so it belongs in the log.
+	// Set in the first message, one per record. True if the record was rejected and will never be
+	// processed, so the edge must write it to the process topic.
 	Refused []bool `protobuf:"varint,1,rep,packed,name=refused,proto3" json:"refused,omitempty"`
 	// Serialized responses for the edge.
 	Answers       [][]byte `protobuf:"bytes,2,rep,name=answers,proto3" json:"answers,omitempty"`
@@ -230,9 +232,9 @@ type TunnelReadRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	Keys    []string               `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
-	// The answer has to show what has been answered, see Consistency.
+	// Use session consistency; see Consistency.
 	Session bool `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
-	// Ids of transactions that it has to show, 16 bytes each.
+	// IDs of the transactions that the read must reflect, 16 bytes each.
 	After         [][]byte `protobuf:"bytes,4,rep,name=after,proto3" json:"after,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -342,9 +344,9 @@ func (x *TunnelReadResponse) GetAnswers() []*TunnelReadAnswer {
 
 type TunnelReadAnswer struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Which of the keys.
+	// Index into TunnelReadRequest.keys.
 	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	// Version 0: there is no such instance. Without what it knows of its children.
+	// The instance, without its children. Version 0 means that it does not exist.
 	Instance      *v1.Instance `protobuf:"bytes,2,opt,name=instance,proto3" json:"instance,omitempty"`
 	Error         *v1.Error    `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -405,7 +407,7 @@ func (x *TunnelReadAnswer) GetError() *v1.Error {
 type TunnelResultRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
-	// Wait for its end.
+	// Wait for the transaction to finish.
 	Wait          bool `protobuf:"varint,2,opt,name=wait,proto3" json:"wait,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -4,7 +4,7 @@
 // - protoc             (unknown)
 // source: rkcy/edge/v1/tunnel.proto
 
-// What the nodes of a platform ask each other. Clients cannot.
+// Requests between the nodes of a platform. Clients cannot make them.
 
 package edgev1
 
@@ -30,18 +30,17 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// TunnelService is served by nodes to nodes, at an address of its own.
+// TunnelService is the node-to-node service. It listens on a separate address.
 type TunnelServiceClient interface {
-	// Reads committed instances from the cache of the processor that is asked. It
-	// refuses those that it does not own, and asks nobody else. There is one answer
-	// for each key, in as many messages as it takes.
+	// Reads committed instances from the receiving processor's cache. Keys that it does not own fail;
+	// they are not forwarded. There is one result per key, split over as many messages as necessary.
 	Read(ctx context.Context, in *TunnelReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelReadResponse], error)
-	// Tells how a transaction ended that the edge which is asked has submitted: a
-	// first message when it is known there, one with the response when it has ended.
-	// An edge that does not know it sends nothing.
+	// Reports the outcome of a transaction that the receiving edge submitted. The first message
+	// confirms that the edge knows the transaction, and a later one carries the response. If the edge
+	// does not know the transaction, the stream is empty.
 	Result(ctx context.Context, in *TunnelResultRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelResultResponse], error)
-	// Gives first visits to the processor that owns their partition, in the place of the
-	// log. There is an answer once they are committed.
+	// Submits first visits directly to the processor that owns their partition, bypassing the process
+	// topic. The responses are sent once the visits are committed.
 	Submit(ctx context.Context, in *TunnelSubmitRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TunnelSubmitResponse], error)
 }
 
@@ -114,18 +113,17 @@ type TunnelService_SubmitClient = grpc.ServerStreamingClient[TunnelSubmitRespons
 // All implementations must embed UnimplementedTunnelServiceServer
 // for forward compatibility.
 //
-// TunnelService is served by nodes to nodes, at an address of its own.
+// TunnelService is the node-to-node service. It listens on a separate address.
 type TunnelServiceServer interface {
-	// Reads committed instances from the cache of the processor that is asked. It
-	// refuses those that it does not own, and asks nobody else. There is one answer
-	// for each key, in as many messages as it takes.
+	// Reads committed instances from the receiving processor's cache. Keys that it does not own fail;
+	// they are not forwarded. There is one result per key, split over as many messages as necessary.
 	Read(*TunnelReadRequest, grpc.ServerStreamingServer[TunnelReadResponse]) error
-	// Tells how a transaction ended that the edge which is asked has submitted: a
-	// first message when it is known there, one with the response when it has ended.
-	// An edge that does not know it sends nothing.
+	// Reports the outcome of a transaction that the receiving edge submitted. The first message
+	// confirms that the edge knows the transaction, and a later one carries the response. If the edge
+	// does not know the transaction, the stream is empty.
 	Result(*TunnelResultRequest, grpc.ServerStreamingServer[TunnelResultResponse]) error
-	// Gives first visits to the processor that owns their partition, in the place of the
-	// log. There is an answer once they are committed.
+	// Submits first visits directly to the processor that owns their partition, bypassing the process
+	// topic. The responses are sent once the visits are committed.
 	Submit(*TunnelSubmitRequest, grpc.ServerStreamingServer[TunnelSubmitResponse]) error
 	mustEmbedUnimplementedTunnelServiceServer()
 }
