@@ -51,7 +51,7 @@ func addQuery(query url.Values, prefix string, m protoreflect.Message) (err erro
 			for i := 0; i < v.List().Len() && err == nil; i++ {
 				add(name, fd, v.List().Get(i))
 			}
-		case fd.Message() != nil && !inOneWord(fd.Message()):
+		case fd.Message() != nil && !isScalarMessage(fd.Message()):
 			err = addQuery(query, name+".", v.Message())
 		default:
 			add(name, fd, v)
@@ -61,8 +61,8 @@ func addQuery(query url.Values, prefix string, m protoreflect.Message) (err erro
 	return err
 }
 
-// inOneWord reports whether d is a well-known type whose JSON form is a scalar.
-func inOneWord(d protoreflect.MessageDescriptor) bool {
+// isScalarMessage reports whether d is a well-known type whose JSON form is a scalar.
+func isScalarMessage(d protoreflect.MessageDescriptor) bool {
 	switch d.FullName() {
 	case "google.protobuf.Timestamp", "google.protobuf.Duration", "google.protobuf.FieldMask",
 		"google.protobuf.DoubleValue", "google.protobuf.FloatValue", "google.protobuf.Int64Value", "google.protobuf.UInt64Value",
@@ -76,7 +76,7 @@ func inOneWord(d protoreflect.MessageDescriptor) bool {
 // text formats a value for use in a URL path or query.
 func text(fd protoreflect.FieldDescriptor, v protoreflect.Value) (string, error) {
 	switch {
-	case fd.Message() != nil && !inOneWord(fd.Message()):
+	case fd.Message() != nil && !isScalarMessage(fd.Message()):
 		return "", fmt.Errorf("%s is a message and cannot be encoded in a path or query", fd.FullName())
 	case fd.Message() != nil:
 		if mask, ok := v.Message().Interface().(*fieldmaskpb.FieldMask); ok {

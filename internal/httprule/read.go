@@ -142,7 +142,7 @@ func (r *Rule) parameters(known map[string]bool, md protoreflect.MessageDescript
 		name := prefix + fd.TextName()
 		switch {
 		case name == r.Body || slices.Contains(r.Variables(), name) || depth > deepest:
-		case fd.Message() == nil || fd.IsMap() || inOneWord(fd.Message()):
+		case fd.Message() == nil || fd.IsMap() || isScalarMessage(fd.Message()):
 			known[name] = true
 		case !fd.IsList():
 			r.parameters(known, fd.Message(), name+".", depth+1)

@@ -72,44 +72,44 @@ var validName = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
 
 // Validate returns an error that lists every problem with the definition.
 func (d Definition) Validate() error {
-	var faults []error
+	var errs []error
 	if !validName.MatchString(d.Name) {
-		faults = append(faults, fmt.Errorf("name %q does not match %s", d.Name, validName))
+		errs = append(errs, fmt.Errorf("name %q does not match %s", d.Name, validName))
 	}
 	if d.New == nil || d.KeyOf == nil {
-		faults = append(faults, errors.New("constructor or key function is missing"))
+		errs = append(errs, errors.New("constructor or key function is missing"))
 	}
 	seen := map[string]bool{
 		txn.CommandCreate: true, txn.CommandRead: true, txn.CommandUpdate: true, txn.CommandDelete: true,
 	}
 	for _, c := range d.Commands {
 		if seen[c.Name] || c.Name == "" {
-			faults = append(faults, fmt.Errorf("command %q must have a non-empty name that is unique and not built in", c.Name))
+			errs = append(errs, fmt.Errorf("command %q must have a non-empty name that is unique and not built in", c.Name))
 		}
 		seen[c.Name] = true
 		if (c.Run == nil) == (c.Outside == nil) || c.NewPayload == nil || c.NewResult == nil {
-			faults = append(faults, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and Outside", c.Name))
+			errs = append(errs, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and Outside", c.Name))
 		}
 		if o := c.Outside; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || o.Parallel < 0 || c.ReadOnly) {
-			faults = append(faults, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
+			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
 		}
 	}
 	for _, r := range d.Relations {
 		if r.Field == "" || !validName.MatchString(r.Parent) || r.ParentKey == nil || r.Copy == nil {
-			faults = append(faults, fmt.Errorf("relation of field %q: the parent's name or a function is missing", r.Field))
+			errs = append(errs, fmt.Errorf("relation of field %q: the parent's name or a function is missing", r.Field))
 		}
 	}
 	for _, u := range d.Unique {
 		if u.Field == "" || !validName.MatchString(u.Index) || u.Value == nil {
-			faults = append(faults, fmt.Errorf("unique field %q: the name of its index or a function is missing", u.Field))
+			errs = append(errs, fmt.Errorf("unique field %q: the name of its index or a function is missing", u.Field))
 		}
 	}
 	for _, r := range d.References {
 		if !validName.MatchString(r.Concern) || r.Key == nil {
-			faults = append(faults, fmt.Errorf("reference to %q: the name of the Concern or a function is missing", r.Concern))
+			errs = append(errs, fmt.Errorf("reference to %q: the name of the Concern or a function is missing", r.Concern))
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("concern %q: %w", d.Name, err)
 	}
 	return nil

@@ -43,13 +43,13 @@ func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
 	return l, nil
 }
 
-// on reports whether access logging is enabled at all.
-func (l *accessLog) on(ctx context.Context) bool {
+// enabled reports whether access logging is enabled at all.
+func (l *accessLog) enabled(ctx context.Context) bool {
 	return (l.mode.Failed || l.mode.Every > 0) && l.logger.Enabled(ctx, l.level)
 }
 
-// takes reports whether a finished request should be logged. It advances the sampling counter.
-func (l *accessLog) takes(failed bool) bool {
+// shouldLog reports whether a finished request should be logged. It advances the sampling counter.
+func (l *accessLog) shouldLog(failed bool) bool {
 	if failed {
 		return l.mode.Failed
 	}
@@ -57,7 +57,7 @@ func (l *accessLog) takes(failed bool) bool {
 }
 
 // logEntry collects the fields of a request's log line while the request runs. Its setters do
-// nothing on a nil entry, which is what a request has when logging is off.
+// nothing on a nil entry; the entry is nil when logging is off.
 type logEntry struct {
 	mu        sync.Mutex
 	txnID     string
@@ -70,7 +70,7 @@ type logEntryKey struct{}
 
 // begin attaches a new logEntry to ctx if logging is enabled.
 func (l *accessLog) begin(ctx context.Context) context.Context {
-	if !l.on(ctx) {
+	if !l.enabled(ctx) {
 		return ctx
 	}
 	return context.WithValue(ctx, logEntryKey{}, &logEntry{})
@@ -130,7 +130,7 @@ func (l *accessLog) intercept(srv any, stream grpc.ServerStream, info *grpc.Stre
 // call logs a method call that arrived over gRPC, in a WebSocket frame or in a batch.
 func (l *accessLog) call(ctx context.Context, protocol, method string, st *status.Status, start time.Time, traceID string) {
 	e := entryOf(ctx)
-	if e == nil || !l.takes(st.Code() != codes.OK) {
+	if e == nil || !l.shouldLog(st.Code() != codes.OK) {
 		return
 	}
 	from := ""
@@ -163,11 +163,11 @@ func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
 	e.mu.Lock()
 	end := e.end
 	e.mu.Unlock()
-	if !l.takes(code >= http.StatusBadRequest || end != codes.OK) {
+	if !l.shouldLog(code >= http.StatusBadRequest || end != codes.OK) {
 		return
 	}
-	e.setTransaction(w.Header().Get(returned[TxnIDKey]))
-	traceID := traceIDIn(w.Header().Get(returned[txnctx.HeaderTraceparent]))
+	e.setTransaction(w.Header().Get(returnedHeaders[TxnIDKey]))
+	traceID := traceIDIn(w.Header().Get(returnedHeaders[txnctx.HeaderTraceparent]))
 	line := []slog.Attr{slog.String("protocol", "http"), slog.String("method", r.Method), slog.String("path", r.URL.Path), slog.Int("code", code)}
 	if end != codes.OK {
 		line = append(line, slog.String("ended", end.String()))

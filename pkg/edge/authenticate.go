@@ -48,8 +48,8 @@ var errCredentialsExpired = errors.New("the credentials have expired")
 // identity authenticates and authorizes callers. Without an Authenticator, it allows every request.
 type identity struct {
 	Authenticator
-	methods methodTable
-	faults  faults
+	methods     methodTable
+	errorMapper errorMapper
 }
 
 // authenticate is the interceptor that identifies gRPC callers. It ends a stream when the caller's
@@ -157,21 +157,21 @@ func (i *identity) authenticated(r *http.Request) (*http.Request, *status.Status
 	}
 	p, err := i.Authenticate(r.Context(), httpCredentials(r))
 	if err != nil {
-		return nil, i.faults.refusal(r.Context(), r.URL.Path, err)
+		return nil, i.errorMapper.clientStatus(r.Context(), r.URL.Path, err)
 	}
 	return r.WithContext(auth.WithPrincipal(r.Context(), p)), nil
 }
 
-// still returns a function that reports whether the credentials of r are still valid for the same
+// credentialsValid returns a function that reports whether the credentials of r are still valid for the same
 // principal and role. An API key can be revoked while a connection is open.
-func (i *identity) still(r *http.Request) func() bool {
+func (i *identity) credentialsValid(r *http.Request) func() bool {
 	if i.Authenticator == nil {
 		return func() bool { return true }
 	}
-	shown := httpCredentials(r)
+	presented := httpCredentials(r)
 	was, _ := auth.PrincipalFrom(r.Context())
 	return func() bool { // outlives the request, so it cannot use its context
-		is, err := i.Authenticate(context.Background(), shown)
+		is, err := i.Authenticate(context.Background(), presented)
 		if txn.CodeOf(err) == errcode.Unavailable {
 			return true // the authenticator is unavailable; keep the connection
 		}

@@ -53,7 +53,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 	own := c.limit.callers.charge(accountOf(ctx, from), len(run.items)-1)
 	var helpers sync.WaitGroup
 	for range parallel - 1 {
-		if !c.limit.callers.help(c.limit.pool, own) {
+		if !c.limit.callers.tryExtraSlot(c.limit.pool, own) {
 			break
 		}
 		helpers.Go(func() {
@@ -118,7 +118,7 @@ func (r *batchRun) work(ctx context.Context) {
 			return
 		}
 		item := r.items[i]
-		st := r.hindrance(ctx)
+		st := r.admissionError(ctx)
 		if st == nil {
 			st = failure
 		}
@@ -135,8 +135,8 @@ func (r *batchRun) work(ctx context.Context) {
 	}
 }
 
-// hindrance returns the error for the remaining items if no more may be started, and nil otherwise.
-func (r *batchRun) hindrance(ctx context.Context) *status.Status {
+// admissionError returns the error for the remaining items if no more may be started, and nil otherwise.
+func (r *batchRun) admissionError(ctx context.Context) *status.Status {
 	switch {
 	case ctx.Err() == nil:
 	case context.Cause(ctx) == context.DeadlineExceeded: //nolint:errorlint // the cause is never wrapped
@@ -179,8 +179,8 @@ func (b batchService) Batch(ctx context.Context, in *edgev1.BatchRequest) (*edge
 	if auth := md.Get("authorization"); len(auth) > 0 {
 		o.header.Set("authorization", auth...)
 	}
-	for _, key := range forwarded {
-		if v := md.Get(key); len(v) > 0 && !ofRequest[key] {
+	for _, key := range forwardedHeaders {
+		if v := md.Get(key); len(v) > 0 && !perRequestKeys[key] {
 			o.header.Set(key, v...)
 		}
 	}

@@ -39,7 +39,7 @@ func (s *Server) Call(ctx context.Context, caller auth.Principal, asJSON bool, e
 		o.codec = frame.JSON
 	}
 	answer := c.dispatch(ctx, o, e)
-	txnIDs = answer.GetHeaders()[strings.ToLower(returned[TxnIDKey])]
+	txnIDs = answer.GetHeaders()[strings.ToLower(returnedHeaders[TxnIDKey])]
 	if answer.GetError() == nil {
 		return txnIDs, false, nil
 	}

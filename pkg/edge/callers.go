@@ -46,9 +46,9 @@ type callers struct {
 type caller struct {
 	limit  *platformv1.CallerLimit // nil if no limit applies
 	bucket *rate.Limiter           // nil if the rate is unlimited
-	places map[*pool]int
+	slots  map[*pool]int
 	// requests and refused count admitted and rejected requests over about the last minute.
-	requests, refused recently
+	requests, refused decayingCounter
 }
 
 // pool is a fixed number of slots that all callers share: for requests in flight, WebSockets or
@@ -62,16 +62,16 @@ type pool struct {
 	shed uint64
 }
 
-// recently is a counter that decays exponentially with a time constant of one minute.
-type recently struct {
+// decayingCounter is a counter that decays exponentially with a time constant of one minute.
+type decayingCounter struct {
 	n  float64
 	at time.Time
 }
 
-func (r *recently) count(now time.Time) float64 {
+func (r *decayingCounter) count(now time.Time) float64 {
 	return r.n * math.Exp(min(0, -now.Sub(r.at).Minutes()))
 }
-func (r *recently) add(n int, now time.Time) { r.n, r.at = r.count(now)+float64(n), now }
+func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+float64(n), now }
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
 	c := &callers{now: now, known: map[string]*caller{}, sweepAt: fewCallers, refused: map[string]uint64{}}
@@ -88,7 +88,7 @@ func (c *callers) limit(list []*platformv1.CallerLimit) {
 		c.limits[l.GetCaller()] = l
 	}
 	for name, own := range c.known {
-		own.goBy(c.limitOf(name), c.now())
+		own.setLimit(c.limitOf(name), c.now())
 	}
 }
 
@@ -103,7 +103,7 @@ func (c *callers) limitOf(name string) *platformv1.CallerLimit {
 	return l
 }
 
-func (o *caller) goBy(l *platformv1.CallerLimit, now time.Time) {
+func (o *caller) setLimit(l *platformv1.CallerLimit, now time.Time) {
 	o.limit = l
 	if l.GetRate() == 0 {
 		o.bucket = nil
@@ -128,15 +128,15 @@ func (c *callers) of(name string, now time.Time) *caller {
 	}
 	if len(c.known) >= c.sweepAt {
 		maps.DeleteFunc(c.known, func(_ string, o *caller) bool {
-			return len(o.places) == 0 && (o.bucket == nil || o.bucket.TokensAt(now) >= float64(o.bucket.Burst()))
+			return len(o.slots) == 0 && (o.bucket == nil || o.bucket.TokensAt(now) >= float64(o.bucket.Burst()))
 		})
 		c.sweepAt = max(fewCallers, 2*len(c.known))
 	}
 	if len(c.known) >= maxCallers && name != otherCallers {
 		return c.of(otherCallers, now)
 	}
-	own := &caller{places: map[*pool]int{}}
-	own.goBy(c.limitOf(name), now)
+	own := &caller{slots: map[*pool]int{}}
+	own.setLimit(c.limitOf(name), now)
 	c.known[name] = own
 	return own
 }
@@ -148,7 +148,7 @@ func (c *callers) enter(p *pool, name string) (*caller, *status.Status) {
 	defer c.mu.Unlock()
 	now := c.now()
 	own := c.of(name, now)
-	st := own.hindrance(p, now)
+	st := own.admissionError(p, now)
 	switch {
 	case p.taken >= p.max:
 		p.shed++
@@ -163,9 +163,9 @@ func (c *callers) enter(p *pool, name string) (*caller, *status.Status) {
 	return own, nil
 }
 
-// help takes an extra slot for a request that was already admitted, and reports whether one was
+// tryExtraSlot takes an extra slot for a request that was already admitted, and reports whether one was
 // available. It does not count against the caller's rate.
-func (c *callers) help(p *pool, own *caller) bool {
+func (c *callers) tryExtraSlot(p *pool, own *caller) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p.taken >= p.max || own.aboveShare(p) {
@@ -179,8 +179,8 @@ func (c *callers) leave(p *pool, own *caller) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.taken--
-	if own.places[p]--; own.places[p] == 0 {
-		delete(own.places, p)
+	if own.slots[p]--; own.slots[p] == 0 {
+		delete(own.slots, p)
 	}
 }
 
@@ -197,7 +197,7 @@ func (c *callers) charge(name string, n int) *caller {
 
 func (o *caller) take(p *pool) {
 	p.taken++
-	o.places[p]++
+	o.slots[p]++
 }
 
 func (o *caller) spend(n int, now time.Time) {
@@ -211,18 +211,18 @@ func (o *caller) spend(n int, now time.Time) {
 
 // aboveShare reports whether p is over three quarters full and the caller has used up its share.
 func (o *caller) aboveShare(p *pool) bool {
-	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.places[p] >= max(1, p.max*int(o.limit.GetShare())/100)
+	return o.limit != nil && 4*(p.taken+1) > 3*p.max && o.slots[p] >= max(1, p.max*int(o.limit.GetShare())/100)
 }
 
-// hindrance returns an error status if the caller is over its share of p or over its rate.
-func (o *caller) hindrance(p *pool, now time.Time) *status.Status {
+// admissionError returns an error status if the caller is over its share of p or over its rate.
+func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
 	refuse := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
 		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
 			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
 	}
 	if o.aboveShare(p) {
-		return refuse(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.places[p], p.max, p.what)
+		return refuse(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.slots[p], p.max, p.what)
 	}
 	if wait := o.wait(now); wait > 0 {
 		return refuse(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())
@@ -278,7 +278,7 @@ func (s *Server) Callers(n int) []CallerUse {
 	var out []CallerUse
 	for name, own := range c.known {
 		u := CallerUse{
-			Caller: name, Limit: own.limit.GetCaller(), InFlight: own.places[s.calls.limit.pool],
+			Caller: name, Limit: own.limit.GetCaller(), InFlight: own.slots[s.calls.limit.pool],
 			Requests: int(math.Round(own.requests.count(now))), Refused: int(math.Round(own.refused.count(now))),
 		}
 		if u.InFlight+u.Requests+u.Refused > 0 {

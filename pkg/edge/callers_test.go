@@ -23,10 +23,10 @@ type shop struct {
 	requests *pool
 }
 
-func newShop(t *testing.T, places int, limits ...*platformv1.CallerLimit) *shop {
+func newShop(t *testing.T, slots int, limits ...*platformv1.CallerLimit) *shop {
 	s := &shop{t: t, at: time.Unix(1e9, 0)}
 	s.callers = newCallers(func() time.Time { return s.at }, limits)
-	s.requests = newLimiter(s.callers, places).pool
+	s.requests = newLimiter(s.callers, slots).pool
 	return s
 }
 
@@ -42,11 +42,11 @@ func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) 
 	return taken, nil
 }
 
-func (s *shop) want(name string, most, places int, reason string) []*caller {
+func (s *shop) want(name string, most, slots int, reason string) []*caller {
 	s.t.Helper()
 	taken, st := s.fill(name, most)
-	if len(taken) != places || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
-		s.t.Errorf("%s got %d places, then %v; want %d, then %q", name, len(taken), st, places, reason)
+	if len(taken) != slots || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
+		s.t.Errorf("%s got %d places, then %v; want %d, then %q", name, len(taken), st, slots, reason)
 	}
 	return taken
 }

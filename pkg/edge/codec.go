@@ -22,8 +22,8 @@ type codec struct{ encoding.CodecV2 }
 
 // request is the value that remoteStream passes to gRPC for decoding.
 type request struct {
-	target any
-	fault  error
+	target    any
+	decodeErr error
 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2(protocodec.Name)} }
@@ -34,7 +34,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 		return c.CodecV2.Unmarshal(data, v)
 	}
 	if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
-		r.fault = explain(data, r.target, err).Err()
+		r.decodeErr = explain(data, r.target, err).Err()
 	}
 	return nil
 }

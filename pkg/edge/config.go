@@ -197,13 +197,13 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	for _, a := range []struct{ name, addr string }{{"HTTPAddr", c.HTTPAddr}, {"GRPCAddr", c.GRPCAddr}} {
 		if a.addr == "" {
 			continue
 		}
 		if _, _, err := net.SplitHostPort(a.addr); err != nil {
-			faults = append(faults, fmt.Errorf("%s %q is not host:port", a.name, a.addr))
+			errs = append(errs, fmt.Errorf("%s %q is not host:port", a.name, a.addr))
 		}
 	}
 	for _, n := range []struct {
@@ -219,25 +219,25 @@ func (c Config) Validate() error {
 		{"WebSocket.IdleTimeout", int64(c.WebSocket.IdleTimeout)}, {"WebSocket.WriteTimeout", int64(c.WebSocket.WriteTimeout)},
 	} {
 		if n.value < 0 {
-			faults = append(faults, fmt.Errorf("%s is negative", n.name))
+			errs = append(errs, fmt.Errorf("%s is negative", n.name))
 		}
 	}
-	faults = append(faults, c.TLS.Validate())
+	errs = append(errs, c.TLS.Validate())
 	if _, err := parseProxies(c.TrustedProxies); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	if _, err := newAccessLog(c.AccessLog, nil); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	if err := c.Keepalive.validate(); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	for _, o := range c.AllowedOrigins {
 		if o != "*" && !weborigin.Valid(o) {
-			faults = append(faults, fmt.Errorf("AllowedOrigins: %q is not scheme://host[:port]", o))
+			errs = append(errs, fmt.Errorf("AllowedOrigins: %q is not scheme://host[:port]", o))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // Service is one gRPC service with its HTTP mapping.

@@ -31,13 +31,13 @@ type conn struct {
 	caller string // account that its requests are charged to
 	room   chan struct{}
 	wake   chan struct{} // wakes the writer
-	// still reports whether the client's credentials are still valid.
-	still func() bool
-	// held is set while the reader waits for a token, during which it cannot see pongs.
-	held     atomic.Bool
-	frames   atomic.Uint64 // number of frames read
-	pinged   atomic.Uint64 // value of frames at the last ping tick
-	requests sync.WaitGroup
+	// credentialsValid reports whether the client's credentials are still valid.
+	credentialsValid func() bool
+	// readerBlocked is set while the reader waits for a token, during which it cannot see pongs.
+	readerBlocked atomic.Bool
+	frames        atomic.Uint64 // number of frames read
+	framesAtPing  atomic.Uint64 // value of frames at the last ping tick
+	requests      sync.WaitGroup
 
 	mu          sync.Mutex
 	outbox      []outgoing
@@ -91,10 +91,10 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 		select {
 		case c.room <- struct{}{}:
 		default:
-			c.held.Store(true)
+			c.readerBlocked.Store(true)
 			select {
 			case c.room <- struct{}{}:
-				c.held.Store(false)
+				c.readerBlocked.Store(false)
 			case <-written:
 				return
 			case <-ctx.Done():
@@ -109,13 +109,13 @@ func (c *conn) read(ctx context.Context, written <-chan struct{}) {
 // written.
 func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte) {
 	if kind != c.kind {
-		c.refuse("", newStatus(codes.InvalidArgument, "", nil, "a %v message is not valid with the subprotocol %s", kind, c.origin.codec))
+		c.reject("", newStatus(codes.InvalidArgument, "", nil, "a %v message is not valid with the subprotocol %s", kind, c.origin.codec))
 		return
 	}
 	f, err := c.origin.codec.Client(data)
 	id := frame.RequestID(f)
 	if err != nil {
-		c.refuse(id, newStatus(codes.InvalidArgument, "", nil, "%s", err))
+		c.reject(id, newStatus(codes.InvalidArgument, "", nil, "%s", err))
 		return
 	}
 	switch kind := f.GetKind().(type) {
@@ -124,7 +124,7 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 			c.stream(ctx, kind.Request, m)
 			return
 		}
-		ctx = c.announcing(ctx, kind.Request)
+		ctx = c.withAcceptedFrame(ctx, kind.Request)
 		c.begin(ctx, id, func(ctx context.Context) *edgev1.ServerFrame {
 			return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Answer{Answer: c.server.dispatch(ctx, c.origin, kind.Request)}}
 		})
@@ -132,14 +132,14 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 		c.begin(ctx, id, func(ctx context.Context) *edgev1.ServerFrame {
 			out, st := c.server.runBatch(ctx, c.origin, kind.Batch, c.server.cfg.DefaultTimeout)
 			if st != nil {
-				return refusal(id, st)
+				return errorFrame(id, st)
 			}
 			return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Batch{Batch: out}}
 		})
 	case *edgev1.ClientFrame_Cancel:
 		c.cancel(id)
 	default:
-		c.refuse(id, newStatus(codes.InvalidArgument, "", nil, "a frame must have exactly one of request, batch, cancel"))
+		c.reject(id, newStatus(codes.InvalidArgument, "", nil, "a frame must have exactly one of request, batch, cancel"))
 	}
 }
 
@@ -147,23 +147,23 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 func (c *conn) begin(ctx context.Context, id string, run func(context.Context) *edgev1.ServerFrame) {
 	s := c.server
 	if id == "" {
-		c.refuse(id, missingRequestID())
+		c.reject(id, missingRequestID())
 		return
 	}
 	if st := checkRequestID(id); st != nil {
-		c.refuse(id, st)
+		c.reject(id, st)
 		return
 	}
 	own, st := s.limit.callers.enter(s.limit.pool, c.caller)
 	if st != nil {
-		c.refuse(id, st)
+		c.reject(id, st)
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	if st := c.register(id, cancel); st != nil {
 		cancel()
 		s.limit.callers.leave(s.limit.pool, own)
-		c.refuse(id, st)
+		c.reject(id, st)
 		return
 	}
 	c.requests.Go(func() {
@@ -197,26 +197,26 @@ func (c *conn) cancel(id string) {
 	cancel := c.pending[id]
 	c.mu.Unlock()
 	if cancel == nil {
-		c.refuse(id, newStatus(codes.NotFound, "", nil, "no pending request has request_id %q", id))
+		c.reject(id, newStatus(codes.NotFound, "", nil, "no pending request has request_id %q", id))
 		return
 	}
 	cancel()
 	<-c.room
 }
 
-func refusal(id string, st *status.Status) *edgev1.ServerFrame {
+func errorFrame(id string, st *status.Status) *edgev1.ServerFrame {
 	return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Answer{Answer: failed(id, st)}}
 }
 
-// refuse sends an error response to a frame that did not start a request.
-func (c *conn) refuse(id string, st *status.Status) {
+// reject sends an error response to a frame that did not start a request.
+func (c *conn) reject(id string, st *status.Status) {
 	if len(id) > maxRequestID {
 		id = "" // too long to be a request ID; don't echo it
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.active = time.Now()
-	c.send(refusal(id, st), c.leaveRoom)
+	c.send(errorFrame(id, st), c.releaseToken)
 }
 
 // answer queues the response to a request and removes the request from pending.
@@ -225,7 +225,7 @@ func (c *conn) answer(id string, f *edgev1.ServerFrame) {
 	defer c.mu.Unlock()
 	delete(c.pending, id)
 	c.active = time.Now()
-	c.send(f, c.leaveRoom)
+	c.send(f, c.releaseToken)
 }
 
 // send queues a frame. written, if not nil, is called after the frame is written. c.mu must be
@@ -248,11 +248,11 @@ func (c *conn) send(f *edgev1.ServerFrame, written func()) {
 			c.freed()
 		}
 	}
-	c.look()
+	c.wakeWriter()
 }
 
-// look wakes the writer.
-func (c *conn) look() {
+// wakeWriter wakes the writer.
+func (c *conn) wakeWriter() {
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -267,5 +267,5 @@ func (c *conn) finish(code websocket.StatusCode, reason string) {
 		c.end = &closing{code, reason}
 		c.freed()
 	}
-	c.look()
+	c.wakeWriter()
 }

@@ -17,8 +17,8 @@ type outgoing struct {
 	written func()
 }
 
-// leaveRoom releases the token that a frame holds in c.room.
-func (c *conn) leaveRoom() { <-c.room }
+// releaseToken releases the token that a frame holds in c.room.
+func (c *conn) releaseToken() { <-c.room }
 
 // stream starts a watch. A watch holds neither a request slot nor a token in room: it queues at
 // most one part at a time, and the number of watches has a separate limit.
@@ -40,10 +40,10 @@ func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 	}
 	if st != nil {
 		cancel()
-		c.refuse(id, st)
+		c.reject(id, st)
 		return
 	}
-	c.leaveRoom()
+	c.releaseToken()
 	c.requests.Go(func() {
 		defer cancel()
 		s := &partStream{
@@ -73,9 +73,9 @@ func (c *conn) finished(id string, f *edgev1.ServerFrame) {
 	c.send(f, nil)
 }
 
-// announcing returns a context that sends the client an Accepted frame with the transaction ID on
+// withAcceptedFrame returns a context that sends the client an Accepted frame with the transaction ID on
 // submission, if the envelope requests it.
-func (c *conn) announcing(ctx context.Context, e *edgev1.Envelope) context.Context {
+func (c *conn) withAcceptedFrame(ctx context.Context, e *edgev1.Envelope) context.Context {
 	if !e.GetAccepted() {
 		return ctx
 	}
@@ -141,7 +141,7 @@ func (c *conn) part(ctx context.Context, o outgoing) error {
 	}
 	c.outbox = append(c.outbox, o)
 	c.outboxBytes += len(o.data)
-	c.look()
+	c.wakeWriter()
 	return nil
 }
 

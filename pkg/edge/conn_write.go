@@ -95,22 +95,22 @@ func (c *conn) next() (outgoing, *closing) {
 
 // ping closes the connection if the client is unresponsive or its credentials were revoked.
 func (c *conn) ping(ctx context.Context) {
-	if c.still != nil && !c.still() {
+	if c.credentialsValid != nil && !c.credentialsValid() {
 		c.finish(statusUnauthorized, "the credentials are no longer valid")
 		return
 	}
-	if c.held.Load() {
+	if c.readerBlocked.Load() {
 		return // the pong would not be read
 	}
 	// A client that has sent frames since the last tick is alive. Pinging it could time out: its
 	// pong would queue behind its requests, and we may not read those until it reads our responses.
 	before := c.frames.Load()
-	if c.pinged.Swap(before) != before {
+	if c.framesAtPing.Swap(before) != before {
 		return
 	}
 	within, cancel := context.WithTimeout(ctx, c.server.cfg.WebSocket.WriteTimeout)
 	defer cancel()
-	if err := c.ws.Ping(within); err != nil && !c.held.Load() && c.frames.Load() == before {
+	if err := c.ws.Ping(within); err != nil && !c.readerBlocked.Load() && c.frames.Load() == before {
 		_ = c.ws.CloseNow()
 	}
 }

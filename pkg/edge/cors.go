@@ -53,8 +53,8 @@ func (o *origins) crossOrigin(api http.Handler) http.Handler {
 	return cors.New(cors.Options{
 		AllowedOrigins: o.pages,
 		AllowedMethods: []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete},
-		AllowedHeaders: append(slices.Sorted(maps.Keys(forwarded)), "Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"),
-		ExposedHeaders: append(slices.Sorted(maps.Values(returned)), "Retry-After", rateLimitHeader, ratePolicyHeader),
+		AllowedHeaders: append(slices.Sorted(maps.Keys(forwardedHeaders)), "Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"),
+		ExposedHeaders: append(slices.Sorted(maps.Values(returnedHeaders)), "Retry-After", rateLimitHeader, ratePolicyHeader),
 		MaxAge:         int(preflightAge.Seconds()),
 	}).Handler(next)
 }
@@ -100,8 +100,8 @@ func (o *origins) misdirected(r *http.Request) *status.Status {
 		"host %q is not allowed: an edge on loopback without authentication accepts only local names; add its origin to the allowed origins", r.Host)
 }
 
-// forThisMachine applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.
-func (o *origins) forThisMachine(next http.Handler) http.Handler {
+// requireLocalHost applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.
+func (o *origins) requireLocalHost(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if st := o.misdirected(r); st != nil {
 			writeStatus(w, http.StatusMisdirectedRequest, st)

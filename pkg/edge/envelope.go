@@ -50,8 +50,8 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 	if auth := h.Values("Authorization"); len(auth) > 0 {
 		md.Set("authorization", auth...)
 	}
-	for name, key := range forwarded {
-		if v := h.Values(name); len(v) > 0 && (all || !ofRequest[key]) {
+	for name, key := range forwardedHeaders {
+		if v := h.Values(name); len(v) > 0 && (all || !perRequestKeys[key]) {
 			md.Set(key, v...)
 		}
 	}
@@ -65,11 +65,11 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (ans
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
 	defer func() {
 		if p := recover(); p != nil { // from encoding; an interceptor recovers the method's panics
-			answer = failed(e.GetRequestId(), c.faults.panicked(ctx, name, p))
+			answer = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
 		}
 		traceID := ""
 		if call != nil {
-			answer.Headers = call.headersOfAnswer()
+			answer.Headers = call.envelopeHeaders()
 			traceID = traceIDIn(answer.GetHeaders()[txnctx.HeaderTraceparent])
 		}
 		entryOf(ctx).setBytes(proto.Size(answer))
@@ -153,7 +153,7 @@ func headersOf(o origin, e *edgev1.Envelope) (metadata.MD, *status.Status) {
 		md = metadata.MD{}
 	}
 	for name, value := range e.GetHeaders() {
-		key, ok := forwarded[http.CanonicalHeaderKey(name)]
+		key, ok := forwardedHeaders[http.CanonicalHeaderKey(name)]
 		switch {
 		case !ok:
 			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", name)
@@ -185,8 +185,8 @@ func timeoutOf(d *durationpb.Duration, missing time.Duration) (time.Duration, *s
 	if err := d.CheckValid(); err != nil || d.AsDuration() <= 0 {
 		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout is not valid; it must be greater than 0")
 	}
-	if d.AsDuration() > longestTimeout {
-		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", d.AsDuration(), longestTimeout)
+	if d.AsDuration() > maxTimeout {
+		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", d.AsDuration(), maxTimeout)
 	}
 	return d.AsDuration(), nil
 }

@@ -127,21 +127,21 @@ func (t *tags) names(tag string) bool {
 func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 	p := &txn.Precondition{}
 	switch {
-	case o.match == nil:
-	case o.match.any:
+	case o.ifMatch == nil:
+	case o.ifMatch.any:
 		p.Exists = true
 	default:
-		if p.Versions = o.match.versions(); len(p.Versions) == 0 {
+		if p.Versions = o.ifMatch.versions(); len(p.Versions) == 0 {
 			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge uses strong tags like \"3\"; nothing was done",
-				strings.Join(o.match.list, ", ")).With(errdetail.Precondition, IfMatchKey)
+				strings.Join(o.ifMatch.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}
 	}
 	switch {
-	case o.none == nil || read: // for a read, tag checks If-None-Match against the response
-	case o.none.any:
+	case o.ifNoneMatch == nil || read: // for a read, tag checks If-None-Match against the response
+	case o.ifNoneMatch.any:
 		p.Absent = true
 	default:
-		p.OtherThan = o.none.versions()
+		p.OtherThan = o.ifNoneMatch.versions()
 	}
 	if len(p.GetVersions()) == 0 && len(p.GetOtherThan()) == 0 && !p.GetExists() && !p.GetAbsent() {
 		return nil, nil //nolint:nilnil // no precondition
@@ -155,7 +155,7 @@ func (o *requestOptions) require(b *txn.Builder) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	read := b.ReadOnly()
-	if o.match == nil && o.none == nil || o.required {
+	if o.ifMatch == nil && o.ifNoneMatch == nil || o.preconditionAdded {
 		return nil
 	}
 	p, err := o.condition(read)
@@ -165,7 +165,7 @@ func (o *requestOptions) require(b *txn.Builder) error {
 	if p != nil {
 		b.Require(p)
 	}
-	o.required = !read
+	o.preconditionAdded = !read
 	return nil
 }
 
@@ -190,7 +190,7 @@ func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
 		return err
 	}
 	setHeader(ctx, ETagKey, tag)
-	if o.read && o.none != nil && o.none.names(tag) {
+	if o.read && o.ifNoneMatch != nil && o.ifNoneMatch.names(tag) {
 		return newStatus(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
 			"not modified: the response matches the tag %s", tag).Err()
 	}

@@ -24,9 +24,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// forwarded maps the request headers that are passed to services to their metadata keys.
+// forwardedHeaders maps the request headers that are passed to services to their metadata keys.
 // Authorization is always passed as well.
-var forwarded = map[string]string{
+var forwardedHeaders = map[string]string{
 	"Idempotency-Key": IdempotencyKey,
 	"Traceparent":     "traceparent",
 	"Tracestate":      "tracestate",
@@ -36,12 +36,12 @@ var forwarded = map[string]string{
 	"Prefer":          PreferKey,
 }
 
-// ofRequest holds the forwarded keys that apply to a single request. Envelopes do not inherit them
+// perRequestKeys holds the forwarded keys that apply to a single request. Envelopes do not inherit them
 // from their batch or WebSocket.
-var ofRequest = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
+var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
 
-// returned maps the response metadata keys that are passed to HTTP clients to their header names.
-var returned = map[string]string{
+// returnedHeaders maps the response metadata keys that are passed to HTTP clients to their header names.
+var returnedHeaders = map[string]string{
 	TxnIDKey:    "Rkcy-Txn-Id",
 	ReplayedKey: "Idempotent-Replayed",
 	// The version of the instance that the request addressed.
@@ -73,7 +73,7 @@ func newGateway(c *calls, s *sockets, services []Service, document func() []byte
 	if g.api, err = withPages(services, s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI)))); err != nil {
 		return nil, err
 	}
-	g.api = s.origins.forThisMachine(g.api)
+	g.api = s.origins.requireLocalHost(g.api)
 	if c.cfg.Wrap != nil {
 		g.api = c.cfg.Wrap(g.api)
 	}
@@ -101,7 +101,7 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 		rule *httprule.Rule
 	}
 	routes := map[string]route{}
-	var faults []error
+	var errs []error
 	for _, m := range g.methods {
 		for _, r := range m.rules {
 			verbs := []string{r.Verb}
@@ -114,7 +114,7 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 				}
 				order := r.Order() + verb
 				if have, ok := routes[order]; ok {
-					faults = append(faults, fmt.Errorf("%s %s is served by %s and by %s", verb, r.Path, have.m.name[1:], m.name[1:]))
+					errs = append(errs, fmt.Errorf("%s %s is served by %s and by %s", verb, r.Path, have.m.name[1:], m.name[1:]))
 				}
 				routes[order] = route{verb, m, r}
 			}
@@ -124,10 +124,10 @@ func (g *gateway) newMux() (*runtime.ServeMux, error) {
 	for _, order := range slices.Backward(slices.Sorted(maps.Keys(routes))) {
 		r := routes[order]
 		if err := mux.HandlePath(r.verb, r.rule.Path, g.route(r.m, r.rule)); err != nil {
-			faults = append(faults, fmt.Errorf("%s: path %q: %w", r.m.name[1:], r.rule.Path, err))
+			errs = append(errs, fmt.Errorf("%s: path %q: %w", r.m.name[1:], r.rule.Path, err))
 		}
 	}
-	return mux, errors.Join(faults...)
+	return mux, errors.Join(errs...)
 }
 
 // route returns the handler for one HTTP rule of a method.
@@ -177,7 +177,7 @@ func (g *gateway) serveMethod(w http.ResponseWriter, r *http.Request, m *method,
 			return
 		}
 	}
-	for name, values := range call.told() {
+	for name, values := range call.responseHeaders() {
 		w.Header()[name] = values
 	}
 	safe := r.Method == http.MethodGet || r.Method == http.MethodHead

@@ -28,13 +28,13 @@ func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.Str
 	if st != nil {
 		return st.Err()
 	}
-	told := &builtinStream{ServerStream: stream}
+	watch := &builtinStream{ServerStream: stream}
 	done := make(chan error, 1)
 	s.calls.limit.begin()
 	go func() {
 		defer s.calls.limit.end()
 		defer s.builtin.leave(own, from)
-		done <- next(srv, told)
+		done <- next(srv, watch)
 	}()
 	select {
 	case err := <-done:
@@ -44,7 +44,7 @@ func (s *Server) endWithServer(srv any, stream grpc.ServerStream, info *grpc.Str
 	select {
 	case err := <-done:
 		return err
-	case <-told.notServing():
+	case <-watch.notServing():
 		// Returning ends the stream, and with it the handler.
 		return newStatus(codes.Unavailable, "", nil, "the edge is stopping").Err()
 	}
@@ -87,11 +87,11 @@ func (s *builtinStream) SendMsg(m any) error {
 func (s *builtinStream) notServing() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	told := make(chan struct{})
+	done := make(chan struct{})
 	if s.serving {
-		s.waiting = told
+		s.waiting = done
 	} else {
-		close(told)
+		close(done)
 	}
-	return told
+	return done
 }

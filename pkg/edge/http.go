@@ -39,7 +39,7 @@ func (g *gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case http.ErrAbortHandler: //nolint:errorlint // compared by identity in net/http, too
 			panic(p)
 		default:
-			st := g.faults.panicked(r.Context(), r.Method+" "+r.URL.Path, p)
+			st := g.errorMapper.panicked(r.Context(), r.Method+" "+r.URL.Path, p)
 			if out.code != 0 {
 				panic(http.ErrAbortHandler) // the response is partly written, so abort it
 			}
@@ -174,7 +174,7 @@ func checkRequest(r *http.Request) *status.Status {
 	if st := checkURL(r.URL); st != nil {
 		return st
 	}
-	for name := range forwarded {
+	for name := range forwardedHeaders {
 		for _, v := range r.Header.Values(name) {
 			if !printable(v) {
 				return notPrintable(name)
@@ -228,8 +228,8 @@ func parseTimeout(text string) (time.Duration, error) {
 		digits, err := strconv.ParseUint(text[:n-1], 10, 32)
 		switch {
 		case !known || err != nil || digits == 0:
-		case digits > uint64(longestTimeout/unit):
-			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, longestTimeout)
+		case digits > uint64(maxTimeout/unit):
+			return 0, fmt.Errorf("grpc-timeout %q is longer than the maximum of %v", text, maxTimeout)
 		default:
 			return time.Duration(digits) * unit, nil //nolint:gosec // below 24 h
 		}
@@ -254,8 +254,8 @@ func (w *recorder) WriteHeader(code int) {
 		if w.Header().Get("Cache-Control") == "" {
 			w.Header().Set("Cache-Control", "no-store")
 		}
-		if w.trace != "" && w.Header().Get(returned[txnctx.HeaderTraceparent]) == "" {
-			w.Header().Set(returned[txnctx.HeaderTraceparent], w.trace)
+		if w.trace != "" && w.Header().Get(returnedHeaders[txnctx.HeaderTraceparent]) == "" {
+			w.Header().Set(returnedHeaders[txnctx.HeaderTraceparent], w.trace)
 		}
 	}
 	w.ResponseWriter.WriteHeader(code)

@@ -17,20 +17,20 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// longestTimeout is the maximum timeout that a client may request.
-const longestTimeout = 24 * time.Hour
+// maxTimeout is the maximum timeout that a client may request.
+const maxTimeout = 24 * time.Hour
 
 // calls runs the services' methods for all protocols.
 type calls struct {
-	cfg       Config
-	methods   methodTable
-	faults    faults
-	identity  *identity
-	limit     *limiter
-	watches   *watches
-	proxies   proxies
-	telemetry telemetry
-	access    *accessLog
+	cfg         Config
+	methods     methodTable
+	errorMapper errorMapper
+	identity    *identity
+	limit       *limiter
+	watches     *watches
+	proxies     proxies
+	telemetry   telemetry
+	access      *accessLog
 }
 
 // intercept builds the interceptor chains of a method, outermost first. Even unary methods use
@@ -40,18 +40,18 @@ type calls struct {
 // The in-process chain is shorter, because the HTTP layer has already authenticated the client,
 // taken a slot and set a deadline, and it writes the access log itself.
 func (c *calls) intercept(m *method) {
-	inProcess := []grpc.StreamServerInterceptor{c.telemetry.intercept, c.faults.recover, c.identity.authorize, c.limit.intercept}
+	inProcess := []grpc.StreamServerInterceptor{c.telemetry.intercept, c.errorMapper.recover, c.identity.authorize, c.limit.intercept}
 	overGRPC := []grpc.StreamServerInterceptor{
-		c.proxies.intercept, c.telemetry.intercept, c.access.intercept, c.faults.recover, c.identity.authenticate, c.identity.authorize, c.limit.interceptClient, c.deadline,
+		c.proxies.intercept, c.telemetry.intercept, c.access.intercept, c.errorMapper.recover, c.identity.authenticate, c.identity.authorize, c.limit.interceptClient, c.deadline,
 	}
 	if m.lasting {
-		inProcess = []grpc.StreamServerInterceptor{c.faults.recover, c.identity.authorize, c.watches.intercept}
-		overGRPC = []grpc.StreamServerInterceptor{c.proxies.intercept, c.access.intercept, c.faults.recover, c.identity.authenticate, c.identity.authorize, c.watches.intercept}
+		inProcess = []grpc.StreamServerInterceptor{c.errorMapper.recover, c.identity.authorize, c.watches.intercept}
+		overGRPC = []grpc.StreamServerInterceptor{c.proxies.intercept, c.access.intercept, c.errorMapper.recover, c.identity.authenticate, c.identity.authorize, c.watches.intercept}
 	}
 	end := m.stream
 	switch {
 	case m.internal:
-		end = func(any, grpc.ServerStream) error { return m.refuseInternal().Err() }
+		end = func(any, grpc.ServerStream) error { return m.internalError().Err() }
 	case m.unary != nil:
 		end = c.unary(m)
 	default:
@@ -108,7 +108,7 @@ func chainUnary(list []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor 
 
 // recover is the interceptor that converts panics and errors to statuses that are safe to send to a
 // client.
-func (f faults) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+func (f errorMapper) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 	ctx := stream.Context()
 	defer func() {
 		if p := recover(); p != nil {
@@ -116,12 +116,12 @@ func (f faults) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 		}
 	}()
 	if err = next(srv, stream); err != nil {
-		return f.refusal(ctx, info.FullMethod, err).Err()
+		return f.clientStatus(ctx, info.FullMethod, err).Err()
 	}
 	return nil
 }
 
-func (f faults) panicked(ctx context.Context, what string, p any) *status.Status {
+func (f errorMapper) panicked(ctx context.Context, what string, p any) *status.Status {
 	id := txn.NewID().String()
 	f.logger.ErrorContext(ctx, "panic", "method", what, errdetail.ErrorID, id, "panic", p, "stack", string(debug.Stack()))
 	return newStatus(codes.Internal, "", map[string]string{errdetail.ErrorID: id}, "internal error")
@@ -136,7 +136,7 @@ func (c *calls) deadline(srv any, stream grpc.ServerStream, info *grpc.StreamSer
 	timeout := c.cfg.DefaultTimeout
 	if at, ok := stream.Context().Deadline(); ok {
 		left := time.Until(at)
-		timeout = min(left-min(left/20, 50*time.Millisecond), longestTimeout)
+		timeout = min(left-min(left/20, 50*time.Millisecond), maxTimeout)
 	}
 	ctx, cancel := context.WithTimeout(stream.Context(), timeout)
 	defer cancel()

@@ -48,7 +48,7 @@ func (c KeepaliveConfig) withDefaults(timeout time.Duration) KeepaliveConfig {
 
 // validate returns an error that lists every invalid field.
 func (c KeepaliveConfig) validate() error {
-	var faults []error
+	var errs []error
 	for _, d := range []struct {
 		name  string
 		value time.Duration
@@ -57,10 +57,10 @@ func (c KeepaliveConfig) validate() error {
 		{"MinPing", c.MinPing}, {"MaxAge", c.MaxAge}, {"MaxAgeGrace", c.MaxAgeGrace},
 	} {
 		if d.value < 0 {
-			faults = append(faults, errors.New("Keepalive."+d.name+" is negative"))
+			errs = append(errs, errors.New("Keepalive."+d.name+" is negative"))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // grpc returns the corresponding gRPC server options.

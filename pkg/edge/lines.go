@@ -51,13 +51,13 @@ func (g *gateway) serveWatch(w http.ResponseWriter, r *http.Request, m *method, 
 func (g *gateway) serveLines(ctx context.Context, w http.ResponseWriter, r *http.Request, m *method, decode func(any) error) {
 	out := &lineStream{
 		localStream: newLocalStream(ctx, httpOrigin("http", frame.JSON, r), metadataOf(r.Header, true), m, decode),
-		w:           w, control: http.NewResponseController(w), patience: g.cfg.SlowReader,
+		w:           w, control: http.NewResponseController(w), sendTimeout: g.cfg.SlowReader,
 	}
 	// Clear the server's request deadlines, because a stream can be silent for a long time. They
 	// would end an HTTP/2 stream when they expire, and an HTTP/1.1 stream at its next write.
 	_ = out.control.SetReadDeadline(time.Time{})
 	_ = out.control.SetWriteDeadline(time.Time{})
-	defer out.hurry() // limits the writes that net/http makes after we return
+	defer out.setWriteDeadline() // limits the writes that net/http makes after we return
 	err := m.inProcess(m.impl, out)
 	if out.failed {
 		panic(http.ErrAbortHandler) // a line may be partly written
@@ -82,11 +82,11 @@ func (g *gateway) serveLines(ctx context.Context, w http.ResponseWriter, r *http
 // lineStream writes a stream as newline-delimited JSON. Only the stream's handler uses it.
 type lineStream struct {
 	*localStream
-	w        http.ResponseWriter
-	control  *http.ResponseController
-	patience time.Duration
-	begun    bool
-	failed   bool
+	w           http.ResponseWriter
+	control     *http.ResponseController
+	sendTimeout time.Duration
+	begun       bool
+	failed      bool
 }
 
 // SendHeader implements grpc.ServerStream.
@@ -102,13 +102,15 @@ func (l *lineStream) begin() error {
 	h.Set("Content-Type", contentTypeLines)
 	h.Set("Cache-Control", "no-store")
 	h.Set("X-Accel-Buffering", "no") // stop proxies from buffering the stream
-	l.hurry()
+	l.setWriteDeadline()
 	l.w.WriteHeader(http.StatusOK)
 	return l.flush()
 }
 
-// hurry sets the write deadline that disconnects a slow reader. flush clears it.
-func (l *lineStream) hurry() { _ = l.control.SetWriteDeadline(time.Now().Add(l.patience)) }
+// setWriteDeadline sets the write deadline that disconnects a slow reader. flush clears it.
+func (l *lineStream) setWriteDeadline() {
+	_ = l.control.SetWriteDeadline(time.Now().Add(l.sendTimeout))
+}
 
 func (l *lineStream) flush() error {
 	err := l.control.Flush()
@@ -135,7 +137,7 @@ func (l *lineStream) SendMsg(m any) error {
 }
 
 func (l *lineStream) line(name string, text []byte) error {
-	l.hurry()
+	l.setWriteDeadline()
 	var b bytes.Buffer
 	b.Grow(len(name) + len(text) + 8)
 	b.WriteString(`{"` + name + `":`)

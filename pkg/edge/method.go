@@ -56,7 +56,7 @@ type registrar struct {
 	methods  methodTable
 	services []*grpc.ServiceDesc
 	impls    []any
-	faults   []error
+	errs     []error
 }
 
 // RegisterService implements grpc.ServiceRegistrar.
@@ -64,22 +64,22 @@ func (r *registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(desc.ServiceName))
 	service, ok := d.(protoreflect.ServiceDescriptor)
 	if err != nil || !ok { // without the descriptor, we cannot tell which methods are internal
-		r.faults = append(r.faults, fmt.Errorf("service %s: its .proto file is not known to this program: %w", desc.ServiceName, err))
+		r.errs = append(r.errs, fmt.Errorf("service %s: its .proto file is not known to this program: %w", desc.ServiceName, err))
 		return
 	}
 	if slices.ContainsFunc(r.services, func(s *grpc.ServiceDesc) bool { return s.ServiceName == desc.ServiceName }) {
-		r.faults = append(r.faults, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
+		r.errs = append(r.errs, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
 		return
 	}
 	r.services, r.impls = append(r.services, desc), append(r.impls, impl)
 	add := func(name string, unary grpc.MethodHandler, stream grpc.StreamHandler) {
 		described := service.Methods().ByName(protoreflect.Name(name))
 		if described == nil {
-			r.faults = append(r.faults, fmt.Errorf("service %s: its .proto file has no method %s", desc.ServiceName, name))
+			r.errs = append(r.errs, fmt.Errorf("service %s: its .proto file has no method %s", desc.ServiceName, name))
 			return
 		}
 		m, err := newMethod(described)
-		r.faults = append(r.faults, err)
+		r.errs = append(r.errs, err)
 		m.impl, m.unary, m.stream = impl, unary, stream
 		r.methods[m.name] = m
 	}
@@ -194,7 +194,7 @@ func (t methodTable) find(name string) (*method, *status.Status) {
 	case m == nil:
 		return nil, t.unknown(name)
 	case m.unary == nil && m.internal:
-		return nil, m.refuseInternal()
+		return nil, m.internalError()
 	case m.unary == nil:
 		return nil, newStatus(codes.Unimplemented, "", nil, "%s is a stream, which an envelope cannot carry; call it on gRPC", name[1:])
 	}
@@ -236,6 +236,6 @@ func (t methodTable) verbs(path string) (out []string) {
 	return slices.Compact(out)
 }
 
-func (m *method) refuseInternal() *status.Status {
+func (m *method) internalError() *status.Status {
 	return newStatus(codes.PermissionDenied, errreason.Internal, nil, "%s is internal to the platform; clients cannot call it", m.name[1:])
 }

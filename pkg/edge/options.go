@@ -83,16 +83,16 @@ func (r Runner) run(ctx context.Context, o *requestOptions, b *txn.Builder) (*tx
 // requestOptions holds a request's conditional and Prefer headers, and the state needed to respond
 // to them.
 type requestOptions struct {
-	match, none *tags // If-Match and If-None-Match; nil if absent
-	async       bool
-	hasWait     bool
-	wait        time.Duration
+	ifMatch, ifNoneMatch *tags // If-Match and If-None-Match; nil if absent
+	async                bool
+	hasWait              bool
+	wait                 time.Duration
 
-	mu       sync.Mutex
-	required bool   // the precondition was added to a transaction that may write
-	version  uint64 // version of the last transaction's subject; 0 if unknown
-	read     bool   // that transaction was read-only
-	accepted txn.ID // transaction that continues asynchronously, if any
+	mu                sync.Mutex
+	preconditionAdded bool   // the precondition was added to a transaction that may write
+	version           uint64 // version of the last transaction's subject; 0 if unknown
+	read              bool   // that transaction was read-only
+	asyncID           txn.ID // transaction that continues asynchronously, if any
 }
 
 type requestOptionsKey struct{}
@@ -119,7 +119,7 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	err = txnclient.ExplainedBy(ctx, err)
 	// The handler may have replaced errAccepted with another error, so ask o instead of checking
 	// err.
-	if o.tellApplied(ctx) && err != nil {
+	if o.reportApplied(ctx) && err != nil {
 		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
 	}
 	if err != nil {
@@ -149,10 +149,10 @@ func callerOf(ctx context.Context) string {
 
 func readRequestOptions(ctx context.Context) (o *requestOptions, err error) {
 	o = &requestOptions{}
-	if o.match, err = parseTags("If-Match", metadata.ValueFromIncomingContext(ctx, IfMatchKey)); err != nil {
+	if o.ifMatch, err = parseTags("If-Match", metadata.ValueFromIncomingContext(ctx, IfMatchKey)); err != nil {
 		return nil, err
 	}
-	if o.none, err = parseTags("If-None-Match", metadata.ValueFromIncomingContext(ctx, IfNoneMatchKey)); err != nil {
+	if o.ifNoneMatch, err = parseTags("If-None-Match", metadata.ValueFromIncomingContext(ctx, IfNoneMatchKey)); err != nil {
 		return nil, err
 	}
 	if prefer := metadata.ValueFromIncomingContext(ctx, PreferKey); len(prefer) > 0 {

@@ -50,7 +50,7 @@ func (o *requestOptions) parsePrefer(values []string) error {
 			if err != nil || n == 0 && !o.async {
 				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it must be a positive whole number of seconds", PreferKey, value)
 			}
-			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, longestTimeout)
+			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, maxTimeout)
 		}
 	}
 	return nil
@@ -80,7 +80,7 @@ func (o *requestOptions) isAsync(ctx context.Context, b *txn.Builder) bool {
 // then, this call and all later calls for the request return errAccepted.
 func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Builder) (*txn.Result, error) {
 	o.mu.Lock()
-	left := o.accepted
+	left := o.asyncID
 	o.mu.Unlock()
 	if left != (txn.ID{}) {
 		return nil, errAccepted(left)
@@ -91,7 +91,7 @@ func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Bui
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.accepted = id
+	o.asyncID = id
 	return nil, errAccepted(id)
 }
 
@@ -99,13 +99,13 @@ func errAccepted(id txn.ID) error {
 	return txn.Errorf(errcode.Aborted, "transaction %v was accepted and continues asynchronously", id).With(errdetail.TxnID, id.String())
 }
 
-// tellApplied sets the Preference-Applied header. If a transaction continues asynchronously, it
+// reportApplied sets the Preference-Applied header. If a transaction continues asynchronously, it
 // also sets its ID and location, and returns true.
-func (o *requestOptions) tellApplied(ctx context.Context) bool {
+func (o *requestOptions) reportApplied(ctx context.Context) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	var names []string
-	left := o.accepted != (txn.ID{})
+	left := o.asyncID != (txn.ID{})
 	if left {
 		names = append(names, respondAsync)
 	}
@@ -116,9 +116,9 @@ func (o *requestOptions) tellApplied(ctx context.Context) bool {
 		setHeader(ctx, preferenceAppliedKey, strings.Join(names, ", "))
 	}
 	if left {
-		entryOf(ctx).setTransaction(o.accepted.String())
-		setHeader(ctx, TxnIDKey, o.accepted.String())
-		setHeader(ctx, LocationKey, transactionPath+o.accepted.String())
+		entryOf(ctx).setTransaction(o.asyncID.String())
+		setHeader(ctx, TxnIDKey, o.asyncID.String())
+		setHeader(ctx, LocationKey, transactionPath+o.asyncID.String())
 	}
 	return left
 }

@@ -54,7 +54,7 @@ func (p proxies) trust(a netip.Addr) bool {
 // client returns the client's address, given the peer address and the X-Forwarded-For values. It
 // follows the header from right to left until it reaches an untrusted address. The port is always
 // the peer's.
-func (p proxies) client(remote string, told []string) string {
+func (p proxies) client(remote string, hops []string) string {
 	if len(p) == 0 {
 		return remote
 	}
@@ -63,7 +63,7 @@ func (p proxies) client(remote string, told []string) string {
 		return remote
 	}
 	client := at.Addr().Unmap()
-	for _, text := range slices.Backward(strings.Split(strings.Join(told, ","), ",")) {
+	for _, text := range slices.Backward(strings.Split(strings.Join(hops, ","), ",")) {
 		// Trusted proxies write valid addresses, so an invalid entry came from a client.
 		next, ok := addrOf(strings.TrimSpace(text))
 		if !ok {
@@ -94,12 +94,12 @@ func (p proxies) address(r *http.Request) {
 // intercept replaces the peer address of a gRPC call with the client's address.
 func (p proxies) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	ctx := stream.Context()
-	told := metadata.ValueFromIncomingContext(ctx, forwardedFor)
+	hops := metadata.ValueFromIncomingContext(ctx, forwardedFor)
 	from, ok := peer.FromContext(ctx)
-	if !ok || len(told) == 0 {
+	if !ok || len(hops) == 0 {
 		return next(srv, stream)
 	}
-	if addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), told)); err == nil {
+	if addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), hops)); err == nil {
 		client := *from
 		client.Addr = net.TCPAddrFromAddrPort(addr)
 		setContext(stream, peer.NewContext(ctx, &client))

@@ -62,10 +62,10 @@ func New(cfg Config, services ...Service) (_ *Server, err error) {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
 	c := &calls{
-		cfg: cfg, methods: methodTable{}, faults: faults{cfg.Logger}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight), telemetry: newTelemetry(cfg),
+		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight), telemetry: newTelemetry(cfg),
 	}
-	c.identity = &identity{Authenticator: cfg.Authenticator, methods: c.methods, faults: c.faults}
-	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.faults)
+	c.identity = &identity{Authenticator: cfg.Authenticator, methods: c.methods, errorMapper: c.errorMapper}
+	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
 	if c.proxies, err = parseProxies(cfg.TrustedProxies); err != nil {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
@@ -77,7 +77,7 @@ func New(cfg Config, services ...Service) (_ *Server, err error) {
 		return nil, fmt.Errorf("edge: %w", err)
 	}
 	s := &Server{
-		calls: c, builtin: newWatches(cfg, newCallers(cfg.Clock, nil), c.limit, c.faults), health: health.NewServer(),
+		calls: c, builtin: newWatches(cfg, newCallers(cfg.Clock, nil), c.limit, c.errorMapper), health: health.NewServer(),
 		ready: make(chan struct{}), draining: make(chan struct{}), serving: true,
 	}
 	s.sockets = &sockets{
@@ -126,7 +126,7 @@ func (s *Server) register(list []Service) error {
 		}
 	}
 	for _, r := range []*registrar{services, builtin} {
-		if err := errors.Join(r.faults...); err != nil {
+		if err := errors.Join(r.errs...); err != nil {
 			return err
 		}
 		r.serve(s.grpc, s.calls.cfg.DefaultTimeout)
@@ -213,7 +213,7 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	s.calls.cfg.Keepalive.http(web, s.tls != nil)
 	// The group's context ends when one of the servers fails.
-	group, failed := errgroup.WithContext(context.WithoutCancel(ctx))
+	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
 	group.Go(func() error {
 		if err := s.grpc.Serve(grpcListener); !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
 			return err
@@ -235,7 +235,7 @@ func (s *Server) Run(ctx context.Context) error {
 	delay := s.calls.cfg.DrainDelay
 	select {
 	case <-ctx.Done():
-	case <-failed.Done():
+	case <-failure.Done():
 		delay = 0
 	}
 	drained := s.drain(web, delay, cut)

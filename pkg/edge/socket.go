@@ -118,7 +118,7 @@ func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return // Accept has written the error response
 	}
 	client := newConn(c, ws, httpOrigin("websocket", codec, r), who)
-	client.still = c.identity.still(r)
+	client.credentialsValid = c.identity.credentialsValid(r)
 	go c.serve(context.WithoutCancel(r.Context()), client, own)
 }
 
@@ -132,7 +132,7 @@ func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
 	defer context.AfterFunc(c.work, cancel)()
 	defer func() {
 		if p := recover(); p != nil {
-			_ = c.faults.panicked(ctx, SocketPath, p)
+			_ = c.errorMapper.panicked(ctx, SocketPath, p)
 			_ = client.ws.CloseNow()
 		}
 	}()

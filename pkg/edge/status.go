@@ -152,7 +152,7 @@ func StatusOf(err error) *status.Status {
 			reason = errreason.Precondition
 		}
 		s := newStatus(grpcCode(e.Code), reason, e.Details, "%s", e.Message)
-		if again(e) {
+		if canRetry(e) {
 			return retriable(s)
 		}
 		return s
@@ -169,8 +169,8 @@ func StatusOf(err error) *status.Status {
 	return newStatus(codes.Internal, "", nil, "internal error")
 }
 
-// again reports whether a retry is safe and may succeed.
-func again(e *txn.Error) bool {
+// canRetry reports whether a retry is safe and may succeed.
+func canRetry(e *txn.Error) bool {
 	if errdetail.KeptEffects(e.Details) {
 		return false
 	}
@@ -184,18 +184,18 @@ func again(e *txn.Error) bool {
 	}
 }
 
-// faults converts errors to statuses that are safe to send to clients, and logs the details.
-type faults struct{ logger *slog.Logger }
+// errorMapper converts errors to statuses that are safe to send to clients, and logs the details.
+type errorMapper struct{ logger *slog.Logger }
 
-// refusal returns the status that a client receives for err. Details that are withheld from the
+// clientStatus returns the status that a client receives for err. Details that are withheld from the
 // client are logged under an error ID, which the status includes.
-func (f faults) refusal(ctx context.Context, method string, err error) *status.Status {
+func (f errorMapper) clientStatus(ctx context.Context, method string, err error) *status.Status {
 	st, id := StatusOf(err), ""
 	_, ours := errors.AsType[*txn.Error](err)
 	if _, other := errors.AsType[grpcStatus](err); ours || !other && st.Code() == codes.Internal {
-		var told *txn.Error
-		if told, id = txn.Withhold(err); id != "" {
-			st = StatusOf(told)
+		var public *txn.Error
+		if public, id = txn.Withhold(err); id != "" {
+			st = StatusOf(public)
 		}
 	}
 	if id != "" || st.Code() == codes.Internal {

@@ -45,7 +45,7 @@ func (s *remoteStream) RecvMsg(v any) error {
 	if err := s.receive(r); err != nil {
 		return err
 	}
-	return r.fault
+	return r.decodeErr
 }
 
 func (s *remoteStream) receive(r *request) error {
@@ -145,12 +145,12 @@ func (h *headerStream) pending() *edgev1.Pending {
 	return pendingIn(h.header)
 }
 
-// told returns the response headers that are passed to clients, keyed by HTTP header name.
-func (h *headerStream) told() map[string][]string {
+// responseHeaders returns the response headers that are passed to clients, keyed by HTTP header name.
+func (h *headerStream) responseHeaders() map[string][]string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := map[string][]string{}
-	for key, name := range returned {
+	for key, name := range returnedHeaders {
 		if v := h.header.Get(key); len(v) > 0 {
 			if key != TxnIDKey { // a request may run several transactions
 				v = v[:1]
@@ -161,11 +161,11 @@ func (h *headerStream) told() map[string][]string {
 	return out
 }
 
-// headersOfAnswer returns the response headers for an envelope, with lowercase names and
+// envelopeHeaders returns the response headers for an envelope, with lowercase names and
 // comma-separated values.
-func (h *headerStream) headersOfAnswer() map[string]string {
+func (h *headerStream) envelopeHeaders() map[string]string {
 	var out map[string]string
-	for name, values := range h.told() {
+	for name, values := range h.responseHeaders() {
 		if out == nil {
 			out = map[string]string{}
 		}

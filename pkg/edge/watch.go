@@ -21,23 +21,23 @@ var (
 
 // watches limits the number of open watches, and ends them when the edge stops.
 type watches struct {
-	callers    *callers
-	pool       *pool
-	maxPerConn int
-	slowReader time.Duration
-	running    *limiter
-	faults     faults
-	drain      context.Context //nolint:containedctx // canceled to end all watches
-	end        context.CancelFunc
+	callers     *callers
+	pool        *pool
+	maxPerConn  int
+	slowReader  time.Duration
+	running     *limiter
+	errorMapper errorMapper
+	drain       context.Context //nolint:containedctx // canceled to end all watches
+	end         context.CancelFunc
 
 	mu     sync.Mutex
 	byConn map[string]int
 }
 
-func newWatches(cfg Config, c *callers, running *limiter, f faults) *watches {
+func newWatches(cfg Config, c *callers, running *limiter, f errorMapper) *watches {
 	w := &watches{
 		callers: c, maxPerConn: cfg.MaxWatchesPerConnection, slowReader: cfg.SlowReader,
-		running: running, faults: f, byConn: map[string]int{},
+		running: running, errorMapper: f, byConn: map[string]int{},
 		pool: &pool{what: "watches", max: cfg.MaxWatches, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
 			"%d watches are open at this edge, its limit; try again later, or another edge", cfg.MaxWatches))},
 	}
@@ -99,7 +99,7 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 	defer cancel(nil)
 	defer context.AfterFunc(w.drain, func() { cancel(errReconnect) })()
 	setContext(stream, ctx)
-	timed := &timedStream{ServerStream: stream, patience: w.slowReader, slow: make(chan struct{})}
+	timed := &timedStream{ServerStream: stream, sendTimeout: w.slowReader, slow: make(chan struct{})}
 	var err error
 	ended := make(chan struct{})
 	w.running.begin()
@@ -109,7 +109,7 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 		defer close(ended)
 		defer func() {
 			if p := recover(); p != nil {
-				err = w.faults.panicked(ctx, info.FullMethod, p).Err()
+				err = w.errorMapper.panicked(ctx, info.FullMethod, p).Err()
 			}
 		}()
 		err = next(srv, timed)
@@ -146,14 +146,14 @@ func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.Stream
 // timedStream closes slow if a send blocks for longer than patience.
 type timedStream struct {
 	grpc.ServerStream
-	patience time.Duration
-	slow     chan struct{}
-	once     sync.Once
+	sendTimeout time.Duration
+	slow        chan struct{}
+	once        sync.Once
 }
 
 // SendMsg implements grpc.ServerStream.
 func (t *timedStream) SendMsg(m any) error {
-	timer := time.AfterFunc(t.patience, func() { t.once.Do(func() { close(t.slow) }) })
+	timer := time.AfterFunc(t.sendTimeout, func() { t.once.Do(func() { close(t.slow) }) })
 	defer timer.Stop()
 	return t.ServerStream.SendMsg(m)
 }

@@ -39,11 +39,11 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.KeyFile == "" && c.JWT.JWKS == "" {
-		faults = append(faults, errors.New("neither a key file nor a JWKS is configured, so every caller would be rejected"))
+		errs = append(errs, errors.New("neither a key file nor a JWKS is configured, so every caller would be rejected"))
 	}
-	return errors.Join(append(faults, c.JWT.Validate())...)
+	return errors.Join(append(errs, c.JWT.Validate())...)
 }
 
 // Authenticator identifies callers by their credentials. It is safe for concurrent use.

@@ -52,17 +52,17 @@ func (c JWT) Validate() error {
 		}
 		return nil
 	}
-	var faults []error
+	var errs []error
 	if c.Audience == "" {
-		faults = append(faults, errors.New("JWT: the audience is missing; without it, tokens issued for other services would be accepted"))
+		errs = append(errs, errors.New("JWT: the audience is missing; without it, tokens issued for other services would be accepted"))
 	}
 	if c.Leeway < 0 {
-		faults = append(faults, errors.New("JWT: the leeway is negative"))
+		errs = append(errs, errors.New("JWT: the leeway is negative"))
 	}
 	if isURL(c.JWKS) {
-		faults = append(faults, checkURL(c.JWKS))
+		errs = append(errs, checkURL(c.JWKS))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func isURL(s string) bool { return strings.HasPrefix(s, "http:") || strings.HasPrefix(s, "https:") }
@@ -176,7 +176,7 @@ func (t *tokens) of(ctx context.Context, token string) (Principal, error) {
 	keys := t.keys()
 	parsed, err := t.parser.ParseWithClaims(token, claims, keys.KeyfuncCtx(ctx))
 	if err != nil {
-		return Principal{}, t.refusal(ctx, keys, err)
+		return Principal{}, t.tokenError(ctx, keys, err)
 	}
 	// RFC 7515, section 4.1.11, requires rejecting critical extensions that we don't support, and
 	// we support none. The library does not check this.
@@ -215,8 +215,8 @@ func claimAt(claims jwt.MapClaims, path string) any {
 	return at
 }
 
-// refusal converts a parser error to an error that the caller can act on.
-func (t *tokens) refusal(ctx context.Context, keys keyfunc.Keyfunc, err error) error {
+// tokenError converts a parser error to an error that the caller can act on.
+func (t *tokens) tokenError(ctx context.Context, keys keyfunc.Keyfunc, err error) error {
 	switch {
 	case errors.Is(err, jwt.ErrTokenExpired):
 		return unauthenticated("the token has expired")

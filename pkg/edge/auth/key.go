@@ -62,7 +62,7 @@ type keyring struct {
 // line.
 func parseKeys(contents [][]byte) (*keyring, error) {
 	ring := &keyring{keys: map[[sha256.Size]byte]Principal{}, certificates: map[string]Principal{}}
-	var faults []error
+	var errs []error
 	lines := bufio.NewScanner(bytes.NewReader(contents[0]))
 	for n := 1; lines.Scan(); n++ {
 		text := strings.TrimSpace(lines.Text())
@@ -70,16 +70,16 @@ func parseKeys(contents [][]byte) (*keyring, error) {
 			continue
 		}
 		if err := ring.add(strings.Fields(text)); err != nil {
-			faults = append(faults, fmt.Errorf("line %d: %w", n, err))
+			errs = append(errs, fmt.Errorf("line %d: %w", n, err))
 		}
 	}
 	if err := lines.Err(); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
-	if len(ring.keys)+len(ring.certificates) == 0 && len(faults) == 0 {
-		faults = append(faults, errors.New("the key file has no entries, so every caller would be rejected"))
+	if len(ring.keys)+len(ring.certificates) == 0 && len(errs) == 0 {
+		errs = append(errs, errors.New("the key file has no entries, so every caller would be rejected"))
 	}
-	return ring, errors.Join(faults...)
+	return ring, errors.Join(errs...)
 }
 
 func (k *keyring) add(words []string) error {

@@ -45,18 +45,18 @@ func (c *Client) Batch(ctx context.Context, mode edgev1.BatchRequest_Mode, items
 	if len(out.GetResults()) != len(items) {
 		return nil, status.Errorf(codes.Internal, "received %d results for %d items", len(out.GetResults()), len(items))
 	}
-	faults := make([]error, len(items))
+	errs := make([]error, len(items))
 	for i, a := range out.GetResults() {
 		if !onlyReads(items[i].Method) {
-			c.session.told(a.GetHeaders()[txnIDKey])
+			c.session.addHeader(a.GetHeaders()[txnIDKey])
 		}
 		if a.GetError() != nil {
-			faults[i] = status.FromProto(a.GetError()).Err()
+			errs[i] = status.FromProto(a.GetError()).Err()
 			continue
 		}
 		if items[i].Response != nil {
-			faults[i] = proto.Unmarshal(a.GetBody(), items[i].Response)
+			errs[i] = proto.Unmarshal(a.GetBody(), items[i].Response)
 		}
 	}
-	return faults, nil
+	return errs, nil
 }

@@ -194,19 +194,19 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 			md.Set(idempotencyKey, newKey())
 		}
 	}
-	var told metadata.MD
-	err = c.again(ctx, repeatable(method, in, md), func(t transport) (bool, error) {
+	var header metadata.MD
+	err = c.withRetries(ctx, repeatable(method, in, md), func(t transport) (bool, error) {
 		var err error
-		told, err = t.invoke(ctx, method, in, out, md)
+		header, err = t.invoke(ctx, method, in, out, md)
 		return false, err
 	})
 	for _, o := range opts {
 		if h, ok := o.(grpc.HeaderCallOption); ok {
-			*h.HeaderAddr = told
+			*h.HeaderAddr = header
 		}
 	}
 	if !onlyReads(method) { // later reads need not wait for a read-only transaction
-		c.session.told(told.Get(txnIDKey)...)
+		c.session.addHeader(header.Get(txnIDKey)...)
 	}
 	return err
 }
@@ -231,10 +231,10 @@ func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return newServerStream(ctx, c, t, method), nil
 }
 
-// again calls do until it succeeds or a retry would not help. do reports whether it made progress,
+// withRetries calls do until it succeeds or a retry would not help. do reports whether it made progress,
 // which resets the attempt count. A request that is not repeatable is retried only if the edge says
 // that it had no effect.
-func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) (fresh bool, err error)) error {
+func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(transport) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
 		t, addr, err := c.transport()
 		if err != nil {
@@ -250,15 +250,15 @@ func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) 
 		if fresh && isBehind(err) { // the receiver has caught up by now
 			continue
 		}
-		wait, asked := retry(err)
-		away := status.Code(err) == codes.Unavailable
+		wait, requested := retry(err)
+		unavailable := status.Code(err) == codes.Unavailable
 		if c.life.Err() != nil {
 			return errClosed()
 		}
-		if away && ctx.Err() == nil {
+		if unavailable && ctx.Err() == nil {
 			c.lost(addr)
 		}
-		if safe := asked || away && repeatable; !safe || attempt >= c.cfg.Attempts || ctx.Err() != nil {
+		if safe := requested || unavailable && repeatable; !safe || attempt >= c.cfg.Attempts || ctx.Err() != nil {
 			return err
 		}
 		if !c.pause(ctx, attempt, wait) {
@@ -269,13 +269,13 @@ func (c *Client) again(ctx context.Context, repeatable bool, do func(transport) 
 
 // retry reports whether err carries RetryInfo, meaning that the request had no effect, and returns
 // the minimum delay.
-func retry(err error) (wait time.Duration, asked bool) {
+func retry(err error) (wait time.Duration, requested bool) {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.RetryInfo); ok {
-			wait, asked = info.GetRetryDelay().AsDuration(), true
+			wait, requested = info.GetRetryDelay().AsDuration(), true
 		}
 	}
-	return wait, asked
+	return wait, requested
 }
 
 // repeatable reports whether a request is safe to send twice: it is read-only, or it has an
@@ -317,12 +317,12 @@ func hasEffects(method string) bool {
 	return !strings.HasPrefix(dotted(method), "rkcy.") && !onlyReads(method)
 }
 
-// reading caches the results of onlyReads.
-var reading sync.Map
+// readOnlyCache caches the results of onlyReads.
+var readOnlyCache sync.Map
 
 // onlyReads reports whether a method is marked NO_SIDE_EFFECTS or is bound to GET.
 func onlyReads(method string) bool {
-	if known, ok := reading.Load(method); ok {
+	if known, ok := readOnlyCache.Load(method); ok {
 		return known == true
 	}
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(dotted(method)))
@@ -332,7 +332,7 @@ func onlyReads(method string) bool {
 	options, _ := d.Options().(*descriptorpb.MethodOptions)
 	rule, _ := proto.GetExtension(d.Options(), annotations.E_Http).(*annotations.HttpRule)
 	reads := options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS || rule.GetGet() != ""
-	reading.Store(method, reads)
+	readOnlyCache.Store(method, reads)
 	return reads
 }
 

@@ -75,20 +75,20 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if len(c.Addrs) == 0 {
-		faults = append(faults, errors.New("no address of an edge is given"))
+		errs = append(errs, errors.New("no address of an edge is given"))
 	}
 	for _, a := range c.Addrs {
 		if _, _, err := net.SplitHostPort(a); err != nil {
-			faults = append(faults, fmt.Errorf("the address %q is not host:port", a))
+			errs = append(errs, fmt.Errorf("the address %q is not host:port", a))
 		}
 	}
 	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 || c.Gather < 0 || c.GatherItems < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		errs = append(errs, errors.New("a limit is negative"))
 	}
 	if c.WebSocket && c.HTTP {
-		faults = append(faults, errors.New("WebSocket and HTTP are mutually exclusive; choose one"))
+		errs = append(errs, errors.New("WebSocket and HTTP are mutually exclusive; choose one"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

@@ -53,13 +53,13 @@ func addHeaders(e *edgev1.Envelope, md metadata.MD) error {
 	return nil
 }
 
-// answerOf decodes a response into out and returns its headers.
-func answerOf(a *edgev1.Answer, out proto.Message) (metadata.MD, error) {
-	told := metadata.New(a.GetHeaders())
+// decodeResponse decodes a response into out and returns its headers.
+func decodeResponse(a *edgev1.Answer, out proto.Message) (metadata.MD, error) {
+	header := metadata.New(a.GetHeaders())
 	if a.GetError() != nil {
-		return told, status.FromProto(a.GetError()).Err()
+		return header, status.FromProto(a.GetError()).Err()
 	}
-	return told, proto.Unmarshal(a.GetBody(), out)
+	return header, proto.Unmarshal(a.GetBody(), out)
 }
 
 // container returns a copy of a batch that is ready to send. A batch has no headers field, so md is

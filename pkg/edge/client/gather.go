@@ -25,13 +25,13 @@ type gatherer struct {
 	end  context.CancelFunc
 
 	mu     sync.Mutex
-	open   *gathered // the batch being filled, or nil
+	open   *pendingBatch // the batch being filled, or nil
 	closed bool
 	runs   sync.WaitGroup
 }
 
-// gathered is a batch of requests.
-type gathered struct {
+// pendingBatch is a batch of requests.
+type pendingBatch struct {
 	items []*edgev1.Envelope
 	bytes int
 	until time.Time // latest deadline of the items; ignored if ever is set
@@ -78,7 +78,7 @@ func (g *gatherer) invoke(ctx context.Context, method string, in, out proto.Mess
 	}
 	switch status.Code(b.err) {
 	case codes.OK:
-		return answerOf(b.answers[i], out)
+		return decodeResponse(b.answers[i], out)
 	case codes.ResourceExhausted, codes.InvalidArgument, codes.Unimplemented:
 		// The batch as a whole was rejected, so send the request by itself.
 		return g.transport.invoke(ctx, method, in, out, md)
@@ -88,7 +88,7 @@ func (g *gatherer) invoke(ctx context.Context, method string, in, out proto.Mess
 }
 
 // add appends a request to the open batch, and returns the batch and the request's index.
-func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*gathered, int, error) {
+func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*pendingBatch, int, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
@@ -96,7 +96,7 @@ func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*gathered, int,
 	}
 	b := g.open
 	if b == nil {
-		b = &gathered{full: make(chan struct{}), done: make(chan struct{})}
+		b = &pendingBatch{full: make(chan struct{}), done: make(chan struct{})}
 		g.open = b
 		g.runs.Go(func() { g.send(b) })
 	}
@@ -115,7 +115,7 @@ func (g *gatherer) add(ctx context.Context, e *edgev1.Envelope) (*gathered, int,
 }
 
 // send waits until the batch is full or cfg.Gather has passed, and then sends it.
-func (g *gatherer) send(b *gathered) {
+func (g *gatherer) send(b *pendingBatch) {
 	defer close(b.done)
 	timer := time.NewTimer(g.cfg.Gather)
 	defer timer.Stop()

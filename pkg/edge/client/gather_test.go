@@ -31,7 +31,7 @@ func (e *echo) invoke(ctx context.Context, _ string, in, out proto.Message, _ me
 	if !ok {
 		e.single++
 		proto.Merge(out, in)
-		return nil, nil //nolint:nilnil // nothing is told
+		return nil, nil //nolint:nilnil // no headers
 	}
 	if e.refuse != nil {
 		return nil, e.refuse

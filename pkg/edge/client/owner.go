@@ -91,8 +91,8 @@ func (c *Client) ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
 	return details[ownerGRPC], true
 }
 
-// ownerPatience is the timeout for a direct read, after which the client falls back to the edge.
-const ownerPatience = 2 * time.Second
+// ownerTimeout is the timeout for a direct read, after which the client falls back to the edge.
+const ownerTimeout = 2 * time.Second
 
 // readAt sends a read to one node, without retries.
 func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest) ([]*edgev1.ReadAnswer, error) {
@@ -101,7 +101,7 @@ func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest
 		return nil, err
 	}
 	defer leave()
-	ctx, cancel := context.WithTimeout(ctx, ownerPatience)
+	ctx, cancel := context.WithTimeout(ctx, ownerTimeout)
 	defer cancel()
 	t, err := c.transportAt(addr)
 	if err != nil {

@@ -43,11 +43,11 @@ func (r *rpc) outgoing(ctx context.Context, md metadata.MD) context.Context {
 	if md == nil {
 		md, _ = metadata.FromOutgoingContext(ctx)
 	}
-	md = metadata.Join(md, shown(r.cfg))
+	md = metadata.Join(md, credentialsOf(r.cfg))
 	return metadata.NewOutgoingContext(ctx, md)
 }
 
-func shown(cfg Config) metadata.MD {
+func credentialsOf(cfg Config) metadata.MD {
 	md := metadata.MD{}
 	if cfg.APIKey != "" {
 		md.Set(apiKeyKey, cfg.APIKey)
@@ -60,9 +60,9 @@ func shown(cfg Config) metadata.MD {
 	return md
 }
 
-func (r *rpc) invoke(ctx context.Context, method string, in, out proto.Message, md metadata.MD) (told metadata.MD, err error) {
-	err = r.conn.Invoke(r.outgoing(ctx, md), method, in, out, grpc.Header(&told))
-	return told, err
+func (r *rpc) invoke(ctx context.Context, method string, in, out proto.Message, md metadata.MD) (header metadata.MD, err error) {
+	err = r.conn.Invoke(r.outgoing(ctx, md), method, in, out, grpc.Header(&header))
+	return header, err
 }
 
 func (r *rpc) stream(ctx context.Context, method string, in proto.Message, take func([]byte) error) error {

@@ -21,9 +21,9 @@ type session struct {
 	ids []string
 }
 
-// told adds the IDs in rkcy-txn-id header values. An error response may have them too, if a later
+// addHeader adds the IDs in rkcy-txn-id header values. An error response may have them too, if a later
 // transaction of the request failed.
-func (s *session) told(values ...string) {
+func (s *session) addHeader(values ...string) {
 	for _, v := range values {
 		for id := range strings.SplitSeq(v, ",") {
 			if id = strings.TrimSpace(id); id != "" {

@@ -32,22 +32,22 @@ type socket struct {
 	life context.Context //nolint:containedctx // canceled by close
 	end  context.CancelFunc
 
-	mu      sync.Mutex
-	next    uint64
-	open    *opened
-	dialing *dialing // the connection attempt in progress, or nil
-	closed  bool
-	runs    sync.WaitGroup // the transport's goroutines
+	mu          sync.Mutex
+	next        uint64
+	open        *socketConn
+	dialAttempt *dialAttempt // the connection attempt in progress, or nil
+	closed      bool
+	runs        sync.WaitGroup // the transport's goroutines
 }
 
-// dialing is a connection attempt, shared by all calls that wait for it.
-type dialing struct {
+// dialAttempt is a connection attempt, shared by all calls that wait for it.
+type dialAttempt struct {
 	done chan struct{}
 	err  error // valid after done is closed
 }
 
-// opened is an established WebSocket connection.
-type opened struct {
+// socketConn is an established WebSocket connection.
+type socketConn struct {
 	ws     *websocket.Conn
 	done   chan struct{} // closed when the connection fails
 	frames atomic.Uint64 // number of frames received
@@ -75,7 +75,7 @@ func (s *socket) close() {
 }
 
 // connection returns an open WebSocket and a new request ID.
-func (s *socket) connection(ctx context.Context) (*opened, string, error) {
+func (s *socket) connection(ctx context.Context) (*socketConn, string, error) {
 	for {
 		s.mu.Lock()
 		if s.closed {
@@ -88,10 +88,10 @@ func (s *socket) connection(ctx context.Context) (*opened, string, error) {
 			s.mu.Unlock()
 			return o, id, nil
 		}
-		d := s.dialing
+		d := s.dialAttempt
 		if d == nil {
-			d = &dialing{done: make(chan struct{})}
-			s.dialing = d
+			d = &dialAttempt{done: make(chan struct{})}
+			s.dialAttempt = d
 			s.runs.Go(func() { s.dial(d) })
 		}
 		s.mu.Unlock()
@@ -107,12 +107,12 @@ func (s *socket) connection(ctx context.Context) (*opened, string, error) {
 }
 
 // dial runs a connection attempt. It continues even if the waiting calls are canceled.
-func (s *socket) dial(d *dialing) {
-	o, err := s.dialed()
+func (s *socket) dial(d *dialAttempt) {
+	o, err := s.connect()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer close(d.done)
-	s.dialing = nil
+	s.dialAttempt = nil
 	switch {
 	case err != nil:
 		d.err = err
@@ -126,11 +126,11 @@ func (s *socket) dial(d *dialing) {
 	}
 }
 
-func (s *socket) dialed() (*opened, error) {
+func (s *socket) connect() (*socketConn, error) {
 	ctx, cancel := context.WithTimeout(s.life, dialTimeout)
 	defer cancel()
 	header := http.Header{}
-	for name, values := range shown(s.cfg) {
+	for name, values := range credentialsOf(s.cfg) {
 		header[http.CanonicalHeaderKey(name)] = values
 	}
 	scheme, transport := "ws", http.DefaultTransport.(*http.Transport).Clone() //nolint:forcetypeassert // as documented
@@ -145,7 +145,7 @@ func (s *socket) dialed() (*opened, error) {
 		return nil, dialError(res, err)
 	}
 	ws.SetReadLimit(-1)
-	return &opened{ws: ws, done: make(chan struct{}), runs: &s.runs, waiting: map[string]*mailbox{}}, nil
+	return &socketConn{ws: ws, done: make(chan struct{}), runs: &s.runs, waiting: map[string]*mailbox{}}, nil
 }
 
 // dialError converts a failed WebSocket handshake to a gRPC status.
@@ -166,7 +166,7 @@ func dialError(res *http.Response, err error) error {
 	return status.Errorf(code, "the WebSocket cannot be opened: %v", err)
 }
 
-func (o *opened) broke() bool {
+func (o *socketConn) broke() bool {
 	select {
 	case <-o.done:
 		return true
@@ -176,7 +176,7 @@ func (o *opened) broke() bool {
 }
 
 // read delivers incoming frames to their mailboxes until the connection fails.
-func (o *opened) read() {
+func (o *socketConn) read() {
 	defer close(o.done)
 	defer func() { _ = o.ws.CloseNow() }()
 	for {
@@ -200,7 +200,7 @@ func (o *opened) read() {
 }
 
 // keep pings the edge at each interval, and closes the connection if it is unresponsive.
-func (o *opened) keep(interval time.Duration) {
+func (o *socketConn) keep(interval time.Duration) {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
@@ -221,7 +221,7 @@ func (o *opened) keep(interval time.Duration) {
 }
 
 // send writes a frame and reports whether it succeeded.
-func (o *opened) send(f *edgev1.ClientFrame) bool {
+func (o *socketConn) send(f *edgev1.ClientFrame) bool {
 	raw, err := frame.Proto.Marshal(f)
 	if err != nil {
 		return false
@@ -235,6 +235,6 @@ func (o *opened) send(f *edgev1.ClientFrame) bool {
 	return true
 }
 
-func (o *opened) cancel(id string) {
+func (o *socketConn) cancel(id string) {
 	o.send(&edgev1.ClientFrame{Kind: &edgev1.ClientFrame_Cancel{Cancel: &edgev1.Cancel{RequestId: id}}})
 }

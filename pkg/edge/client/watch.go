@@ -25,7 +25,7 @@ func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*ed
 			in.After = e.GetPosition()
 		}
 		if e.GetKind() == edgev1.TransactionEvent_COMMITTED {
-			c.session.told(cmp.Or(e.GetOriginalTxnId(), e.GetTxnId()))
+			c.session.addHeader(cmp.Or(e.GetOriginalTxnId(), e.GetTxnId()))
 		}
 		return fn(e)
 	})
@@ -67,8 +67,8 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 	}
 }
 
-// ownError marks an error that came from the caller's callback rather than from an edge.
-type ownError struct{ error }
+// callbackError marks an error that came from the caller's callback rather than from an edge.
+type callbackError struct{ error }
 
 // lasting runs a stream and reopens it after failures. take must update in with the position from
 // which to resume.
@@ -78,17 +78,17 @@ func (c *Client) lasting(ctx context.Context, method string, in proto.Message, t
 		return err
 	}
 	defer leave()
-	err = c.again(ctx, true, func(t transport) (fresh bool, err error) {
+	err = c.withRetries(ctx, true, func(t transport) (fresh bool, err error) {
 		err = t.stream(ctx, method, in, func(raw []byte) error {
 			fresh = true
 			if err := take(raw); err != nil {
-				return ownError{err}
+				return callbackError{err}
 			}
 			return nil
 		})
 		return fresh, err
 	})
-	if own, ok := err.(ownError); ok { //nolint:errorlint // never wrapped
+	if own, ok := err.(callbackError); ok { //nolint:errorlint // never wrapped
 		return own.error
 	}
 	return err

@@ -60,7 +60,7 @@ func (w *web) do(ctx context.Context, method, path string, body []byte, md metad
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "%v", err)
 	}
-	for name, values := range metadata.Join(md, shown(w.cfg)) {
+	for name, values := range metadata.Join(md, credentialsOf(w.cfg)) {
 		r.Header[http.CanonicalHeaderKey(name)] = values
 	}
 	if left := timeLeft(ctx); left != nil {
@@ -115,7 +115,7 @@ func (w *web) invoke(ctx context.Context, method string, in, out proto.Message, 
 	if len(one.GetResults()) != 1 {
 		return nil, status.Errorf(codes.Internal, "received %d results for one request", len(one.GetResults()))
 	}
-	return answerOf(one.GetResults()[0], out)
+	return decodeResponse(one.GetResults()[0], out)
 }
 
 func (w *web) batch(ctx context.Context, in *edgev1.BatchRequest, out proto.Message, md metadata.MD) error {

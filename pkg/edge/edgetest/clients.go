@@ -63,7 +63,7 @@ func (c *Clients) GRPC() *grpc.ClientConn {
 	if c.grpc != nil {
 		return c.grpc
 	}
-	shown := func(ctx context.Context) context.Context {
+	withKey := func(ctx context.Context) context.Context {
 		if c.key != "" {
 			ctx = metadata.AppendToOutgoingContext(ctx, apiKey, c.key)
 		}
@@ -75,10 +75,10 @@ func (c *Clients) GRPC() *grpc.ClientConn {
 			Backoff: backoff.Config{BaseDelay: 5 * time.Millisecond, Multiplier: 1.6, MaxDelay: 50 * time.Millisecond}, MinConnectTimeout: time.Second,
 		}),
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-			return call(shown(ctx), method, in, out, conn, opts...)
+			return call(withKey(ctx), method, in, out, conn, opts...)
 		}),
 		grpc.WithStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			return open(shown(ctx), desc, conn, method, opts...)
+			return open(withKey(ctx), desc, conn, method, opts...)
 		}))
 	if err != nil {
 		c.t.Fatal(err)

@@ -104,20 +104,20 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
-	faults := []error{c.Edge.Validate()}
+	errs := []error{c.Edge.Validate()}
 	if c.Services == nil {
-		faults = append(faults, errors.New("there are no services"))
+		errs = append(errs, errors.New("there are no services"))
 	}
 	if c.Runner == nil {
-		faults = append(faults, errors.New("the Runner is missing; use one from package concerntest or platformtest"))
+		errs = append(errs, errors.New("the Runner is missing; use one from package concerntest or platformtest"))
 	}
 	if c.Edge.TLS != (edge.TLSConfig{}) {
-		faults = append(faults, errors.New("the test clients do not support TLS; leave it unset"))
+		errs = append(errs, errors.New("the test clients do not support TLS; leave it unset"))
 	}
 	if c.Patience < 0 {
-		faults = append(faults, errors.New("the patience is negative"))
+		errs = append(errs, errors.New("the patience is negative"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // output writes to the test log.

@@ -52,12 +52,12 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
-	faults := []error{c.Application.Validate()}
+	errs := []error{c.Application.Validate()}
 	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Patience < 0 {
-		faults = append(faults, errors.New("none of Partitions, Processors, SessionTimeout and Patience may be negative"))
+		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Patience may be negative"))
 	}
 	if c.DSN != "" && c.Application.Migrations == nil {
-		faults = append(faults, errors.New("DSN is set, but the application has no migrations to create its tables"))
+		errs = append(errs, errors.New("DSN is set, but the application has no migrations to create its tables"))
 	}
 	known := map[string]bool{}
 	for _, d := range c.Application.ConfigConcerns {
@@ -65,10 +65,10 @@ func (c Config) Validate() error {
 	}
 	for name := range c.Configs {
 		if !known[name] {
-			faults = append(faults, fmt.Errorf("the application has no config Concern %q", name))
+			errs = append(errs, fmt.Errorf("the application has no config Concern %q", name))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // Database returns the DSN of a new, empty database that is dropped when the test ends. It uses the

@@ -48,7 +48,7 @@ type Platform struct {
 	admin       *admin.Service
 	links       *devbroker.Links
 	faults      faults
-	away        atomic.Bool
+	unavailable atomic.Bool
 	memory      *storagetest.Memory // nil if Config.DSN is set
 	db          node.Target         // used by Stored
 	edge        *member
@@ -222,13 +222,13 @@ func (p *Platform) Configure(name string, instances ...proto.Message) {
 
 func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 	if p.memory != nil {
-		return outage{memory{p.memory}, &p.away}, nil
+		return outage{memory{p.memory}, &p.unavailable}, nil
 	}
 	db, err := postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), Logger: p.logger})
 	if err != nil {
 		return nil, err
 	}
-	return outage{db, &p.away}, nil
+	return outage{db, &p.unavailable}, nil
 }
 
 // run starts the nodes.

@@ -50,11 +50,11 @@ func (memory) Close() {}
 // outage wraps a storage target so that a test can make it unavailable.
 type outage struct {
 	node.Target
-	away *atomic.Bool
+	unavailable *atomic.Bool
 }
 
 func (o outage) check() error {
-	if o.away.Load() {
+	if o.unavailable.Load() {
 		return txn.Errorf(errcode.Unavailable, "the test has stopped the database")
 	}
 	return nil
@@ -150,7 +150,7 @@ func (o outage) CompleteValues(ctx context.Context) error {
 
 // StopStorage makes the database unreachable, for all nodes, until StartStorage
 // is called.
-func (p *Platform) StopStorage() { p.away.Store(true) }
+func (p *Platform) StopStorage() { p.unavailable.Store(true) }
 
 // StartStorage makes the database reachable again after StopStorage.
-func (p *Platform) StartStorage() { p.away.Store(false) }
+func (p *Platform) StartStorage() { p.unavailable.Store(false) }

@@ -96,7 +96,7 @@ func (s *socket) invoke(ctx context.Context, method string, in, out proto.Messag
 	if err != nil {
 		return nil, err
 	}
-	return answerOf(a, out)
+	return decodeResponse(a, out)
 }
 
 // batch sends a batch, which has a dedicated frame type on a WebSocket.
