@@ -84,7 +84,7 @@ func TestRequest(t *testing.T) {
 	}
 }
 
-func TestRequestRefused(t *testing.T) {
+func TestRequestRejectsUnencodableMessages(t *testing.T) {
 	r, err := httprule.Of(rpgv1.RpgService_ReadPlayer_FullMethodName)
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +121,7 @@ func received(t *testing.T, r *httprule.Rule, target, body string) httprule.Rece
 }
 
 // Read rejects input that would be ignored or rounded, or that contradicts the path.
-func TestReadRefused(t *testing.T) {
+func TestReadRejectsInvalidInput(t *testing.T) {
 	get := &httprule.Rule{Verb: "GET", Path: "/x/{a_double}"}
 	post := &httprule.Rule{Verb: "POST", Path: "/x/{a_string}", Body: "*"}
 	field := &httprule.Rule{Verb: "POST", Path: "/x", Body: "many_int32"}

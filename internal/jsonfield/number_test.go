@@ -69,7 +69,7 @@ func check(t *testing.T, text, want string, err error) {
 }
 
 // The JSON form of any double is accepted.
-func TestCheckTakesEveryDouble(t *testing.T) {
+func TestCheckAcceptsEveryDouble(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	md := (&structpb.Value{}).ProtoReflect().Descriptor()
 	for range 20000 {

@@ -15,7 +15,7 @@ import (
 
 // Methods that operate the platform need more than the submitter role. This also catches a new
 // method without a role option.
-func TestRolesOfOwnServices(t *testing.T) {
+func TestPlatformMethodsDeclareRoles(t *testing.T) {
 	acting := map[string]auth.Role{
 		"CancelTransaction": auth.Operator, "RetryTransaction": auth.Operator,
 		"UpdatePlatform": auth.Admin, "RollbackPlatform": auth.Admin, "ResolveTransaction": auth.Admin,

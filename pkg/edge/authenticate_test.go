@@ -121,7 +121,7 @@ func TestContractRoles(t *testing.T) {
 					t.Errorf("got %v, player %v", got.status, got.player)
 				}
 				if strings.Contains(got.status.String(), "rkcy_") {
-					t.Errorf("tells what was shown: %v", got.status)
+					t.Errorf("error reveals the credentials: %v", got.status)
 				}
 			})
 		}
@@ -141,7 +141,7 @@ func (p always) Authenticate(context.Context, auth.Credentials) (auth.Principal,
 func (always) Now() time.Time { return time.Now() }
 
 // Principal names may contain non-ASCII characters.
-func TestContractNames(t *testing.T) {
+func TestContractNonASCIIPrincipalNames(t *testing.T) {
 	for _, name := range []string{"jürgen", "李", "a\nb"} {
 		s := startServices(t, edge.Config{Authenticator: always{Kind: auth.KindJWT, Name: name, Role: auth.Viewer}}, (&fake{read: whoami}).service(t))
 		for _, w := range ways() {
@@ -163,7 +163,7 @@ func TestForgedPrincipal(t *testing.T) {
 	}
 	for _, name := range []string{"Rkcy-Edge-Principal", "Grpc-Metadata-Rkcy-Edge-Principal-Bin", "Grpcgateway-Rkcy-Edge-Principal-Bin", "Rkcy-Edge-Principal-Bin"} {
 		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged)); a.Code != http.StatusUnauthorized || a.Header.Get("WWW-Authenticate") == "" {
-			t.Errorf("%s, nothing shown: %d %s", name, a.Code, a.Body)
+			t.Errorf("%s, no credentials: %d %s", name, a.Code, a.Body)
 		}
 		if a := s.do(http.MethodGet, "/v1/players/p", "", name, string(forged), "X-Api-Key", keys[auth.Viewer]); a.Code != http.StatusOK || !strings.Contains(a.Body, "the-viewer") {
 			t.Errorf("%s: %d %s", name, a.Code, a.Body)
@@ -171,7 +171,7 @@ func TestForgedPrincipal(t *testing.T) {
 	}
 	ctx := metadata.AppendToOutgoingContext(t.Context(), "rkcy-edge-principal-bin", string(forged))
 	if _, err := s.client().ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); codeOf(err) != codes.Unauthenticated {
-		t.Errorf("gRPC, nothing shown: %v", err)
+		t.Errorf("gRPC, no credentials: %v", err)
 	}
 	p, err := s.client().ReadPlayer(metadata.AppendToOutgoingContext(ctx, "x-api-key", keys[auth.Viewer]), &rpgv1.ReadPlayerRequest{Id: "p"})
 	if err != nil || p.GetId() != "key:the-viewer (viewer)" {
@@ -184,7 +184,7 @@ func TestForgedPrincipal(t *testing.T) {
 }
 
 // Health checks and API descriptions need no credentials.
-func TestOpenWithoutCredentials(t *testing.T) {
+func TestHealthAndOpenAPINeedNoCredentials(t *testing.T) {
 	a, _, _ := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a, AllowedOrigins: []string{"https://game.example"}}, (&fake{}).service(t))
 	for _, path := range []string{"/healthz", "/readyz", "/openapi.json"} {
@@ -202,12 +202,12 @@ func TestOpenWithoutCredentials(t *testing.T) {
 		t.Errorf("preflight: %d %v", a2.Code, a2.Header)
 	}
 	if a := s.do(http.MethodGet, "/v1/nothing/here", ""); a.Code != http.StatusUnauthorized {
-		t.Errorf("what is not there: %d", a.Code)
+		t.Errorf("unknown path: %d", a.Code)
 	}
 }
 
 // The body of an unauthenticated request is not read.
-func TestBodyOfNobody(t *testing.T) {
+func TestUnauthenticatedBodyIsNotRead(t *testing.T) {
 	a, _, _ := guarded(t)
 	s := startServices(t, edge.Config{Authenticator: a, MaxRequestBytes: 1000}, (&fake{}).service(t))
 	if a := s.do(http.MethodPost, "/v1/players", strings.Repeat("x", 5000)); a.Code != http.StatusUnauthorized {
@@ -245,7 +245,7 @@ func TestSocketBearerProtocol(t *testing.T) {
 	text := make([]byte, 1000)
 	n, _ := res.Body.Read(text)
 	if strings.Contains(string(text[:n]), "rkcy_") {
-		t.Errorf("tells the key: %s", text[:n])
+		t.Errorf("reveals the key: %s", text[:n])
 	}
 }
 
@@ -332,7 +332,7 @@ func TestStreamEndsWithCredentials(t *testing.T) {
 }
 
 // Two principals can use the same idempotency key independently.
-func TestIdempotencyKeyIsThePrincipals(t *testing.T) {
+func TestIdempotencyKeyIsScopedToPrincipal(t *testing.T) {
 	var mu sync.Mutex
 	var seen []string
 	log := noLog(func(value []byte) error {

@@ -63,7 +63,7 @@ func numbers(n int) []string {
 }
 
 // A batch has one result per item, in order, whether the items succeed or fail.
-func TestBatchHasAResultForEach(t *testing.T) {
+func TestBatchReturnsOneResultPerItem(t *testing.T) {
 	f := &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		n, _ := strconv.Atoi(in.GetId()[1:])
 		switch n % 4 {
@@ -151,7 +151,7 @@ func TestBatchModes(t *testing.T) {
 }
 
 // On a busy edge, items use only the free slots and are not rejected.
-func TestBatchOfABusyEdge(t *testing.T) {
+func TestBatchOnBusyEdgeIsNotRejected(t *testing.T) {
 	b := newBlocker()
 	f := &fake{read: b.read}
 	s := start(t, edge.Config{MaxInFlight: 2}, f)
@@ -179,7 +179,7 @@ func TestBatchOfABusyEdge(t *testing.T) {
 }
 
 // An invalid batch is rejected before any item runs.
-func TestBatchesThatAreRefused(t *testing.T) {
+func TestInvalidBatchIsRejected(t *testing.T) {
 	s := start(t, edge.Config{MaxBatchItems: 3, MaxRequestBytes: 4096}, &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		t.Error("an item ran")
 		return nil, txn.Errorf(errcode.Internal, "no")
@@ -269,7 +269,7 @@ func TestBatchDeadline(t *testing.T) {
 }
 
 // Once the responses exceed their size limit, the remaining items do not run.
-func TestBatchAnswerBytes(t *testing.T) {
+func TestBatchStopsAtResponseSizeLimit(t *testing.T) {
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 1000)}, nil
 	}}

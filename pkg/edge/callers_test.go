@@ -46,7 +46,7 @@ func (s *shop) want(name string, most, slots int, reason string) []*caller {
 	s.t.Helper()
 	taken, st := s.fill(name, most)
 	if len(taken) != slots || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
-		s.t.Errorf("%s got %d places, then %v; want %d, then %q", name, len(taken), st, slots, reason)
+		s.t.Errorf("%s got %d slots, then %v; want %d, then %q", name, len(taken), st, slots, reason)
 	}
 	return taken
 }
@@ -114,7 +114,7 @@ func TestRates(t *testing.T) {
 }
 
 // Memory stays bounded when requests come from ever more addresses.
-func TestManyCallers(t *testing.T) {
+func TestCallerTableIsBounded(t *testing.T) {
 	s := newShop(t, 10, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(1))})
 	for i := range 3 * fewCallers {
 		s.empty(s.want(fmt.Sprint("address:", i), 1, 1, ""))

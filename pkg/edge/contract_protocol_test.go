@@ -206,7 +206,7 @@ func askGRPC(ctx context.Context, s *running, a ask) (told, error) {
 		return out, nil
 	}
 	if out.pending = out.location != ""; out.pending && len(back) > 0 {
-		return out, fmt.Errorf("an answer of %d bytes to what is pending", len(back))
+		return out, fmt.Errorf("a pending response has a body of %d bytes", len(back))
 	}
 	out.player, err = playerOf(frame.Proto, back)
 	return out, err

@@ -107,7 +107,7 @@ func carriers(t *testing.T) []carrier {
 
 // On every protocol, an invalid batch is rejected as a whole, and a nested batch fails only its
 // item.
-func TestContractBatchRefusals(t *testing.T) {
+func TestContractInvalidBatches(t *testing.T) {
 	ran := make(chan string, 100)
 	s := start(t, edge.Config{MaxBatchItems: 3}, &fake{read: func(_ context.Context, in *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		ran <- in.GetId()

@@ -258,7 +258,7 @@ func TestContractWithholdsCauses(t *testing.T) {
 				t.Errorf("%s, %s: %v", name, w.name, got.status)
 			}
 			if strings.Contains(got.status.String()+fmt.Sprint(got.info()), "10.0.0.1") {
-				t.Errorf("%s, %s: the client is told the cause: %v", name, w.name, got.status)
+				t.Errorf("%s, %s: the cause leaked to the client: %v", name, w.name, got.status)
 			}
 			found := false
 			for line := range strings.Lines(l.String()) {

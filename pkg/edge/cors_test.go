@@ -12,7 +12,7 @@ import (
 )
 
 // A preflight request succeeds only for allowed origins. Without any, no CORS headers are sent.
-func TestPagesOfOtherOrigins(t *testing.T) {
+func TestCORSAllowsOnlyListedOrigins(t *testing.T) {
 	for _, c := range []struct {
 		allowed []string
 		origin  string
@@ -68,7 +68,7 @@ func TestPagesOfOtherOrigins(t *testing.T) {
 
 // After DNS rebinding, the browser treats the attacker's page as same-origin. An unauthenticated
 // edge detects this from the Host header.
-func TestPagesThatPointHere(t *testing.T) {
+func TestDNSRebindingIsRejected(t *testing.T) {
 	for name, c := range map[string]struct {
 		cfg  edge.Config
 		host string

@@ -55,7 +55,7 @@ func TestDrainWithSilentConnections(t *testing.T) {
 }
 
 // A health watch receives NOT_SERVING before it ends, even if the drain has nothing to wait for.
-func TestEveryWatchIsTold(t *testing.T) {
+func TestDrainNotifiesHealthWatches(t *testing.T) {
 	for range 20 {
 		s := start(t, edge.Config{}, &fake{})
 		client := healthv1.NewHealthClient(s.dial())
@@ -76,7 +76,7 @@ func TestEveryWatchIsTold(t *testing.T) {
 				t.Errorf("watch while draining: %v %v", r, err)
 			}
 			if _, err := w.Recv(); codeOf(err) != codes.Unavailable {
-				t.Errorf("the watch goes on: %v", err)
+				t.Errorf("the watch is still open: %v", err)
 			}
 		}
 		<-s.done
@@ -87,7 +87,7 @@ func TestEveryWatchIsTold(t *testing.T) {
 }
 
 // A request that is rejected without reading its body must not wait for the body forever.
-func TestBodyThatIsNeverSent(t *testing.T) {
+func TestRejectedRequestDoesNotWaitForBody(t *testing.T) {
 	s := start(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	for _, path := range []string{"/healthz", "/openapi.json", "/v1/players?x=%ff", "/v1/players"} {
 		c := open(t, s.HTTPAddr())
@@ -107,7 +107,7 @@ func TestBodyThatIsNeverSent(t *testing.T) {
 }
 
 // A request may ask for more than the default timeout, and the connection is reusable afterwards.
-func TestLongRequestOnAKeptConnection(t *testing.T) {
+func TestConnectionIsReusableAfterLongRequest(t *testing.T) {
 	b := newBlocker()
 	s := start(t, edge.Config{DefaultTimeout: time.Second}, &fake{read: b.read})
 	for range 2 {
@@ -158,7 +158,7 @@ func TestHeaderLimit(t *testing.T) {
 }
 
 // A server that is stopped as soon as it is ready drains cleanly.
-func TestStoppedAtOnce(t *testing.T) {
+func TestImmediateStopDrainsCleanly(t *testing.T) {
 	for range 100 {
 		s := start(t, edge.Config{}, &fake{})
 		s.stop()
@@ -169,7 +169,7 @@ func TestStoppedAtOnce(t *testing.T) {
 }
 
 // A method that ignores its context is reported, and does not prevent shutdown on any protocol.
-func TestDrainWithDeafMethods(t *testing.T) {
+func TestDrainReportsMethodsThatIgnoreContext(t *testing.T) {
 	for _, w := range ways()[:3] { // each protocol
 		t.Run(w.name, func(t *testing.T) {
 			entered, release := make(chan struct{}, 1), make(chan struct{})

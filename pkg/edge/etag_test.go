@@ -96,7 +96,7 @@ func TestContractConditions(t *testing.T) {
 
 // With an idempotency key, a read returns current data and a write takes effect once, on every
 // protocol.
-func TestContractKeyOfARead(t *testing.T) {
+func TestContractIdempotencyKeyOnRead(t *testing.T) {
 	for _, w := range ways() {
 		t.Run(w.name, func(t *testing.T) {
 			o := newOwner(t)

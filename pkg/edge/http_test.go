@@ -45,7 +45,7 @@ func TestJSON(t *testing.T) {
 }
 
 // Responses must not be cached without revalidation, or have their content type sniffed.
-func TestAnswersAreNotCached(t *testing.T) {
+func TestResponsesAreNotCached(t *testing.T) {
 	o := newOwner(t)
 	s := startServices(t, edge.Config{}, o.service(t))
 	o.set("p", 3)
@@ -74,14 +74,14 @@ func TestHead(t *testing.T) {
 	}
 	tag := s.do(http.MethodGet, "/v1/players/p", "").Header.Get("Etag")
 	if a := s.do(http.MethodHead, "/v1/players/p", "", "If-None-Match", tag); a.Code != http.StatusNotModified {
-		t.Errorf("HEAD of what the client has: %d", a.Code)
+		t.Errorf("HEAD with a matching ETag: %d", a.Code)
 	}
 	res, err := s.web.Head("http://" + s.HTTPAddr() + "/v1/playrs/p")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _ = res.Body.Close(); res.StatusCode != http.StatusNotFound {
-		t.Errorf("HEAD of nothing: %d", res.StatusCode)
+		t.Errorf("HEAD of an unknown path: %d", res.StatusCode)
 	}
 }
 
@@ -189,7 +189,7 @@ func TestBadRequests(t *testing.T) {
 				t.Errorf("%d %s\nwant %d %d %s", a.Code, a.Body, c.code, c.grpc, c.text)
 			}
 			if strings.Contains(a.Body, "\u00a0") || strings.Contains(a.Body, "proto:") {
-				t.Errorf("protobuf's own words: %s", a.Body)
+				t.Errorf("raw protobuf error text: %s", a.Body)
 			}
 			if a.Code == 405 && a.Header.Get("Allow") == "" {
 				t.Error("no Allow header")
@@ -199,7 +199,7 @@ func TestBadRequests(t *testing.T) {
 }
 
 // A Struct stores numbers as doubles, so numbers that would be rounded are rejected.
-func TestNumbersAreKeptOrRefused(t *testing.T) {
+func TestNumbersAreNeverRounded(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
 		`{"value":{"score":9007199254740992,"n":[0.1,1e300]}}`: "",
@@ -250,7 +250,7 @@ func TestOpenAPI(t *testing.T) {
 	}
 }
 
-func TestPanicsAndNothing(t *testing.T) {
+func TestPanicsAndNilResponsesAreInternalErrors(t *testing.T) {
 	var l logs
 	f := &fake{
 		read:   func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) { panic("secret cause") },
@@ -274,7 +274,7 @@ func TestPanicsAndNothing(t *testing.T) {
 }
 
 // A header that is invalid in gRPC metadata is rejected rather than silently dropped.
-func TestHeadersThatAreNotASCII(t *testing.T) {
+func TestNonASCIIHeaderIsRejected(t *testing.T) {
 	var ran atomic.Int32
 	f := &fake{create: func(context.Context, *rpgv1.CreatePlayerRequest) (*rpgv1.Player, error) {
 		ran.Add(1)

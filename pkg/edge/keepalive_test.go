@@ -109,7 +109,7 @@ func TestKeepalive(t *testing.T) {
 	}
 	close(b.release)
 	if err := <-done; err != nil {
-		t.Errorf("what ran on it: %v", err)
+		t.Errorf("request in flight on the aged connection: %v", err)
 	}
 
 	raw, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", s.HTTPAddr())

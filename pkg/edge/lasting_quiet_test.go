@@ -15,7 +15,7 @@ import (
 )
 
 // A watch with no events is not ended by the server's timeouts or the slow-reader timeout.
-func TestLastingQuiet(t *testing.T) {
+func TestIdleWatchStaysOpen(t *testing.T) {
 	const limit = time.Second
 	quiet := func(_ string, out sending) error {
 		for i := range 2 {
@@ -66,7 +66,7 @@ func TestLastingQuiet(t *testing.T) {
 }
 
 // A body that is announced but never sent does not hold a watch open forever.
-func TestLastingBodyThatNeverComes(t *testing.T) {
+func TestWatchWithMissingBodyTimesOut(t *testing.T) {
 	s := startServices(t, edge.Config{DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
 	c := open(t, s.HTTPAddr())
 	if _, err := io.WriteString(c, "GET /v1/lasting/x:watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n"); err != nil {

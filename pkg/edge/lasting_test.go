@@ -398,7 +398,7 @@ func TestLastingSlowReader(t *testing.T) {
 	}
 }
 
-func TestLastingRefusals(t *testing.T) {
+func TestInvalidWatchIsRejected(t *testing.T) {
 	s := startServices(t, edge.Config{}, lastingService(t, counting))
 	for path, want := range map[string]int{
 		"/v1/lasting/3:watch?nothing=1": http.StatusBadRequest, // as on every path

@@ -79,7 +79,7 @@ func TestSizeLimit(t *testing.T) {
 
 // A JSON request within the limit may be larger in protobuf, and a response may exceed gRPC's
 // default limit of 4 MiB.
-func TestSizesInside(t *testing.T) {
+func TestSizeLimitAppliesOnlyToWireRequest(t *testing.T) {
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 6<<20)}, nil
 	}}
@@ -280,7 +280,7 @@ func TestDeadlines(t *testing.T) {
 }
 
 // A disconnect cancels the client's request.
-func TestClientGoes(t *testing.T) {
+func TestDisconnectCancelsRequest(t *testing.T) {
 	ended := make(chan struct{}, 2)
 	entered := make(chan struct{}, 2)
 	f := &fake{read: func(ctx context.Context, _ *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
@@ -324,7 +324,7 @@ func TestSlowBody(t *testing.T) {
 }
 
 // A long timeout does not extend the time allowed for sending the body.
-func TestSlowBodyOfALongRequest(t *testing.T) {
+func TestSlowBodyWithLongTimeout(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	c := open(t, s.HTTPAddr())
 	if _, err := io.WriteString(c, "POST /v1/players HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: 24H\r\nContent-Length: 100\r\n\r\n{"); err != nil {
@@ -344,7 +344,7 @@ func TestSlowBodyOfALongRequest(t *testing.T) {
 
 // gRPC calls the handler before the request arrives. If it never arrives, the slot is released
 // regardless of the deadline.
-func TestRequestThatNeverComes(t *testing.T) {
+func TestMissingGRPCRequestReleasesSlot(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, DefaultTimeout: 200 * time.Millisecond}, &fake{})
 	conn := s.dial()
 	for name, deadline := range map[string]time.Duration{"none": 0, "far away": time.Hour} {
@@ -372,7 +372,7 @@ func TestRequestThatNeverComes(t *testing.T) {
 }
 
 // A watch whose request never arrives releases its slot too.
-func TestWatchThatNeverComes(t *testing.T) {
+func TestMissingWatchRequestReleasesSlot(t *testing.T) {
 	s := startServices(t, edge.Config{MaxWatches: 1, DefaultTimeout: 200 * time.Millisecond}, lastingService(t, counting))
 	conn := s.dial()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -89,10 +89,10 @@ func TestOpenAPIOfTheEdge(t *testing.T) {
 	secured := documentOf(t, startServices(t, edge.Config{Authenticator: nobody{}, WebSocket: edge.WebSocketConfig{Disabled: true}}, service))
 	if len(secured.Security) != 2 || secured.Components.SecuritySchemes["bearer"] == nil || secured.Components.SecuritySchemes["key"] == nil ||
 		secured.Paths["/v1/players/{id}"]["get"].Responses["401"] == nil || secured.Paths["/healthz"]["get"].Security == nil {
-		t.Error("who may call is not described")
+		t.Error("security is not described")
 	}
 	if secured.Paths[edge.SocketPath] != nil {
-		t.Error("WebSockets are described, and there are none")
+		t.Error("WebSockets are described although they are disabled")
 	}
 }
 
@@ -105,7 +105,7 @@ func (nobody) Authenticate(context.Context, auth.Credentials) (auth.Principal, e
 func (nobody) Now() time.Time { return time.Now() }
 
 // Conflicting documents are detected at startup.
-func TestOpenAPIFaults(t *testing.T) {
+func TestOpenAPIConflictsAreRejected(t *testing.T) {
 	good := (&fake{}).service(t)
 	for name, c := range map[string]struct {
 		document string
@@ -129,7 +129,7 @@ func TestOpenAPIFaults(t *testing.T) {
 }
 
 // Registering a service twice is an error; gRPC would exit the process.
-func TestServiceTwice(t *testing.T) {
+func TestDuplicateServiceIsRejected(t *testing.T) {
 	service := (&fake{}).service(t)
 	service.OpenAPI = nil
 	if _, err := edge.New(edge.Config{}, service, service); err == nil || !strings.Contains(err.Error(), "registered twice") {

@@ -103,7 +103,7 @@ func TestDrain(t *testing.T) {
 		t.Errorf("watch while draining: %v %v", r, err)
 	}
 	if _, err := watch.Recv(); codeOf(err) != codes.Unavailable {
-		t.Errorf("the watch goes on: %v", err)
+		t.Errorf("the watch is still open: %v", err)
 	}
 	if _, err := idle.Recv(); err == nil {
 		t.Error("reflection goes on")
@@ -214,7 +214,7 @@ func TestTwoServersInOneProcess(t *testing.T) {
 	}
 }
 
-func TestFaultsAtStart(t *testing.T) {
+func TestStartupErrors(t *testing.T) {
 	_, err := edge.New(edge.Config{HTTPAddr: "x", GRPCAddr: "y", MaxInFlight: -1, MaxRequestBytes: -1})
 	for _, want := range []string{"HTTPAddr", "GRPCAddr", "MaxInFlight", "MaxRequestBytes"} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -54,7 +54,7 @@ func TestSlowReader(t *testing.T) {
 
 // A client that stops reading is disconnected after the write timeout, and its resources are
 // released.
-func TestReaderThatStands(t *testing.T) {
+func TestStalledReaderIsDisconnected(t *testing.T) {
 	s := start(t, edge.Config{MaxInFlight: 1, WebSocket: edge.WebSocketConfig{WriteTimeout: 100 * time.Millisecond, OutboxBytes: 1 << 30}}, &fake{read: big})
 	ws := s.socket(frame.Proto)
 	eventually(t, "the connection ends", func() bool {
@@ -101,7 +101,7 @@ func TestSocketSizeLimit(t *testing.T) {
 }
 
 // The server does not allocate memory for the length that a frame header claims.
-func TestFrameThatLies(t *testing.T) {
+func TestOversizedFrameHeaderAllocatesNothing(t *testing.T) {
 	s := start(t, edge.Config{MaxRequestBytes: 64 << 10}, &fake{})
 	var before, after runtime.MemStats
 	runtime.GC()

@@ -116,7 +116,7 @@ func (s *socket) closed() websocket.StatusCode {
 	for {
 		if _, err := s.try(); err != nil {
 			if websocket.CloseStatus(err) < 0 {
-				s.t.Fatalf("not closed in order: %v", err)
+				s.t.Fatalf("not closed cleanly: %v", err)
 			}
 			return websocket.CloseStatus(err)
 		}
@@ -161,7 +161,7 @@ func bothCodecs(t *testing.T, test func(t *testing.T, codec frame.Codec)) {
 }
 
 // Each of many concurrent requests receives a response with its ID.
-func TestSocketAnswersWithIDs(t *testing.T) {
+func TestSocketResponsesCarryRequestIDs(t *testing.T) {
 	bothCodecs(t, func(t *testing.T, codec frame.Codec) {
 		s := start(t, edge.Config{WebSocket: edge.WebSocketConfig{MaxInFlight: 4}}, &fake{})
 		ws := s.socket(codec)
@@ -272,7 +272,7 @@ func TestSocketIDInUse(t *testing.T) {
 	}
 }
 
-func TestUpgradesThatAreRefused(t *testing.T) {
+func TestInvalidUpgradeIsRejected(t *testing.T) {
 	s := start(t, edge.Config{AllowedOrigins: []string{"https://game.example"}, WebSocket: edge.WebSocketConfig{MaxConnections: 2}}, &fake{})
 	upgrade := []string{"Connection", "Upgrade", "Upgrade", "websocket", "Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="}
 	with := func(more ...string) []string { return append(append([]string{}, upgrade...), more...) }
@@ -309,7 +309,7 @@ func TestUpgradesThatAreRefused(t *testing.T) {
 		t.Errorf("disabled: %d %s", a.Code, a.Body)
 	}
 	if _, err := edge.New(edge.Config{AllowedOrigins: []string{"game.example"}}); err == nil {
-		t.Error("an origin without a scheme was taken")
+		t.Error("an origin without a scheme was accepted")
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 
 // Health and reflection streams need no credentials, so they are limited per connection and in
 // total.
-func TestOwnStreamsAreBounded(t *testing.T) {
+func TestBuiltinStreamsAreLimited(t *testing.T) {
 	s := start(t, edge.Config{MaxWatches: 3, MaxWatchesPerConnection: 2}, &fake{})
 	watch := func(conn *grpc.ClientConn) error {
 		w, err := healthv1.NewHealthClient(conn).Watch(t.Context(), &healthv1.HealthCheckRequest{})
@@ -47,7 +47,7 @@ func TestOwnStreamsAreBounded(t *testing.T) {
 }
 
 // The server advertises its limit on concurrent streams per connection.
-func TestStreamsOfAConnection(t *testing.T) {
+func TestMaxConcurrentStreamsIsAdvertised(t *testing.T) {
 	s := start(t, edge.Config{}, &fake{})
 	c := open(t, s.GRPCAddr())
 	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
@@ -71,5 +71,5 @@ func TestStreamsOfAConnection(t *testing.T) {
 			return
 		}
 	}
-	t.Error("as many as the client likes")
+	t.Error("no limit on concurrent streams is advertised")
 }

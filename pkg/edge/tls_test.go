@@ -203,7 +203,7 @@ func TestClientCertificates(t *testing.T) {
 		t.Errorf("HTTP: %v %v", res, err)
 	}
 	if res, _, err := get(t, ca.client("stranger.example"), s.HTTPAddr(), "/v1/players/p", nil); err != nil || res.StatusCode != http.StatusUnauthorized { //nolint:bodyclose // get has closed it
-		t.Errorf("one that is in no file: %v %v", res, err)
+		t.Errorf("certificate that is not in the key file: %v %v", res, err)
 	}
 	foreign := newAuthority(t).client("robot.example")
 	foreign.RootCAs = known.RootCAs
@@ -219,7 +219,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-func TestTLSRefused(t *testing.T) {
+func TestInvalidTLSConfigIsRejected(t *testing.T) {
 	ca := newAuthority(t)
 	one, two := ca.server("one"), ca.server("two")
 	empty := filepath.Join(t.TempDir(), "empty")

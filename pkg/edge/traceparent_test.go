@@ -36,7 +36,7 @@ func TestContractTrace(t *testing.T) {
 			}
 			got, err := w.ask(t.Context(), s, ask{method: readPlayer, player: "p", trace: "00-zz"})
 			if err != nil || got.status != nil || (got.trace != "") != traced {
-				t.Errorf("%s: a traceparent that is none: %q %v %v", w.name, got.trace, got.status, err)
+				t.Errorf("%s: invalid traceparent: %q %v %v", w.name, got.trace, got.status, err)
 			}
 		}
 		// A request for an unknown path echoes its trace too.

@@ -137,7 +137,7 @@ func failure(t *testing.T, f func(t testing.TB)) string {
 }
 
 // Every assertion detects a mismatch and prints a readable message.
-func TestFailures(t *testing.T) {
+func TestAssertionsReportMismatches(t *testing.T) {
 	given := accounts.Given(alice(10))
 	debit, credit := account.AccountDebit("alice", amount(3)), account.AccountCredit("alice", amount(3))
 	tooMuch := account.AccountDebit("alice", amount(11))
@@ -223,7 +223,7 @@ func TestRunner(t *testing.T) {
 	}
 	wantBalances(t, r, 6, 4)
 	if got := r.Changes(); len(got) != 0 {
-		t.Errorf("changes of what was refused: %v", got)
+		t.Errorf("a rejected transaction made changes: %v", got)
 	}
 	for range 2 {
 		ctx, err := txn.WithIdempotency(t.Context(), "once", nil)
@@ -288,18 +288,18 @@ func (s stocks) SendBack(ctx concern.Call, _ *saga.Stock, _ *saga.Order) (*saga.
 }
 
 // An external call is retried without any real delay.
-func TestOutside(t *testing.T) {
+func TestExternalCallIsRetried(t *testing.T) {
 	refuse := 5
 	supplier := concerntest.Of(saga.NewStock(stocks{&refuse})).Given(&saga.Stock{Id: "a", Pieces: 5})
 	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Returns(&saga.Reservation{Code: "7 in call 6"}).Unchanged()
 	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 101})).Refused(errcode.FailedPrecondition, "too many")
 	if refuse != 0 {
-		t.Error("what was refused was undone")
+		t.Error("a rejected step was compensated")
 	}
 	refuse = 1000
 	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Refused(errcode.Unavailable, "given up after 1m30s", "the line is busy")
 	if refuse >= 0 {
-		t.Error("what may have been bought was not sent back")
+		t.Error("a purchase with an unknown outcome was not compensated")
 	}
 	refuse = 0
 	concerntest.Run(t, supplier, saga.StockSendBack("a", &saga.Order{})).Ok()
@@ -341,7 +341,7 @@ func TestRunnerClock(t *testing.T) {
 }
 
 // A saga whose compensation fails permanently is stuck until Retry is called.
-func TestRunnerStuck(t *testing.T) {
+func TestRetryResumesStuckSaga(t *testing.T) {
 	refuse := 1000
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{saga.NewStock(stocks{&refuse})}, Impure: true})
 	r.Put(&saga.Stock{Id: "a", Pieces: 5}, &saga.Stock{Id: "b"})
@@ -393,7 +393,7 @@ func TestRunnerPayout(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := payout(); txn.CodeOf(err) != errcode.FailedPrecondition {
-		t.Errorf("a payout of what is not there: %v", err)
+		t.Errorf("payout that exceeds the balance: %v", err)
 	}
 	for id, a := range r.Instances(account.AccountConcern) {
 		if got := a.(*account.Account).GetBalance(); got != 1 && id != "alice" && id != "bob" {

@@ -106,7 +106,7 @@ func TestKeys(t *testing.T) {
 			t.Fatal(name)
 		}
 		if strings.Contains(err.Error(), "rkcy_") {
-			t.Errorf("%s: tells what was shown: %v", name, err)
+			t.Errorf("%s: error reveals the credentials: %v", name, err)
 		}
 	}
 	// Removing a key from the file revokes it.
@@ -125,7 +125,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-func TestKeyFileRefused(t *testing.T) {
+func TestInvalidKeyFileIsRejected(t *testing.T) {
 	key, line := newKey(t, "ci", auth.Submitter)
 	for name, c := range map[string]struct{ text, want string }{
 		"nothing":           {"# nobody\n", "every caller would be rejected"},
@@ -147,7 +147,7 @@ func TestKeyFileRefused(t *testing.T) {
 			_, err := auth.New(auth.Config{KeyFile: file})
 			refused(t, err, "INVALID_ARGUMENT", c.want)
 			if err != nil && strings.Contains(err.Error(), key) {
-				t.Errorf("tells the key: %v", err)
+				t.Errorf("reveals the key: %v", err)
 			}
 		})
 	}
@@ -161,7 +161,7 @@ func TestKeyFileRefused(t *testing.T) {
 	}
 }
 
-func TestConfigRefused(t *testing.T) {
+func TestInvalidConfigIsRejected(t *testing.T) {
 	for name, c := range map[string]struct {
 		cfg  auth.Config
 		want string

@@ -183,7 +183,7 @@ func TestRoleClaim(t *testing.T) {
 }
 
 // Keys are fetched from a URL, and refetched when a token has an unknown key ID.
-func TestTokensOfURL(t *testing.T) {
+func TestKeysAreFetchedFromJWKSURL(t *testing.T) {
 	var jwks atomic.Value
 	jwks.Store("")
 	var asked atomic.Int32

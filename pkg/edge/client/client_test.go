@@ -226,7 +226,7 @@ func TestRetries(t *testing.T) {
 
 // Operator requests have no idempotency key, so they are retried only if the edge reports that they
 // had no effect.
-func TestNotRepeatable(t *testing.T) {
+func TestRequestWithoutKeyIsRetriedOnlyIfSafe(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		busy, err := status.New(codes.Unavailable, "stops").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Millisecond)})
 		if err != nil {
@@ -294,7 +294,7 @@ func TestEmptyKey(t *testing.T) {
 }
 
 // The client fails over to the next edge, and respects deadlines and Close.
-func TestEdgesAndDeadlines(t *testing.T) {
+func TestFailoverRespectsDeadlines(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}
 		one, two := serve(t, g), serve(t, g)
@@ -311,7 +311,7 @@ func TestEdgesAndDeadlines(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		defer cancel()
 		if _, err := create(ctx, c, "x"); status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded {
-			t.Errorf("nobody is there: %v", err)
+			t.Errorf("no edge is reachable: %v", err)
 		}
 		c.Close()
 		if _, err := create(t.Context(), c, "x"); status.Code(err) != codes.Canceled {
@@ -378,7 +378,7 @@ func TestSession(t *testing.T) {
 
 // The session includes every committed transaction: those from a request that ran several, even if
 // it then failed, and those seen by Watch.
-func TestSessionHasAll(t *testing.T) {
+func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{watch: func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
 			e := &edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_COMMITTED, TxnId: in.GetTxnId()}

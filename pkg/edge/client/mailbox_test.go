@@ -26,14 +26,14 @@ func TestMailbox(t *testing.T) {
 			t.Errorf("%s: the answer does not fit", name)
 		}
 		if m.put(partOf(c.size)) || !m.put(partOf(c.size)) {
-			t.Errorf("%s: the overflow is not told, or twice", name)
+			t.Errorf("%s: the overflow was not reported exactly once", name)
 		}
 		n := 0
 		for {
 			f, over := m.take()
 			if f == nil {
 				if !over {
-					t.Errorf("%s: nothing is said of the overflow", name)
+					t.Errorf("%s: take does not report the overflow", name)
 				}
 				break
 			}

@@ -20,7 +20,7 @@ import (
 
 // A blocked receiver does not delay the client's other requests and streams. When it continues, it
 // receives every event exactly once.
-func TestSlowTaker(t *testing.T) {
+func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		const last = 1000
 		g := &game{}
@@ -76,18 +76,18 @@ func TestSlowTaker(t *testing.T) {
 			}
 		}
 		if len(got) != last {
-			t.Errorf("told %d of %d", len(got), last)
+			t.Errorf("received %d of %d", len(got), last)
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if t.Name() == "TestSlowTaker/websocket" && begun < 5 {
-			t.Errorf("the stream of the slow taker was not let go: %d were begun", begun)
+		if t.Name() == "TestSlowReceiverDoesNotBlockOtherCalls/websocket" && begun < 5 {
+			t.Errorf("the slow receiver's stream was not canceled: %d streams were opened", begun)
 		}
 	})
 }
 
 // A receiver that blocks until the edge ends its stream still receives the remaining events.
-func TestTakerThatIsCutOff(t *testing.T) {
+func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		const last = 400
 		g, cut, once := &game{}, make(chan struct{}), sync.Once{}

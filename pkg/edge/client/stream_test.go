@@ -15,7 +15,7 @@ import (
 )
 
 // Streams of generated stubs work on every transport, including errors, cancellation and Close.
-func TestStreamsOfStubs(t *testing.T) {
+func TestGeneratedStubsStreamOnEveryTransport(t *testing.T) {
 	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
 		g := &game{}
 		ended := make(chan struct{}, 4)

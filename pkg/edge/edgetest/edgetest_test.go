@@ -69,7 +69,7 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 }
 
 // Calls have the same effects, responses and errors on every protocol.
-func TestEveryWay(t *testing.T) {
+func TestProtocolsBehaveAlike(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
 		ctx, game := within(t), rpgv1.NewRpgServiceClient(conn)
@@ -110,7 +110,7 @@ func TestEveryWay(t *testing.T) {
 }
 
 // Requests on every protocol count against the caller's rate.
-func TestRateOfACaller(t *testing.T) {
+func TestRateLimitAppliesToEveryProtocol(t *testing.T) {
 	var now atomic.Int64
 	e, r := start(t, edge.Config{
 		Clock:   func() time.Time { return time.Unix(1e9+now.Load(), 0) },
@@ -163,7 +163,7 @@ func TestLoseAnswer(t *testing.T) {
 	_, err := fund(within(t), e.HTTP(), 1)
 	wantCode(t, err, codes.Unavailable)
 	if got := goldIn(r); got != 11 {
-		t.Errorf("what was lost had no effect: %d gold", got)
+		t.Errorf("the request with the lost response had no effect: %d gold", got)
 	}
 	for _, socket := range []bool{false, true} {
 		c := edgetest.Client(t, client.Config{WebSocket: socket, Backoff: time.Millisecond}, e.Clients)
@@ -312,7 +312,7 @@ func TestDisconnect(t *testing.T) {
 }
 
 // Roles are enforced on every protocol.
-func TestAs(t *testing.T) {
+func TestAsEnforcesRoles(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "keys.txt")
 	keys := map[auth.Role]string{}
 	text := ""

@@ -208,7 +208,7 @@ func TestInject(t *testing.T) {
 }
 
 // An external call is retried unless it fails permanently, in which case the saga is compensated.
-func TestOutside(t *testing.T) {
+func TestExternalCallIsRetriedOrCompensated(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application()})
 	_, err := txn.Do(within(t), p, saga.StockCreate(&saga.Stock{Id: "a", Pieces: 9}))
 	must(t, err)
@@ -273,7 +273,7 @@ func load(t *testing.T, p *platformtest.Platform, accounts int) (stop func() (su
 
 // Under load, one processor is killed, another is frozen and thawed, and the broker and database
 // are briefly unavailable. The total balance must not change.
-func TestFaults(t *testing.T) {
+func TestFailuresConserveBalance(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
 	const accounts = 5
 	open(t, p, accounts)
