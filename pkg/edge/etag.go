@@ -132,7 +132,7 @@ func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
 		p.Exists = true
 	default:
 		if p.Versions = o.ifMatch.versions(); len(p.Versions) == 0 {
-			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge uses strong tags like \"3\"; nothing was done",
+			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge's tags look like \"3\" and are never weak; nothing was done",
 				strings.Join(o.ifMatch.list, ", ")).With(errdetail.Precondition, IfMatchKey)
 		}
 	}

@@ -37,7 +37,7 @@ func TestContractPrefer(t *testing.T) {
 		"a read":                {ask{method: readPlayer, player: "p", prefer: "respond-async"}, false, 0, "", "", false},
 		"refused":               {update(ask{prefer: "respond-async, wait=60", match: `"1"`}), false, codes.FailedPrecondition, "", "wait=60", false},
 		"no number":             {update(ask{prefer: "wait=soon"}), false, codes.InvalidArgument, "whole number", "", false},
-		"no time":               {update(ask{prefer: "wait=0"}), false, codes.InvalidArgument, "more than 0", "", false},
+		"no time":               {update(ask{prefer: "wait=0"}), false, codes.InvalidArgument, "positive whole number", "", false},
 		"negative":              {update(ask{prefer: "wait=-1"}), false, codes.InvalidArgument, "whole number", "", false},
 		"with an impossible if": {update(ask{prefer: "respond-async", match: `"x"`}), false, codes.FailedPrecondition, "", "", false},
 	}

@@ -133,10 +133,10 @@ func TestInvalidKeyFileIsRejected(t *testing.T) {
 		"role":              {strings.Replace(line, "submitter", "submiter", 1), `did you mean "submitter"`},
 		"words":             {"ci submitter", "want NAME ROLE"},
 		"hash":              {"ci submitter sha256:12", "hexadecimal"},
-		"other":             {"ci submitter md5:12", "neither"},
+		"other":             {"ci submitter md5:12", "must start with sha256: or cert:"},
 		"twice":             {line + strings.Replace(line, "ci", "di", 1), "di has the same key as ci"},
 		"certificate":       {"a viewer cert:x\nb admin cert:x", "b has the same certificate as a"},
-		"empty name":        {"a viewer cert:", "neither"},
+		"empty name":        {"a viewer cert:", "must start with sha256: or cert:"},
 		"no file":           {"", "no such file"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -168,7 +168,7 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	}{
 		"nothing":           {auth.Config{}, "every caller would be rejected"},
 		"audience":          {auth.Config{JWT: auth.JWT{JWKS: "https://id.example/jwks"}}, "audience is missing"},
-		"no JWKS":           {auth.Config{KeyFile: "x", JWT: auth.JWT{Audience: "rpg"}}, "no JWKS"},
+		"no JWKS":           {auth.Config{KeyFile: "x", JWT: auth.JWT{Audience: "rpg"}}, "require a JWKS"},
 		"http":              {auth.Config{JWT: auth.JWT{JWKS: "http://id.example/jwks", Audience: "a"}}, "use https"},
 		"no host":           {auth.Config{JWT: auth.JWT{JWKS: "https:jwks", Audience: "a"}}, "not a URL"},
 		"negative leeway":   {auth.Config{JWT: auth.JWT{JWKS: "https://id.example/jwks", Audience: "a", Leeway: -1}}, "negative"},
