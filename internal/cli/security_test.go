@@ -45,9 +45,9 @@ func TestExposed(t *testing.T) {
 		{2, []string{"not encrypted"}, append([]string{"edge", "serve", "--http", "0.0.0.0:0"}, known...)},
 		{2, []string{"the portal 0.0.0.0:0"}, append([]string{"portal", "--http", "0.0.0.0:0"}, known...)},
 		// These are not refused for that, but find nobody who may come in.
-		{2, []string{"nobody would be let in"}, append(append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--grpc", ":0"}, encrypted...), known...)},
-		{2, []string{"nobody would be let in"}, append(append([]string{"portal", "--no-gossip", "--http", "0.0.0.0:0"}, encrypted...), known...)},
-		{2, []string{"nobody would be let in"}, append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--insecure"}, known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--grpc", ":0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"}, append(append([]string{"portal", "--no-gossip", "--http", "0.0.0.0:0"}, encrypted...), known...)},
+		{2, []string{"every caller would be rejected"}, append([]string{"edge", "serve", "--no-gossip", "--http", "0.0.0.0:0", "--insecure"}, known...)},
 		// Metrics have neither.
 		{2, []string{"metrics 0.0.0.0:0"}, append(append([]string{"edge", "serve", "--metrics-listen", "0.0.0.0:0"}, encrypted...), known...)},
 		// Half of a setting is a mistake, not a weaker setting.
