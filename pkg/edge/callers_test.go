@@ -81,7 +81,7 @@ func TestRates(t *testing.T) {
 	mine := s.want("key:a", 10, 5, errreason.CallerLimit)
 	s.want("key:b", 5, 5, "")
 	_, st := s.fill("key:a", 1)
-	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") || !strings.Contains(text, `"*" among edge.callers`) || retryAfter(st) != 1 {
+	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") || !strings.Contains(text, `"*" of edge.callers`) || retryAfter(st) != 1 {
 		t.Errorf("%v", st)
 	}
 	h := http.Header{}

@@ -43,7 +43,7 @@ func TestLimitsOfCallers(t *testing.T) {
 	for _, p := range []*peer{one, two} {
 		eventually(t, "a caller is limited", func() bool {
 			_, err := p.FundCharacter(t.Context(), fund(1))
-			return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), `"address:127.0.0.1" among edge.callers`)
+			return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), `"address:127.0.0.1" of edge.callers`)
 		})
 	}
 	conn, err := grpc.NewClient(two.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
