@@ -11,11 +11,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Table is a table as the catalog has it.
+// Table describes a table as recorded in the PostgreSQL catalog.
 type Table struct {
 	Schema string `json:"schema"`
 	Name   string `json:"name"`
-	// Found says that the search path leads to it, so that its schema need not be named.
+	// Found is true if the table is on the search path, so its name needs no schema qualifier.
 	Found    bool         `json:"found"`
 	Kind     string       `json:"kind"` // pg_class.relkind
 	Columns  []Column     `json:"columns"`
@@ -28,24 +28,25 @@ type Table struct {
 // Column is a column of a table.
 type Column struct {
 	Name string `json:"name"`
-	// Type is as storage.Column has it.
+	// Type is the type name, in the format of storage.Column.Type.
 	Type    string   `json:"type"`
 	NotNull bool     `json:"not_null"`
-	Default string   `json:"default"` // an expression, "" for none
-	Labels  []string `json:"labels"`  // of an enum type
-	// Identity says that the database gives it a number, Generated that it computes it. Sequence has
-	// the numbers that it gets by default.
-	Identity  bool   `json:"identity"`
-	Sequence  string `json:"sequence"`
-	Generated bool   `json:"generated"`
-	// Infinite says that a time in it is infinite.
+	Default string   `json:"default"` // default expression, or "" if there is none
+	Labels  []string `json:"labels"`  // labels, if Type is an enum
+	// Identity is true for an identity column.
+	Identity bool `json:"identity"`
+	// Sequence names the sequence that supplies the column's default values, if any.
+	Sequence string `json:"sequence"`
+	// Generated is true for a generated (computed) column.
+	Generated bool `json:"generated"`
+	// Infinite is true for a timestamp column in which some row holds infinity or -infinity.
 	Infinite bool `json:"-"`
 }
 
 // Unique is a unique index.
 type Unique struct {
 	Name string `json:"name"`
-	// Columns are in the order of the index; an expression is "".
+	// Columns lists the key columns in index order. An expression is listed as "".
 	Columns   []string `json:"columns"`
 	Primary   bool     `json:"primary"`
 	Immediate bool     `json:"immediate"`
@@ -58,26 +59,28 @@ type Constraint struct {
 	Expr string `json:"expr"`
 }
 
-// ForeignKey refers to another table.
+// ForeignKey is a FOREIGN KEY constraint.
 type ForeignKey struct {
 	Name    string   `json:"name"`
 	Columns []string `json:"columns"`
 	Schema  string   `json:"schema"`
 	Table   string   `json:"table"`
 	Refers  []string `json:"refers"`
-	// Acts says that PostgreSQL changes or deletes rows that refer to one which is deleted.
+	// Acts is true if the ON DELETE action modifies the referencing rows: CASCADE, SET NULL or SET
+	// DEFAULT.
 	Acts bool `json:"acts"`
 }
 
-// Trigger is one that is on.
+// Trigger is an enabled user-defined trigger.
 type Trigger struct {
 	Name     string `json:"name"`
 	Function string `json:"function"`
-	// Before says that it runs for each row before that is written, so it may change it.
+	// Before is true for a BEFORE ... FOR EACH ROW trigger, which can modify the row being written.
 	Before bool `json:"before"`
 }
 
-// readTables returns one table a row, as JSON. %s is a list of names.
+// readTables returns one row per requested table: its name and a JSON description, which is NULL if
+// the table does not exist. %s is a list of quoted table names.
 const readTables = `SELECT t.name, CASE WHEN c.oid IS NOT NULL THEN json_build_object(
  'schema', n.nspname, 'name', c.relname, 'kind', c.relkind, 'found', pg_table_is_visible(c.oid),
  'columns', (SELECT json_agg(json_build_object(
@@ -109,8 +112,8 @@ FROM unnest(ARRAY[%s]) WITH ORDINALITY AS t(name, number)
 LEFT JOIN pg_class c ON c.oid = to_regclass(t.name) LEFT JOIN pg_namespace n ON n.oid = c.relnamespace
 ORDER BY t.number`
 
-// Read returns tables, whose names are written as in SQL: orders, shop.orders, "Orders". An
-// error names those that there are not.
+// Read describes the named tables. Names use SQL syntax: orders, shop.orders, "Orders". If any
+// tables do not exist, the error lists them.
 func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 	session, err := postgres.OpenSession(ctx, dsn, false)
 	if err != nil {
@@ -137,7 +140,7 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 		}
 	}
 	if len(missing) > 0 {
-		return nil, txn.Errorf(errcode.NotFound, "there is no table %s; write schema.table for one that is not in the search path, and \"Table\" for a name with capitals", strings.Join(missing, ", "))
+		return nil, txn.Errorf(errcode.NotFound, "table %s not found; use schema.table if it is not on the search path, and \"Table\" if its name has uppercase letters", strings.Join(missing, ", "))
 	}
 	for i := range tables {
 		if err := infinite(ctx, session, &tables[i]); err != nil {
@@ -147,7 +150,8 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 	return tables, nil
 }
 
-// infinite looks for times that only text can have.
+// infinite sets Column.Infinite by scanning the table's timestamp columns. Infinite values do not
+// fit in a google.protobuf.Timestamp, so such columns need string fields.
 func infinite(ctx context.Context, session *postgres.Session, t *Table) error {
 	var finite []string
 	var at []int

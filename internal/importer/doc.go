@@ -1,10 +1,10 @@
-// Package importer makes Concerns of tables that are there. It reads the catalog of a
-// PostgreSQL database, decides what each column becomes, and writes a .proto file whose
-// options describe the tables; the generator makes the mappings of that.
+// Package importer turns existing tables into Concerns. It reads the catalog of a PostgreSQL
+// database, chooses a field for each column, and writes a .proto file whose options describe the
+// tables. The code generator derives the storage mappings from that file.
 //
 //	tables, err := Read(ctx, dsn, "accounts", "shop.orders")
-//	model := Decide(tables)      // messages, notes for people, refusals
-//	text := model.Proto("shop.v1", "example.com/shop/proto/shop/v1;shopv1")
+//	messages := Decide(tables, Choices{}) // with notes and errors for the user
+//	text := Proto(messages, "shop.v1", "example.com/shop/proto/shop/v1;shopv1")
 //
-// Deciding touches no database. Nothing here changes a table.
+// Decide does not access the database. Importing never modifies a table.
 package importer

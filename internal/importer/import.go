@@ -20,28 +20,32 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Config says what to import.
+// Config configures an import.
 type Config struct {
-	// DSN is the address of the database, as postgres.Config has it.
+	// DSN is the database connection string, as in postgres.Config.
 	DSN string
-	// Dir has the go.mod of the project. Protos is the folder of the .proto files below it, Out the
-	// file to write below that.
-	Dir, Protos, Out string
-	// Tables are written as in SQL. Without any, only Verify does something.
+	// Dir is the project directory, which contains go.mod.
+	Dir string
+	// Protos is the root directory of the .proto files, relative to Dir.
+	Protos string
+	// Out is the .proto file to write, relative to Protos.
+	Out string
+	// Tables lists the tables to import, in SQL syntax. If it is empty, Run writes no file.
 	Tables []string
 	Choices
-	// StorageRole is that of postgres.Guards.
+	// StorageRole is the database role passed to postgres.Guards.
 	StorageRole string
-	// Verify reads and writes back every row, see postgres.Target.Verify.
+	// Verify makes Run check that every row survives a round trip through its mapping. See
+	// postgres.Target.Verify.
 	Verify bool
 }
 
-// Refused is an error that a person has to do something about.
+// Refused is an error that the user must fix; retrying will not help.
 type Refused struct{ error }
 
 func refuse(format string, args ...any) error { return Refused{fmt.Errorf(format, args...)} }
 
-// Run writes the .proto file and a report. It changes nothing in the database.
+// Run writes the .proto file and prints a report to stdout. It does not modify the database.
 func (c Config) Run(ctx context.Context, stdout io.Writer) error {
 	file := filepath.Join(c.Dir, c.Protos, c.Out)
 	if len(c.Tables) > 0 {
@@ -61,7 +65,7 @@ func (c Config) write(ctx context.Context, file string, stdout io.Writer) error 
 	}
 	raw, err := os.ReadFile(filepath.Join(c.Dir, "go.mod"))
 	if err != nil {
-		return refuse("there is no go.mod here; run this command in the folder of the project")
+		return refuse("go.mod not found; run this command in the project's root directory")
 	}
 	tables, err := Read(ctx, c.DSN, c.Tables...)
 	if err != nil {
@@ -122,12 +126,13 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 		}
 	}
 	if faults > 0 {
-		return refuse("%d rows would not stay as they are; fix the rows, or the fields in %s, and run this command again with --verify and without --table", faults, file)
+		return refuse("%d rows would change when written back; fix the rows or the fields in %s, and run this command again with --verify and without --table", faults, file)
 	}
 	return nil
 }
 
-// Guard lets the database refuse what other programs do to imported columns, see postgres.Guards.
+// Guard makes the database reject writes by other programs to the imported columns. See
+// postgres.Guards.
 func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
 	if err != nil {
@@ -146,12 +151,12 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	} else if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(stdout, "Other programs can no longer change these tables, but for columns that were left out or are read-only: %s\n", strings.Join(tables, ", "))
+	_, err = fmt.Fprintf(stdout, "Other programs can no longer change these tables, except for omitted and read-only columns: %s\n", strings.Join(tables, ", "))
 	return err
 }
 
-// Eject drops the tables of the platform, see postgres.Eject, and those that have the unique values of
-// imported tables.
+// Eject drops the platform's tables (see postgres.Eject), including the tables that reserve the
+// unique values of imported tables.
 func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
 	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
 	if err != nil {
@@ -166,6 +171,6 @@ func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
 	} else if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintf(stdout, "The tables of the platform are gone. These are as they were before it, with current data: %s\n", strings.Join(kept, ", "))
+	_, err = fmt.Fprintf(stdout, "Dropped the platform's tables. These tables keep their original definitions and current data: %s\n", strings.Join(kept, ", "))
 	return err
 }

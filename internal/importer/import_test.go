@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// known are constraints that the platform evaluates, unknown those that it does not.
+// known lists constraints that the platform can evaluate, and unknown lists unsupported ones.
 var (
 	known = []string{
 		`n >= 0`, `n > m`, `n + m * 2 - 1 < 10`, `-n <> 3`, `s BETWEEN -2 AND 3`, `big > 5000000000`, `n::numeric <= amount`, `amount * 1.5 <> total`, `amount < 3.25`, `total >= 0 OR total IS NULL`,
@@ -34,13 +34,13 @@ var (
 	}
 	refusedChecks = map[string]string{
 		`n / 2 > 1`: `/`, `note < 'b'`: "the order of text depends on the database", `note ~ '\d'`: "is not supported", `note ~* 'a'`: "is not supported", `jsonb_typeof(data) = 'object'`: "function jsonb_typeof",
-		`email = 'a'`: "is not supported", `lower(note) = note`: "function lower", `since > '2020-01-01'`: "is not supported", `interval_column > '1 day'`: "interval_column is no column that the platform has",
-		`data = '{}'`: "is not supported", `note LIKE 'a%'`: "~", `CASE WHEN b THEN n > 0 ELSE true END`: "case is no column", `f + 1 > 0`: "is not supported", `note ~ note`: "regular expression",
+		`email = 'a'`: "is not supported", `lower(note) = note`: "function lower", `since > '2020-01-01'`: "is not supported", `interval_column > '1 day'`: "interval_column is not a mapped column",
+		`data = '{}'`: "is not supported", `note LIKE 'a%'`: "~", `CASE WHEN b THEN n > 0 ELSE true END`: "case is not a mapped column", `f + 1 > 0`: "is not supported", `note ~ note`: "regular expression",
 		`'a' = ANY (tags)`: "is not supported", `n IS DISTINCT FROM m`: "IS DISTINCT", `f::numeric > 0`: "a cast from double precision to numeric", `since::date = d`: "a cast from",
 	}
 )
 
-// What PostgreSQL says of a row, the platform says of its instance.
+// The platform and PostgreSQL agree on the result of every CHECK constraint.
 func TestChecks(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -158,7 +158,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	}
 }
 
-// difficult tables are refused.
+// difficult holds tables that the importer rejects.
 const difficult = `CREATE TABLE audit (what text);
 CREATE VIEW shelves AS SELECT shelf FROM reservation;
 CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.changed = now(); RETURN NEW; END';
@@ -170,7 +170,7 @@ CREATE TABLE listed (id text[] PRIMARY KEY);
 CREATE TABLE numbered (id serial PRIMARY KEY, odd integer REFERENCES odd ON DELETE CASCADE);
 CREATE TABLE named (id text PRIMARY KEY, name text UNIQUE, other text REFERENCES named (name));`
 
-// The file has what the tables say, and the report what a person has to know.
+// The .proto file describes the tables, and the report lists the decisions.
 func TestImport(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -205,7 +205,7 @@ func TestImport(t *testing.T) {
 	if want, err := os.ReadFile("testdata/shop.proto"); err != nil || string(have) != string(want) {
 		t.Errorf("testdata/shop.proto is not what import writes, %v:\n%s", err, have)
 	}
-	for _, want := range []string{"stock becomes Stock", "other programs own it: the platform reads rows", "refuse in ValidateDelete", "stock: 20 rows, 0 would change"} {
+	for _, want := range []string{"stock becomes Stock", "other programs own it: the platform only reads rows", "make ValidateDelete reject", "stock: 20 rows, 0 would change"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the report does not say %q:\n%s", want, out.String())
 		}
@@ -217,7 +217,7 @@ func TestImport(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.Tables = nil
-	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows would not stay as they are") || !strings.Contains(out.String(), "row 7: INVALID_ARGUMENT: constraint stock_amount_check") {
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows would change when written back") || !strings.Contains(out.String(), "row 7: INVALID_ARGUMENT: constraint stock_amount_check") {
 		t.Errorf("a row that does not fit: %v\n%s", err, out.String())
 	}
 	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "the platform has no tables here") {
@@ -245,7 +245,7 @@ func TestImport(t *testing.T) {
 	if err := cfg.Guard(t.Context(), &out); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := conn.Exec(t.Context(), others); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is up to the Concern stock") {
+	if _, err := conn.Exec(t.Context(), others); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern stock") {
 		t.Errorf("the guard lets others write: %v", err)
 	}
 	if err := cfg.Eject(t.Context(), &out); err != nil || tables() > 0 {
@@ -256,7 +256,7 @@ func TestImport(t *testing.T) {
 	}
 	cfg.Out = "other.proto"
 	for table, why := range map[string]string{
-		"audit": "neither a primary key nor a unique index", "shelves": "it is not a table but a view", "nothing": "there is no table nothing", "touched": "trigger touch (touch) runs before a row is written",
+		"audit": "neither a primary key nor a unique index", "shelves": "it is not a table but a view", "nothing": "table nothing not found", "touched": "trigger touch (touch) runs before a row is written",
 		"odd": "column span: type interval is not supported, and it is NOT NULL without a default", "listed": "column id of its key is of type text[]",
 	} {
 		cfg.Tables = []string{table}
@@ -273,7 +273,7 @@ func TestImport(t *testing.T) {
 		t.Fatal(err)
 	}
 	for tables, why := range map[string]string{
-		"odd numbered": "foreign key numbered_odd_fkey makes PostgreSQL change rows of numbered when one of odd is deleted", "named": "it refers to columns of named that are not the key",
+		"odd numbered": "foreign key numbered_odd_fkey makes PostgreSQL change rows of numbered when a row of odd is deleted", "named": "it refers to columns of named that are not the key",
 	} {
 		cfg.Tables = strings.Fields(tables)
 		if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), why) {

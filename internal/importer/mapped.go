@@ -21,20 +21,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Mapped is a Concern of an existing table, without generated code.
+// Mapped is the Concern of an existing table, built from descriptors instead of generated code.
 type Mapped struct {
 	Mapping storage.Mapping
 	Fit     func(time.Time, proto.Message) error
-	// Values are the tables that have its unique values.
+	// Values names the tables that reserve the Concern's unique values.
 	Values []string
 }
 
-// Load returns the Concerns of existing tables that a .proto file has. What it imports is
-// looked for in its folder, and in that of all .proto files.
+// Load compiles a .proto file and returns its Concerns that map existing tables. protos is the
+// import root and must contain file.
 func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 	name, err := filepath.Rel(protos, file)
 	if err != nil || strings.HasPrefix(name, "..") {
-		return nil, fmt.Errorf("%s is not in the folder %s", file, protos)
+		return nil, fmt.Errorf("%s is not in directory %s", file, protos)
 	}
 	request, err := compile.Compile(ctx, []string{protos}, filepath.ToSlash(name))
 	if err != nil {
@@ -62,7 +62,7 @@ func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
 	return out, nil
 }
 
-// mappingOf returns what the generator writes for a message.
+// mappingOf builds at run time the mapping that the generator would emit for a message.
 func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptions) (Mapped, error) {
 	newMessage := func() proto.Message { return dynamicpb.NewMessage(desc) }
 	m := storage.Mapping{Concern: string(desc.Name()), Table: options.GetTable(), Schema: options.GetSchema(), Existing: true, New: newMessage}

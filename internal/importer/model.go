@@ -10,32 +10,35 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// Message is what a table becomes.
+// Message is the protobuf message derived from a table.
 type Message struct {
 	Table  Table
 	Name   string
 	Fields []Field
-	// Checks are the constraints that the platform holds instances to.
+	// Checks are the CHECK constraints that the platform enforces before commit.
 	Checks     []Constraint
 	Unique     []Index
 	References []Reference
-	// Notes say what was decided, Open what a person has to see to, Refused why the table cannot
-	// be imported as it is.
-	Notes, Open, Refused []string
+	// Notes describes the decisions that the importer made.
+	Notes []string
+	// Open lists the follow-up work that is left to the user.
+	Open []string
+	// Refused lists the reasons why the table cannot be imported.
+	Refused []string
 
 	names, indexes map[string]bool
-	// readOnly says that other programs own all but the key.
+	// readOnly is true if other programs own every column except the key.
 	readOnly bool
 }
 
-// Index is option (rkcy.v1.concern).unique, Reference that of the same name.
+// Index corresponds to the option (rkcy.v1.concern).unique.
 type Index struct {
 	Name    string
 	Columns []string
 	Where   string
 }
 
-// Reference is described at Index.
+// Reference corresponds to the option (rkcy.v1.concern).reference.
 type Reference struct {
 	Columns []string
 	Message string
@@ -46,16 +49,16 @@ type Field struct {
 	Name, Kind string
 	Optional   bool
 	Key        bool
-	// Columns are described where their type or name does not follow from the field.
+	// Columns is set only if the field's columns differ from the default mapping.
 	Columns []Described
 }
 
-// stored returns the columns of the field, described or not.
+// stored returns the field's columns: the explicit ones, or else the default column.
 func (f Field) stored() []Described {
 	if len(f.Columns) > 0 {
 		return f.Columns
 	}
-	typ := column.Text // of a key
+	typ := column.Text // the default for a key
 	for t, kind := range kinds {
 		if kind == f.Kind && t != column.Smallint {
 			typ = t
@@ -64,24 +67,26 @@ func (f Field) stored() []Described {
 	return []Described{{Name: f.Name, Type: typ}}
 }
 
-// Described is option (rkcy.v1.field).column.
+// Described corresponds to the option (rkcy.v1.field).column.
 type Described struct {
 	Name, Type, Default string
 	Labels              []string
 	NotNull, ReadOnly   bool
 }
 
-// Choices are what a person has decided.
+// Choices holds the user's decisions about an import.
 type Choices struct {
-	// Without names columns to leave out, as table.column.
+	// Without lists the columns to omit, as table.column.
 	Without []string
-	// ReadOnly names columns that other programs go on to change, likewise, or tables.
+	// ReadOnly lists the columns (as table.column) and tables that other programs continue to
+	// write.
 	ReadOnly []string
-	// Accept names triggers and constraints that somebody has looked at.
+	// Accept lists the triggers and constraints that the user has reviewed and accepts unenforced.
 	Accept []string
 }
 
-// Decide makes messages of tables. Notes are for people.
+// Decide derives one message from each table. A table that cannot be imported yields a message with
+// a non-empty Refused list.
 func Decide(tables []Table, choices Choices) []Message {
 	taken, indexes := map[string]bool{}, map[string]bool{}
 	out := make([]Message, len(tables))
@@ -143,17 +148,17 @@ func (m *Message) decide(choices Choices) {
 		}
 	}
 	if len(absent) > 0 {
-		m.note("left out, so that the platform neither reads nor changes them: %s", strings.Join(absent, ", "))
+		m.note("omitted columns, which the platform neither reads nor changes: %s", strings.Join(absent, ", "))
 	}
 	if len(unfilled) > 0 {
-		m.open("defaults that the database would fill in and the platform does not: %s; set them in ValidateCreate", strings.Join(unfilled, ", "))
+		m.open("the platform does not apply the database defaults of these columns: %s; set them in ValidateCreate", strings.Join(unfilled, ", "))
 	}
 	m.constraints(choices)
 }
 
-// key returns the columns that are the key, nil if there is none.
+// key returns the key columns, or nil if the table has no usable unique index.
 func (m *Message) key() []string {
-	for _, u := range m.Table.Unique { // the primary key first
+	for _, u := range m.Table.Unique { // the primary key is listed first
 		usable := u.Immediate && u.Where == "" && !slices.ContainsFunc(u.Columns, func(name string) bool {
 			c := m.Table.column(name)
 			return name == "" || !c.NotNull
@@ -166,11 +171,12 @@ func (m *Message) key() []string {
 		}
 		return u.Columns
 	}
-	m.refuse("it has neither a primary key nor a unique index on columns that are all NOT NULL, so its rows cannot be told apart; add one")
+	m.refuse("it has neither a primary key nor a unique index on columns that are all NOT NULL, so its rows cannot be identified; add one")
 	return nil
 }
 
-// among reports whether a list names the table, or with .column what is in it.
+// among reports whether list contains the table's name, with or without its schema, followed by
+// what, which is either "" or ".column".
 func (t Table) among(list []string, what string) bool {
 	return slices.Contains(list, t.Name+what) || slices.Contains(list, t.Schema+"."+t.Name+what)
 }
@@ -187,7 +193,7 @@ func (m *Message) keyField(key []string) {
 	for _, name := range key {
 		c := m.Table.column(name)
 		if _, err := column.FormOf(c.Type, c.Labels); err != nil || c.Type == "public.citext" || strings.HasPrefix(c.Type, "json") || strings.HasSuffix(c.Type, "[]") {
-			m.refuse("column %s of its key is of type %s, whose values can be written in several ways", name, c.Type)
+			m.refuse("column %s of its key is of type %s, whose values have no unique text form", name, c.Type)
 			return
 		}
 		f.Columns = append(f.Columns, Described{Name: name, Type: c.Type, Labels: c.Labels})
@@ -203,7 +209,7 @@ func (m *Message) keyField(key []string) {
 			f.Name = "key"
 		}
 		f.Name = unused(f.Name, m.names, "_")
-		m.note("its key is %s, with / between the values (txn.JoinKey); a row whose key changes is another instance", strings.Join(key, ", "))
+		m.note("its key is %s, with / between the values (txn.JoinKey); a row whose key changes becomes a different instance", strings.Join(key, ", "))
 	}
 	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == column.Text {
 		f.Columns = nil
@@ -213,16 +219,17 @@ func (m *Message) keyField(key []string) {
 
 func (m *Message) fieldName(name string) string { return unused(snake(name), m.names, "_") }
 
-// kinds are those of fields whose columns the default mapping would make.
+// kinds maps the column types of the default mapping, and smallint, to protobuf field types.
 var kinds = map[string]string{
 	column.Boolean: "bool", column.Smallint: "int32", column.Integer: "int32", column.Bigint: "int64", column.Real: "float", column.Double: "double",
 	column.Bytea: "bytes", column.Text: "string",
 }
 
-// field adds the field of a column, or says why there can be none.
+// field adds a field for column c, or returns the reason why the column cannot be mapped. If the
+// platform cannot reproduce the column's default, field appends its name to unfilled.
 func (m *Message) field(c Column, readOnly bool, unfilled *[]string) (why string) {
 	if strings.HasPrefix(c.Name, "rkcy_") {
-		return "names that begin with rkcy_ are the platform's"
+		return "the prefix rkcy_ is reserved for the platform"
 	}
 	d := Described{Name: c.Name, Type: c.Type, Labels: c.Labels, ReadOnly: readOnly}
 	f := Field{Kind: kinds[c.Type], Optional: !c.NotNull}
@@ -260,7 +267,8 @@ func (m *Message) field(c Column, readOnly bool, unfilled *[]string) (why string
 
 var constants = regexp.MustCompile(`^\(?(?:'((?:[^']|'')*)'|(-?[0-9.]+|true|false))\)?(?:::[^()]+(?:\([0-9,]+\))?(?:\[\])?)?$`)
 
-// constantOf returns the value of a default that is a constant; NULL is none.
+// constantOf returns the value of a constant default expression. A missing or NULL default yields
+// "". known is false if the expression is not a constant.
 func constantOf(expr string) (value string, known bool) {
 	if expr == "" || strings.HasPrefix(expr, "NULL") {
 		return "", true
@@ -278,9 +286,11 @@ func isNow(expr string) bool {
 		strings.HasPrefix(expr, "current_timestamp(")
 }
 
-// constraints are what can refuse or change a row after the transaction has its answer.
+// constraints examines the triggers, CHECK constraints and unique indexes that could reject or
+// modify a row after its transaction has committed.
 func (m *Message) constraints(choices Choices) {
-	// Columns of the platform and of other programs; both have the key.
+	// own holds the columns that the platform writes, and others the columns that other programs
+	// write. Both include the key.
 	types, own, others := map[string]string{}, map[string]string{}, map[string]string{}
 	for _, f := range m.Fields {
 		for _, c := range f.stored() {
@@ -294,7 +304,7 @@ func (m *Message) constraints(choices Choices) {
 		}
 	}
 	if m.readOnly = len(others) == len(types) && len(m.Fields) > 1; m.readOnly {
-		m.note("other programs own it: the platform reads rows, and hears of changes")
+		m.note("other programs own it: the platform only reads rows and follows their changes")
 		return
 	}
 	accepted := func(name string) bool { return slices.Contains(choices.Accept, name) }
@@ -327,14 +337,14 @@ func (m *Message) constraints(choices Choices) {
 	}
 }
 
-// unique takes over a unique index that is not the key.
+// unique converts a unique index into an Index, unless the key already implies it.
 func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 	var key []string
 	for _, c := range m.Fields[0].stored() {
 		key = append(key, c.Name)
 	}
 	if !slices.ContainsFunc(key, func(name string) bool { return !slices.Contains(u.Columns, name) }) {
-		return // what has the key is unique
+		return // the index includes the key, so it cannot be violated
 	}
 	why := ""
 	for _, name := range u.Columns {
@@ -356,11 +366,11 @@ func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 	case accepted:
 		m.note("unique index %s was accepted", u.Name)
 	default:
-		m.refuse("unique index %s cannot be checked before the commit: %s; see to it in the handler and accept it, or drop it", u.Name, why)
+		m.refuse("unique index %s cannot be checked before the commit: %s; enforce it in the handler and accept it, or drop it", u.Name, why)
 	}
 }
 
-// references takes over foreign keys between tables that are imported together.
+// references converts foreign keys between the imported tables into References.
 func (m *Message) references(all []Message, choices Choices) {
 	for _, k := range m.Table.Foreign {
 		if slices.Contains(choices.Accept, k.Name) || len(m.Fields) == 0 || m.readOnly || slices.ContainsFunc(k.Columns, func(name string) bool { return !m.has(name) }) {
@@ -384,24 +394,24 @@ func (m *Message) references(all []Message, choices Choices) {
 			continue
 		}
 		if k.Acts {
-			m.refuse("foreign key %s makes PostgreSQL change rows of %s when one of %s is deleted, and the platform would not know; make it ON DELETE NO ACTION, or accept it and change them in the same transaction", k.Name, m.Table.Name, k.Table)
+			m.refuse("foreign key %s makes PostgreSQL change rows of %s when a row of %s is deleted, bypassing the platform; make it ON DELETE NO ACTION, or accept it and change them in the same transaction", k.Name, m.Table.Name, k.Table)
 			continue
 		}
 		m.References = append(m.References, r)
 		if !all[i].readOnly {
-			all[i].open("%s refers to it: refuse in ValidateDelete to delete one that others need (%s)", m.Table.Name, k.Name)
+			all[i].open("%s refers to it: make ValidateDelete reject the deletion of a referenced instance (%s)", m.Table.Name, k.Name)
 		}
 	}
 }
 
-// has says whether a column is one that the platform has.
+// has reports whether the named column is mapped to a field.
 func (m *Message) has(name string) bool {
 	return slices.ContainsFunc(m.Fields, func(f Field) bool {
 		return slices.ContainsFunc(f.stored(), func(c Described) bool { return c.Name == name })
 	})
 }
 
-// parent returns the name of the table that the key refers to.
+// parent returns the name of the referenced table.
 func (k ForeignKey) parent() string {
 	if k.Schema == "public" {
 		return k.Table
@@ -409,7 +419,7 @@ func (k ForeignKey) parent() string {
 	return k.Schema + "." + k.Table
 }
 
-// Report says for people what became of tables.
+// Report returns a human-readable summary of the import.
 func Report(messages []Message) string {
 	var b strings.Builder
 	for _, m := range messages {

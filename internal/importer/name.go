@@ -6,7 +6,7 @@ import (
 	"unicode"
 )
 
-// snake writes the name of a column as that of a field: createdAt is created_at.
+// snake converts a column name to a field name: createdAt becomes created_at.
 func snake(name string) string {
 	var out strings.Builder
 	runes := []rune(name)
@@ -28,7 +28,7 @@ func snake(name string) string {
 	return text
 }
 
-// camel writes a name as that of a message.
+// camel converts a name to CamelCase, for use as a message name.
 func camel(name string) string {
 	var out strings.Builder
 	for _, word := range strings.Split(snake(name), "_") {
@@ -39,7 +39,7 @@ func camel(name string) string {
 	return out.String()
 }
 
-// singular undoes the plural that most words have.
+// singular strips a regular English plural ending.
 func singular(name string) string {
 	lower := strings.ToLower(name)
 	for _, ending := range []struct{ plural, singular string }{
@@ -52,8 +52,8 @@ func singular(name string) string {
 	return name
 }
 
-// unused returns a name that is not taken, and takes it. Names that JSON writes alike count
-// as one.
+// unused returns name, with a numeric suffix if necessary to make it unique, and adds it to taken.
+// Names that differ only in case or underscores collide, because their JSON names could.
 func unused(name string, taken map[string]bool, separator string) string {
 	again := name
 	for n := 2; taken[strings.ToLower(strings.ReplaceAll(again, "_", ""))]; n++ {

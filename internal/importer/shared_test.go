@@ -23,8 +23,8 @@ CREATE TABLE seat (since timestamptz, side side, price integer NOT NULL, lowest 
 CREATE TABLE venue (id integer PRIMARY KEY, name text UNIQUE);
 INSERT INTO seat VALUES ('2026-01-02 03:04:05.6+00', 'left', 5, 0, 'anna');`
 
-// What other programs do to their columns is found, whenever they commit, and what they do to others
-// is refused.
+// Changes by other programs to their columns are detected in any commit order. Their writes to the
+// platform's columns are rejected.
 func TestSharedTables(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -105,7 +105,8 @@ func TestSharedTables(t *testing.T) {
 		t.Errorf("after a mark of another database: %v, %v", keys, err)
 	}
 
-	// The platform writes its columns only, also with an old price, or parked.
+	// The platform writes only its columns, even if its copy of the price is stale or the row is
+	// rejected.
 	holder := func(name string, parked map[string]string, from int64) {
 		t.Helper()
 		have, err := target.Load(t.Context(), "seat", []string{seat})
@@ -141,7 +142,7 @@ func TestSharedTables(t *testing.T) {
 	for _, c := range []struct{ role, sql, refused string }{
 		{"", "UPDATE seat SET price = 7", ""},
 		{"", "INSERT INTO seat VALUES (now(), 'right', 1, 0, '')", ""},
-		{"", "UPDATE seat SET holder = ''", "UPDATE of table seat is up to the Concern seat"},
+		{"", "UPDATE seat SET holder = ''", "UPDATE of table seat is reserved for the Concern seat"},
 		{"", "DELETE FROM seat", "DELETE of table seat"},
 		{"", "DELETE FROM venue", ""},
 		{"", "TRUNCATE venue", "TRUNCATE of table venue"},

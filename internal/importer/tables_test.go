@@ -81,7 +81,7 @@ func describedTables(t *testing.T) (all []described) {
 
 func (d described) full() string { return quote(d.schema) + "." + quote(d.name) }
 
-// create returns the statement that makes the table.
+// create returns the table's CREATE TABLE statement.
 func (d described) create() string {
 	defaults := []struct{ typ, value string }{
 		{"enum", "'new'"}, {"boolean", "false"}, {"time", "now()"}, {"date", "CURRENT_DATE"}, {"json", "'{}'"}, {"uuid", "gen_random_uuid()"}, {"bytea", `'\x'`},
@@ -123,7 +123,7 @@ func (d described) create() string {
 
 var limits = regexp.MustCompile(`\((\d+)(?:,(\d+))?\)`)
 
-// value returns a value of a type as text that PostgreSQL reads, nil for NULL.
+// value returns a random value in PostgreSQL's input format, or nil for NULL.
 func value(r *rand.Rand, c describedColumn) any {
 	if !c.notNull && r.IntN(3) == 0 {
 		return nil
@@ -191,7 +191,7 @@ func value(r *rand.Rand, c describedColumn) any {
 	panic("no value for " + c.typ)
 }
 
-// list writes an array.
+// list formats an array literal.
 func list(n int, item func() string) string {
 	items := make([]string, n)
 	for i := range items {
@@ -200,7 +200,7 @@ func list(n int, item func() string) string {
 	return "{" + strings.Join(items, ",") + "}"
 }
 
-// insert fills a table with random rows, and returns how many it took.
+// insert fills a table with random rows and returns the number accepted.
 func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 	t.Helper()
 	var names, values []string
@@ -216,7 +216,7 @@ func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 	for range n {
 		args := make([]any, len(d.columns))
 		for i, c := range d.columns {
-			if args[i] = value(r, c); args[i] == "" && slices.Contains(d.unique[0], c.name) { // no key is empty
+			if args[i] = value(r, c); args[i] == "" && slices.Contains(d.unique[0], c.name) { // keys must not be empty
 				args[i] = "k"
 			}
 		}
@@ -227,8 +227,8 @@ func (d described) insert(t *testing.T, conn *pgx.Conn, r *rand.Rand, n int) {
 	}
 }
 
-// Of tables that others have made nearly all can be imported. Their rows are read, changed and
-// written without a loss, and the tables stay what they were.
+// Nearly all real-world tables can be imported. Their rows are read, changed and written without
+// loss, and their definitions stay the same.
 func TestRealTables(t *testing.T) {
 	all := describedTables(t)
 	if len(all) != 132 {
@@ -319,8 +319,8 @@ func TestRealTables(t *testing.T) {
 	}
 }
 
-// change gives the values of one row to another, all but the key, and looks whether both are
-// read as they were written.
+// change copies the non-key values of one row to another, and checks that both read back as
+// written.
 func change(t *testing.T, conn *pgx.Conn, target *postgres.Target, c Mapped, m Message) {
 	t.Helper()
 	name := c.Mapping.Concern

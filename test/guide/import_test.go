@@ -231,7 +231,7 @@ func TestImportedShop(t *testing.T) {
 	}
 	runner = p
 	cutOver.Unlock()
-	if err := buyBefore(t.Context(), db, 1, 1, 1); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is up to the Concern shop_stock") {
+	if err := buyBefore(t.Context(), db, 1, 1, 1); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern shop_stock") {
 		t.Errorf("a program that was forgotten: %v", err)
 	}
 	for _, statement := range []string{"DELETE FROM shop.wallet", "INSERT INTO shop.wallet VALUES (77, 1)", "DELETE FROM shop.stock", "TRUNCATE shop.visit, shop.wallet"} {

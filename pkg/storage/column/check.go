@@ -10,28 +10,28 @@ import (
 	"unicode/utf8"
 )
 
-// check is the expression of a CHECK constraint, or a part of one, compiled. Its values are nil
-// for NULL, bool, number, and string for all else.
+// check is a compiled CHECK expression or subexpression. It evaluates to nil (NULL), a bool, a
+// number or, for all other types, a string.
 type check struct {
-	// typ is the PostgreSQL type without its limit; unknown is that of a text whose type follows
-	// from what stands beside it, and of NULL.
+	// typ is the PostgreSQL type without its modifier. It is unknown for NULL and for string
+	// literals, whose type is inferred from the other operand.
 	typ string
-	// constant is set where no column is needed.
+	// constant is true if the expression can be evaluated without a row.
 	constant bool
 	eval     func(*checked) any
 }
 
-// checked is an instance that is being checked.
+// checked is the context for evaluating a check against one instance.
 type checked struct {
 	column func(name string) (any, error)
-	// fault is an error that PostgreSQL would report instead of a result.
+	// fault is set if PostgreSQL would raise an error instead of returning a result.
 	fault error
 }
 
 const unknown = "unknown"
 
-// ParseCheck returns nil if the platform can evaluate the expression of a CHECK constraint, else
-// the reason. types are those of the columns, by name.
+// ParseCheck returns nil if the platform can evaluate a CHECK expression, and otherwise an error
+// that explains why not. types maps column names to PostgreSQL types.
 func ParseCheck(expression string, types map[string]string) error {
 	_, err := parseCheck(expression, types)
 	return err
@@ -50,7 +50,7 @@ func parseCheck(expression string, types map[string]string) (c check, err error)
 		err = unsupported(p.next())
 	}
 	if err == nil && c.typ != Boolean {
-		err = errors.New("the expression is neither true nor false")
+		err = errors.New("the expression is not boolean")
 	}
 	return c, err
 }
@@ -60,11 +60,12 @@ func unsupported(what string) error { return fmt.Errorf("%s is not supported", w
 var (
 	checkToken = regexp.MustCompile(`^(?:'(?:[^'\\]|'')*'|"(?:[^"]|"")*"|[A-Za-z_][A-Za-z0-9_$]*|[0-9]+(?:\.[0-9]*)?|::|<=|>=|<>|!=|!~|[-+*<>=~(),.\[\]])`)
 	checkName  = regexp.MustCompile(`^[A-Za-z_"]`)
-	// samePattern are regular expressions that Go and PostgreSQL understand alike.
+	// samePattern matches the regular expressions that mean the same in Go and PostgreSQL.
 	samePattern = regexp.MustCompile(`^(?:\[\^?(?:[A-Za-z0-9]-[A-Za-z0-9]|[A-Za-z0-9_ .,:;/@+#%])+-?\]|[A-Za-z0-9_ ,:;/@#%=.*+?^$|()-]|\{[0-9]{1,2}(?:,[0-9]{0,2})?\})*$`)
 )
 
-// checkParser reads expressions as pg_get_expr writes them, and what people write alike.
+// checkParser parses expressions in the syntax that pg_get_expr prints, and hand-written
+// expressions that use the same constructs.
 type checkParser struct {
 	tokens []string
 	types  map[string]string
@@ -94,7 +95,7 @@ func (p *checkParser) want(token string) error {
 	return nil
 }
 
-// operators begin with those that bind least.
+// operators lists the binary operators by precedence, lowest first.
 var operators = [][]string{{"OR"}, {"AND"}, {"=", "<>", "!=", "<", ">", "<=", ">="}, {"~", "!~"}, {"+", "-"}, {"*"}}
 
 const comparing = 2
@@ -132,7 +133,7 @@ func (p *checkParser) binary(level int) (check, error) {
 	return left, err
 }
 
-// then applies f to a value that is not NULL.
+// then returns a check of type typ that applies f to the value of c. NULL stays NULL.
 func (c check) then(typ string, f func(v any, at *checked) any) check {
 	return check{typ, c.constant, func(at *checked) any {
 		if v := c.eval(at); v != nil {
@@ -158,7 +159,8 @@ func (p *checkParser) is(c check) (check, error) {
 	return check{Boolean, false, func(at *checked) any { return (c.eval(at) == want) != not }}, nil
 }
 
-// list is what PostgreSQL makes of IN: = ANY (ARRAY[…]), or <> ALL (ARRAY[…]).
+// list parses the array in = ANY (ARRAY[…]) or <> ALL (ARRAY[…]), which is how PostgreSQL prints IN
+// and NOT IN.
 func (p *checkParser) list(left check, operator string) (check, error) {
 	joined, ok := map[string]string{"=": "OR", "<>": "AND"}[operator]
 	if !ok {
@@ -211,7 +213,7 @@ func (p *checkParser) array() (items []check, err error) {
 	return items, err
 }
 
-// expressions reads a list up to a closing token.
+// expressions parses a comma-separated list, up to and including the token end.
 func (p *checkParser) expressions(end string) (all []check, err error) {
 	for !p.take(end) {
 		if len(all) > 0 {
@@ -239,7 +241,7 @@ func (p *checkParser) cast() (check, error) {
 	return c, err
 }
 
-// typeName reads one as format_type writes it.
+// typeName parses a type name as printed by format_type.
 func (p *checkParser) typeName() (string, error) {
 	if !checkName.MatchString(p.next()) {
 		return "", unsupported(p.next())
@@ -324,7 +326,7 @@ func (p *checkParser) primary() (check, error) {
 	}
 	typ, ok := p.types[name]
 	if !ok {
-		return check{}, fmt.Errorf("%s is no column that the platform has", name)
+		return check{}, fmt.Errorf("%s is not a mapped column", name)
 	}
 	typ = baseType(typ)
 	numeric := kindOf(typ) == "numeric"
@@ -376,11 +378,11 @@ func (p *checkParser) function(name string) (check, error) {
 		}}, nil
 	case len(args) != 1 || kindOf(args[0].typ) != Text:
 	case name == "length", name == "char_length", name == "character_length":
-		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil //nolint:forcetypeassert // a text
+		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
 	case name == "octet_length" && args[0].typ != "character":
-		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil //nolint:forcetypeassert // a text
+		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
 	case name == "btrim":
-		return args[0].then(Text, func(v any, _ *checked) any { return strings.Trim(v.(string), " ") }), nil //nolint:forcetypeassert // a text
+		return args[0].then(Text, func(v any, _ *checked) any { return strings.Trim(v.(string), " ") }), nil //nolint:forcetypeassert // the operand is text
 	}
 	return check{}, unsupported("function " + name)
 }

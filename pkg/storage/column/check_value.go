@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// number is exact. Where rat is nil it is float, which is NaN or infinite.
+// number is an exact numeric value. If rat is nil, the value is float, which is NaN or infinite.
 type number struct {
 	rat   *big.Rat
 	float float64
@@ -36,7 +36,7 @@ func numberOfFloat(f float64) number {
 	return number{rat: new(big.Rat).SetFloat64(f)}
 }
 
-// rank orders numbers of which one is not finite: NaN is the greatest.
+// rank orders numbers when at least one is not finite. As in PostgreSQL, NaN is the greatest.
 func (n number) rank() int {
 	switch {
 	case n.rat != nil:
@@ -56,7 +56,7 @@ func (n number) compare(other number) int {
 	return n.rank() - other.rank()
 }
 
-// numberIn returns the number that Encode gives a column.
+// numberIn converts a numeric column value, as returned by Encode, to a number.
 func numberIn(v any) number {
 	switch n := v.(type) {
 	case float32:
@@ -67,7 +67,7 @@ func numberIn(v any) number {
 	return numberOf(fmt.Sprint(v))
 }
 
-// baseType leaves out the limit of a type.
+// baseType strips the modifier from a type name: numeric(10,2) becomes numeric.
 func baseType(typ string) string {
 	if p := typeParts.FindStringSubmatch(typ); p != nil {
 		return p[1] + p[4] + p[5]
@@ -75,7 +75,7 @@ func baseType(typ string) string {
 	return typ
 }
 
-// kindOf puts types together whose values can be compared.
+// kindOf returns the category of a type. Values in the same category can be compared.
 func kindOf(typ string) string {
 	switch typ {
 	case Smallint, Integer, Bigint, "numeric", Real, Double:
@@ -89,10 +89,10 @@ func kindOf(typ string) string {
 	return typ
 }
 
-// bits are those of whole numbers.
+// bits holds the width of each integer type.
 var bits = map[string]int{Smallint: 16, Integer: 32, Bigint: 64}
 
-// as is a cast.
+// as casts c to the given type.
 func (c check) as(to string) (check, error) {
 	if to == "bpchar" { // character without a limit
 		to = "character"
@@ -110,7 +110,7 @@ func (c check) as(to string) (check, error) {
 	case kindOf(from) != "numeric" || kindOf(base) != "numeric" || base != to || from == Real && base == "numeric" || from == Double && base != Double:
 	case base == Double || base == Real:
 		return c.then(base, func(v any, _ *checked) any {
-			n := v.(number) //nolint:forcetypeassert // by its type
+			n := v.(number) //nolint:forcetypeassert // guaranteed by the operand type
 			if n.rat == nil {
 				return n
 			}
@@ -128,7 +128,7 @@ func (c check) as(to string) (check, error) {
 	return check{}, fmt.Errorf("a cast from %s to %s is not supported", c.typ, to)
 }
 
-// read gives a constant text its type.
+// read converts an untyped literal to typ, whose base type is base.
 func (c check) read(typ, base string) (check, error) {
 	text, ok := c.eval(nil).(string)
 	if !ok { // NULL
@@ -160,7 +160,8 @@ func (c check) read(typ, base string) (check, error) {
 	return literal(base, written), nil
 }
 
-// isEnum: types whose text has no form of its own are enums, or have no columns here.
+// isEnum reports whether typ is presumed to be an enum, that is, it is neither an array nor a
+// built-in type that this package supports.
 func isEnum(typ string) bool {
 	if typ == Real || typ == Double || typ == Bytea || typ == unknown {
 		return false
@@ -169,7 +170,7 @@ func isEnum(typ string) bool {
 	return err != nil && !strings.HasSuffix(typ, "]")
 }
 
-// combine applies an operator.
+// combine returns a check that applies a binary operator to a and b.
 func combine(operator string, a, b check) (check, error) {
 	var err error
 	if a.typ == unknown {
@@ -219,10 +220,10 @@ func combine(operator string, a, b check) (check, error) {
 			pattern, ok = b.eval(nil).(string)
 		}
 		if !ok || !samePattern.MatchString(pattern) || strings.Contains(pattern, "(?") || strings.HasPrefix(pattern, "***") {
-			return check{}, errors.New("this regular expression may mean something else in Go; it is not supported")
+			return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
 		}
 		compiled, err := regexp.Compile("(?s)" + pattern)
-		return a.then(Boolean, func(v any, _ *checked) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err //nolint:forcetypeassert // a text
+		return a.then(Boolean, func(v any, _ *checked) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err //nolint:forcetypeassert // the operand is text
 	case "=", "<>", "!=":
 		if strings.HasSuffix(kind, "]") || kind == "json" || kind == JSONB || kind == Bytea || kind == "public.citext" {
 			break
@@ -230,7 +231,7 @@ func combine(operator string, a, b check) (check, error) {
 		return both(Boolean, func(x, y any, _ *checked) any {
 			same := x == y
 			if n, ok := x.(number); ok {
-				same = n.compare(y.(number)) == 0 //nolint:forcetypeassert // of one kind
+				same = n.compare(y.(number)) == 0 //nolint:forcetypeassert // both operands have the same kind
 			}
 			return same == (operator == "=")
 		}), nil
@@ -238,7 +239,7 @@ func combine(operator string, a, b check) (check, error) {
 		var compare func(x, y any) int
 		switch kind {
 		case "numeric":
-			compare = func(x, y any) int { return x.(number).compare(y.(number)) } //nolint:forcetypeassert // by its type
+			compare = func(x, y any) int { return x.(number).compare(y.(number)) } //nolint:forcetypeassert // guaranteed by the operand type
 		case "date", Timestamp, TimestampTZ, "uuid":
 			compare = func(x, y any) int { return strings.Compare(sortable(x), sortable(y)) }
 		default:
@@ -252,7 +253,7 @@ func combine(operator string, a, b check) (check, error) {
 	return check{}, fmt.Errorf("%s of %s is not supported", operator, a.typ)
 }
 
-// sortable returns the text of a time, or of a UUID, so that texts sort as the values do.
+// sortable returns a string for a time or UUID that sorts in the same order as the value.
 func sortable(v any) string {
 	switch s, _ := v.(string); s {
 	case "infinity":
@@ -264,14 +265,15 @@ func sortable(v any) string {
 	}
 }
 
-// calculate returns the type of a result, and what makes it.
+// calculate returns the result type and implementation of an arithmetic operator whose operands
+// have types a and b.
 func calculate(operator, a, b string) (string, func(x, y any, at *checked) any) {
 	typ := a
 	if bits[b] == 0 || bits[a] > 0 && bits[b] > bits[a] {
 		typ = b
 	}
 	return typ, func(x, y any, at *checked) any {
-		m, n := x.(number), y.(number) //nolint:forcetypeassert // by its type
+		m, n := x.(number), y.(number) //nolint:forcetypeassert // guaranteed by the operand type
 		if m.rat == nil || n.rat == nil {
 			return number{float: approximate(operator, m, n)}
 		}
@@ -291,7 +293,8 @@ func calculate(operator, a, b string) (string, func(x, y any, at *checked) any) 
 	}
 }
 
-// approximate is for numbers of which one is not finite: of the others the sign is enough.
+// approximate applies an arithmetic operator when at least one operand is not finite. Only the sign
+// of a finite operand affects the result.
 func approximate(operator string, a, b number) float64 {
 	x, y := a.float, b.float
 	if a.rat != nil {

@@ -8,26 +8,27 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Codec converts between one type of message and rows with a column for each of
-// the fields that it was given. Safe for concurrent use.
+// Codec converts between messages of one type and rows that hold selected fields. It is safe for
+// concurrent use.
 type Codec struct {
 	newMessage func() proto.Message
 	desc       protoreflect.MessageDescriptor
 	fields     []protoreflect.FieldDescriptor
-	// described has the fields whose columns travel as text; nil for the others.
+	// described is parallel to fields. An entry is non-nil if the field's columns are transferred
+	// as text.
 	described []*described
 	columns   int
-	// planned has the fields whose JSON is made without protojson; fd is nil for
-	// the others.
+	// planned is parallel to fields. An entry has a non-nil fd if the field's JSON can be written
+	// without protojson.
 	planned []plannedField
-	// doubtful says of each field whether its JSON has to be read again, to see that
-	// it says what the field has.
+	// doubtful is parallel to fields. An entry is true if the field's JSON may not round-trip, and
+	// so must be verified by decoding it.
 	doubtful []bool
 }
 
-// NewCodec returns the codec for the fields with the given numbers, in the
-// order of the columns. It panics if the message lacks one of them: then the
-// code was generated from another version of the message.
+// NewCodec returns a codec for the fields with the given numbers, listed in column order. It panics
+// if a field has invalid column options or does not exist, which means that the calling code was
+// generated from a different version of the message.
 func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Codec {
 	c := &Codec{newMessage: newMessage, desc: newMessage().ProtoReflect().Descriptor()}
 	for _, n := range numbers {
@@ -71,14 +72,14 @@ func (c *Codec) plan() {
 	}
 }
 
-// Encode returns one value per column: string, bool, int32, int64, float32,
-// float64, []byte (bytea, and the JSON text of jsonb), or nil for NULL. Bytes
-// are shared with m. An error names the field whose text PostgreSQL cannot
-// hold (a NUL character, invalid UTF-8); no other field is ever refused.
+// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte (for
+// bytea and for the JSON text of jsonb), or nil for NULL. Byte slices may alias m. If PostgreSQL
+// cannot store a value, such as text that contains a NUL character or invalid UTF-8, the error
+// names the field.
 func (c *Codec) Encode(m proto.Message) ([]any, error) {
 	r := m.ProtoReflect()
 	if r.Descriptor() != c.desc {
-		return nil, fmt.Errorf("column: a %s was given where %s is mapped", r.Descriptor().FullName(), c.desc.FullName())
+		return nil, fmt.Errorf("column: got message type %s, want %s", r.Descriptor().FullName(), c.desc.FullName())
 	}
 	row := make([]any, 0, c.columns)
 	for i, fd := range c.fields {
@@ -107,8 +108,7 @@ func (c *Codec) Encode(m proto.Message) ([]any, error) {
 	return row, nil
 }
 
-// Decode makes a message of a row that Encode could have returned. An error
-// names the column whose value does not fit its field.
+// Decode is the inverse of Encode. If a value does not fit its field, the error names the column.
 func (c *Codec) Decode(row []any) (proto.Message, error) {
 	if len(row) != c.columns {
 		return nil, fmt.Errorf("column: %d values for the %d columns of %s", len(row), c.columns, c.desc.FullName())

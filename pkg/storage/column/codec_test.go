@@ -31,7 +31,7 @@ func codecOf(newMessage func() proto.Message) *column.Codec {
 	return column.NewCodec(newMessage, numbersOf(newMessage())...)
 }
 
-// roundTrip encodes and decodes, and checks what every row promises.
+// roundTrip encodes and decodes a message and checks the invariants of its row.
 func roundTrip(t *testing.T, newMessage func() proto.Message, m proto.Message) []any {
 	t.Helper()
 	codec := codecOf(newMessage)
@@ -78,8 +78,8 @@ func roundTrip(t *testing.T, newMessage func() proto.Message, m proto.Message) [
 	return row
 }
 
-// altered says whether a string in a JSON text contains NUL, or a number is -0,
-// which becomes 0.
+// altered reports whether a JSON text contains NUL or the number -0, which PostgreSQL does not
+// preserve.
 func altered(text []byte) bool {
 	decoder := json.NewDecoder(strings.NewReader(string(text)))
 	decoder.UseNumber()
@@ -132,7 +132,7 @@ func TestZeroValues(t *testing.T) {
 	}
 }
 
-// Zero and not set are different where the field tells them apart.
+// Zero and unset are distinct for fields with explicit presence.
 func TestPresence(t *testing.T) {
 	row := roundTrip(t, everything, &kinds.Everything{
 		MaybeBool: proto.Bool(false), MaybeString: proto.String(""), MaybeBytes: []byte{}, MaybeUint64: proto.Uint64(0),
@@ -159,7 +159,7 @@ func TestExtremes(t *testing.T) {
 	})
 }
 
-// What a text column cannot hold is refused, with the name of the field.
+// Text that a column cannot store is rejected, and the error names the field.
 func TestTextThatIsRefused(t *testing.T) {
 	codec := codecOf(everything)
 	for want, m := range map[string]*kinds.Everything{
@@ -173,7 +173,7 @@ func TestTextThatIsRefused(t *testing.T) {
 	}
 }
 
-// What jsonb cannot hold is stored in wire form, and comes back.
+// Values that jsonb cannot store round-trip through the wire format.
 func TestWireForm(t *testing.T) {
 	deep := &nested.Tree_Leaf{Name: "bottom"}
 	for range 400 {
@@ -221,7 +221,7 @@ func TestWireForm(t *testing.T) {
 	}
 }
 
-// The text of a jsonb column is what queries and migrations are written for.
+// Queries and migrations depend on the exact text of a jsonb column.
 func TestJSONText(t *testing.T) {
 	for want, c := range map[string]struct {
 		m      proto.Message
@@ -247,8 +247,7 @@ func TestJSONText(t *testing.T) {
 	}
 }
 
-// JSON as PostgreSQL returns it: other spaces, other order of members; and what
-// newer programs wrote.
+// Decode accepts JSON with PostgreSQL's spacing and key order, and with fields from newer programs.
 func TestDecodeJSONOfTheDatabase(t *testing.T) {
 	codec := column.NewCodec(tree, 2, 4)
 	back, err := codec.Decode([]any{[]byte(`{ "unknown" : 1, "name": "n", "below": [ {"name": "b"} ] }`), `{"b": "2", "a": "1"}`})
@@ -268,9 +267,9 @@ func TestDecodeRefuses(t *testing.T) {
 		value      any
 		want       string
 	}{
-		"int for a string":    {everything, 15, int32(1), "column a_string of golden.kinds.Everything: a int32 cannot be a string"},
-		"too large":           {everything, 3, int64(1) << 40, "column an_int32 of golden.kinds.Everything: 1099511627776 is not within -2147483648 and 2147483647"},
-		"negative unsigned":   {everything, 6, int64(-1), "column a_uint32 of golden.kinds.Everything: -1 is not within 0 and 4294967295"},
+		"int for a string":    {everything, 15, int32(1), "column a_string of golden.kinds.Everything: cannot convert int32 to string"},
+		"too large":           {everything, 3, int64(1) << 40, "column an_int32 of golden.kinds.Everything: 1099511627776 is not between -2147483648 and 2147483647"},
+		"negative unsigned":   {everything, 6, int64(-1), "column a_uint32 of golden.kinds.Everything: -1 is not between 0 and 4294967295"},
 		"text for an integer": {everything, 8, "8", "column an_int64 of golden.kinds.Everything: a string is not an integer"},
 		"no number":           {everything, 11, "x", `column a_uint64 of golden.kinds.Everything: strconv.ParseUint: parsing "x": invalid syntax`},
 		"no JSON":             {tree, 2, []byte(`{"name":`), "column leaf of golden.nested.Tree: the value is not JSON"},
@@ -295,7 +294,7 @@ func TestDecodeRefuses(t *testing.T) {
 
 func TestEncodeRefusesAnotherMessage(t *testing.T) {
 	_, err := codecOf(tree).Encode(&kinds.Everything{})
-	if want := "column: a golden.kinds.Everything was given where golden.nested.Tree is mapped"; err == nil || err.Error() != want {
+	if want := "column: got message type golden.kinds.Everything, want golden.nested.Tree"; err == nil || err.Error() != want {
 		t.Errorf("error %v\nwant %s", err, want)
 	}
 }
@@ -309,7 +308,7 @@ func TestNewCodecRefusesAnotherVersion(t *testing.T) {
 	column.NewCodec(tree, 99)
 }
 
-// Only the columns that the codec was given take part.
+// Only the fields passed to NewCodec are converted.
 func TestSomeColumns(t *testing.T) {
 	codec := column.NewCodec(everything, 15, 1)
 	row, err := codec.Encode(&kinds.Everything{Id: "i", AString: "s", ABool: true})
@@ -321,7 +320,7 @@ func TestSomeColumns(t *testing.T) {
 	}
 }
 
-// Decoded bytes are a copy: drivers use their buffers again.
+// Decoded bytes are copied, because drivers reuse their buffers.
 func TestDecodeCopiesBytes(t *testing.T) {
 	codec := column.NewCodec(everything, 16)
 	buffer := []byte("abc")
@@ -335,8 +334,8 @@ func TestDecodeCopiesBytes(t *testing.T) {
 	}
 }
 
-// FuzzDecode gives every column bytes of the database that nobody vouches for.
-// What is taken must survive being stored again.
+// FuzzDecode passes arbitrary bytes to every column. Any value that decodes must survive another
+// round trip.
 func FuzzDecode(f *testing.F) {
 	f.Add("text", []byte(`{"name": "a"}`), int64(1), 1.5, true)
 	f.Add("18446744073709551615", []byte(`{"@wire": "EgMKAWE="}`), int64(-1), math.NaN(), false)
@@ -355,11 +354,11 @@ func FuzzDecode(f *testing.F) {
 					row, err := codec.Encode(m)
 					if err != nil {
 						if s, ok := value.(string); ok && (strings.Contains(s, "\x00") || strings.ToValidUTF8(s, "") != s) {
-							continue // no text of PostgreSQL
+							continue // PostgreSQL cannot return this text
 						}
 						t.Fatalf("field %s took %q but cannot be stored: %v", fields.Get(i).Name(), value, err)
 					}
-					// The first time it loses what has no JSON form: unknown fields.
+					// The first round trip drops unknown fields, which have no JSON form.
 					for first := true; ; first = false {
 						again, err := codec.Decode(row)
 						if err != nil {

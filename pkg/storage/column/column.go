@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// The PostgreSQL types that columns have.
+// PostgreSQL column types.
 const (
 	Text        = "text"
 	Boolean     = "boolean"
@@ -27,7 +27,7 @@ const (
 	TimestampTZ = "timestamp with time zone"
 )
 
-// Type returns the type of the column that a field is stored in, unless it is Described.
+// Type returns the default column type for a field. It ignores column options; see Described.
 func Type(fd protoreflect.FieldDescriptor) string {
 	if fd.IsList() || fd.IsMap() {
 		return JSONB
@@ -54,8 +54,8 @@ func Type(fd protoreflect.FieldDescriptor) string {
 	panic("column: protobuf kind " + fd.Kind().String() + " is not known")
 }
 
-// Nullable says whether NULL stands for a field that is not set. Where it does
-// not, the column always has a value.
+// Nullable reports whether the field's column uses NULL to mean "not set". Other columns always
+// have a value.
 func Nullable(fd protoreflect.FieldDescriptor) bool { return fd.HasPresence() }
 
 func encodeScalar(fd protoreflect.FieldDescriptor, v protoreflect.Value) (any, error) {
@@ -88,7 +88,7 @@ func encodeScalar(fd protoreflect.FieldDescriptor, v protoreflect.Value) (any, e
 	}
 }
 
-// checkText refuses what a text column cannot hold.
+// checkText returns an error if a text column cannot store s.
 func checkText(s string) error {
 	switch {
 	case !utf8.ValidString(s):
@@ -147,10 +147,11 @@ func decodeScalar(fd protoreflect.FieldDescriptor, value any) (none protoreflect
 	default:
 		return none, fmt.Errorf("kind %s has no column type", fd.Kind())
 	}
-	return none, fmt.Errorf("a %T cannot be a %s", value, fd.Kind())
+	return none, fmt.Errorf("cannot convert %T to %s", value, fd.Kind())
 }
 
-// asInt takes any width of integer, since a column may have been widened.
+// asInt converts an integer in the range [low, high] to int64. It accepts any width, because the
+// column may have been widened.
 func asInt(value any, low, high int64) (int64, error) {
 	var n int64
 	switch v := value.(type) {
@@ -164,7 +165,7 @@ func asInt(value any, low, high int64) (int64, error) {
 		return 0, fmt.Errorf("a %T is not an integer", value)
 	}
 	if n < low || n > high {
-		return 0, fmt.Errorf("%d is not within %d and %d", n, low, high)
+		return 0, fmt.Errorf("%d is not between %d and %d", n, low, high)
 	}
 	return n, nil
 }

@@ -22,7 +22,8 @@ type constraint struct {
 	columns rowColumns
 }
 
-// rowColumns are the columns that instances of a message have.
+// rowColumns holds the type of each column of a message and a function that extracts its value,
+// both by column name.
 type rowColumns struct {
 	types  map[string]string
 	values map[string]func(protoreflect.Message) (any, error)
@@ -54,7 +55,7 @@ func columnsOf(desc protoreflect.MessageDescriptor) rowColumns {
 	return out
 }
 
-// columnOf returns the value that a field gives its column number n, nil for NULL.
+// columnOf returns the value of a field's nth column, or nil for NULL.
 func columnOf(r protoreflect.Message, fd protoreflect.FieldDescriptor, d *described, n int) (any, error) {
 	switch {
 	case Nullable(fd) && !r.Has(fd):
@@ -66,12 +67,12 @@ func columnOf(r protoreflect.Message, fd protoreflect.FieldDescriptor, d *descri
 		}
 		return texts[n], nil
 	case Type(fd) == JSONB:
-		return "", nil // it is only asked whether there is one
+		return "", nil // checks can only test jsonb columns for NULL
 	}
 	return encodeScalar(fd, r.Get(fd))
 }
 
-// CheckConstraints returns what is wrong with the constraints that a message is given.
+// CheckConstraints validates the check, unique and reference options of a message.
 func CheckConstraints(desc protoreflect.MessageDescriptor) error {
 	options := optionsOf(desc)
 	_, err := checksOf(desc)
@@ -103,7 +104,7 @@ func checksOf(desc protoreflect.MessageDescriptor) (all []constraint, err error)
 	return all, nil
 }
 
-// result returns whether the expression holds, nil if PostgreSQL does not know.
+// result evaluates the constraint for r. It returns true, false or nil (NULL).
 func (c constraint) result(r protoreflect.Message) (any, error) {
 	at := &checked{column: func(name string) (any, error) { return c.columns.values[name](r) }}
 	result := c.eval(at)
@@ -121,8 +122,9 @@ func (c constraint) holds(r protoreflect.Message) error {
 	return nil
 }
 
-// Unique returns what makes one text of the columns of UNIQUE constraint number i of a message,
-// "" where the constraint has nothing to say. It panics where CheckConstraints has an error.
+// Unique returns a function that joins the columns of the message's ith UNIQUE constraint into one
+// string. The function returns "" if the constraint does not apply, because a column is NULL or the
+// WHERE condition is not met. Unique panics if the constraint is invalid; see CheckConstraints.
 func Unique(of proto.Message, i int) func(proto.Message) string {
 	u := optionsOf(of.ProtoReflect().Descriptor()).GetUnique()[i]
 	join, err := joined(of.ProtoReflect().Descriptor(), u.GetColumn(), u.GetWhere(), true)
@@ -132,14 +134,15 @@ func Unique(of proto.Message, i int) func(proto.Message) string {
 	return func(m proto.Message) string {
 		key, ok := join(m)
 		if ok && (key == "" || key[0] == '%') && len(u.GetColumn()) == 1 {
-			key = "%" + key // an empty text is a value, too
+			key = "%" + key // distinguish the empty string from "no value"
 		}
 		return key
 	}
 }
 
-// Reference returns what makes a key of the columns of FOREIGN KEY number i of a message, ""
-// where it refers to nothing. It panics where CheckConstraints has an error.
+// Reference returns a function that joins the columns of the message's ith FOREIGN KEY constraint
+// into the key of the referenced instance. The function returns "" if a column is NULL. Reference
+// panics if the constraint is invalid; see CheckConstraints.
 func Reference(of proto.Message, i int) func(proto.Message) string {
 	join, err := joined(of.ProtoReflect().Descriptor(), optionsOf(of.ProtoReflect().Descriptor()).GetReference()[i].GetColumn(), "", false)
 	if err != nil {
@@ -151,16 +154,16 @@ func Reference(of proto.Message, i int) func(proto.Message) string {
 	}
 }
 
-// joined returns what makes one key of columns; ok is false if one is NULL, or where does not hold.
-// fold makes citext lower-case.
+// joined returns a function that joins the named columns into one key. Its ok result is false if a
+// column is NULL or the where condition is not true. If fold is set, citext values are lowercased.
 func joined(desc protoreflect.MessageDescriptor, names []string, where string, fold bool) (func(proto.Message) (key string, ok bool), error) {
 	columns := columnsOf(desc)
 	if len(names) == 0 {
-		return nil, errors.New("a constraint names no column")
+		return nil, errors.New("a constraint must name at least one column")
 	}
 	for _, name := range names {
 		if typ, ok := columns.types[name]; !ok || typ == JSONB || strings.HasSuffix(typ, "[]") {
-			return nil, fmt.Errorf("%s is no column that can be in a constraint", name)
+			return nil, fmt.Errorf("%s cannot be used in a constraint: it must be a mapped column that is neither jsonb nor an array", name)
 		}
 	}
 	if where == "" {

@@ -16,8 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Described returns the columns that option (rkcy.v1.field).column gives a field, with
-// names and types; nil where the kind of the field says what its column is.
+// Described returns the columns declared by a field's (rkcy.v1.field).column option, with default
+// names and types filled in. It returns nil if the field uses the default mapping.
 func Described(fd protoreflect.FieldDescriptor) []*rkcyv1.Column {
 	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
 	var out []*rkcyv1.Column
@@ -34,13 +34,13 @@ func Described(fd protoreflect.FieldDescriptor) []*rkcyv1.Column {
 	return out
 }
 
-// described is a field with such columns.
+// described is a field with a column option.
 type described struct {
 	fd      protoreflect.FieldDescriptor
 	columns []*rkcyv1.Column
-	// forms has one for each column that travels as text, which is all or none.
+	// forms has one entry per column if the columns are transferred as text, and is nil otherwise.
 	forms []Form
-	// moment says that the field is a Timestamp.
+	// moment is true if the field is a google.protobuf.Timestamp.
 	moment bool
 	key    bool
 }
@@ -49,7 +49,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 	return fd.Kind() == protoreflect.MessageKind && !fd.IsList() && !fd.IsMap() && fd.Message().FullName() == "google.protobuf.Timestamp"
 }
 
-// describe returns nil for a field without such columns.
+// describe parses and validates a field's column option. It returns nil if there is none.
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 	d := &described{fd: fd, columns: Described(fd), moment: isTimestamp(fd)}
 	if d.columns == nil {
@@ -65,11 +65,11 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 		typ := typeParts.FindStringSubmatch(c.GetType())
 		switch {
 		case c.GetReadOnly() && d.key:
-			return nil, errors.New("the key of a row does not change; remove read_only")
+			return nil, errors.New("a key column never changes; remove read_only")
 		case c.GetNotNull() && !Nullable(fd):
 			return nil, errors.New("the field always has a value; remove not_null")
 		case c.GetDefault() != "" && (d.key || !single || d.moment != (c.GetDefault() == "now") || !d.moment && fd.Kind() != protoreflect.StringKind):
-			return nil, errors.New("default is for strings, and now for fields of type google.protobuf.Timestamp")
+			return nil, errors.New("default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields")
 		case single && fd.Kind() == protoreflect.StringKind && (c.GetType() != Text || len(d.columns) > 1),
 			d.moment && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
 			f, err := FormOf(c.GetType(), c.GetLabels())
@@ -79,25 +79,26 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			d.forms = append(d.forms, f)
 		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
 		default:
-			return nil, fmt.Errorf("a column of type %s cannot have the values of the field, which need %s or, if the field is a string, any type", c.GetType(), Type(fd))
+			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), Type(fd))
 		}
 	}
 	return d, nil
 }
 
-// CheckDescribed returns what is wrong with the columns that a field is given.
+// CheckDescribed validates a field's column option.
 func CheckDescribed(fd protoreflect.FieldDescriptor) error {
 	_, err := describe(fd)
 	return err
 }
 
-// Textual reports whether the columns of a field travel as text, whatever their type.
+// Textual reports whether a field's column values are transferred as text, regardless of their
+// PostgreSQL type.
 func Textual(fd protoreflect.FieldDescriptor) bool {
 	d, err := describe(fd)
 	return err == nil && d != nil && d.forms != nil
 }
 
-// encode returns one text for each column.
+// encode returns one string per column.
 func (d *described) encode(v protoreflect.Value) ([]any, error) {
 	if d.moment {
 		text, err := d.timeText(v)
@@ -124,7 +125,7 @@ func (d *described) timeText(v protoreflect.Value) (string, error) {
 		}
 	}
 	if err := stamp.CheckValid(); err != nil {
-		return "", errors.New("the time is not within the years 1 to 9999")
+		return "", errors.New("the time is outside the years 1 to 9999")
 	}
 	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
 	return d.forms[0](stamp.AsTime().Format(layouts[parts[1]+parts[4]]))
@@ -146,7 +147,7 @@ func (d *described) decode(r protoreflect.Message, row []any) error {
 	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
 	t, err := time.Parse(layouts[parts[1]+parts[4]], texts[0])
 	if err != nil {
-		return fmt.Errorf("a google.protobuf.Timestamp cannot be %s; a string field can", texts[0])
+		return fmt.Errorf("a google.protobuf.Timestamp cannot represent %s; use a string field", texts[0])
 	}
 	d.setTime(r, t)
 	return nil
@@ -164,10 +165,12 @@ func (d *described) setTime(r protoreflect.Message, t time.Time) {
 	r.Set(d.fd, protoreflect.ValueOfMessage(stamp))
 }
 
-// Fit returns what brings an instance into the form in which its row gives it back, or says
-// which column cannot hold it. The time is that of the transaction. Errors are *txn.Error with
-// errcode.InvalidArgument and the field or constraint. It panics where CheckDescribed or
-// CheckConstraints has an error.
+// Fit returns a function that normalizes an instance in place, so that it equals the instance that
+// would be read back from its row. The function also applies column defaults, using effective (the
+// transaction's time) for "now", and evaluates CHECK constraints. Its errors are of type
+// *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
+//
+// Fit panics if the message's options are invalid; see CheckDescribed and CheckConstraints.
 func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
 	var all []*described
 	fields := of.ProtoReflect().Descriptor().Fields()
@@ -208,7 +211,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		case first.GetDefault() == "now":
 			d.setTime(r, effective)
 		case first.GetNotNull():
-			return first, errors.New("a value is needed")
+			return first, errors.New("a value is required")
 		default:
 			return nil, nil //nolint:nilnil // NULL
 		}
@@ -216,7 +219,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 	v := r.Get(d.fd)
 	switch {
 	case d.forms == nil:
-		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // to compare
+		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // detects overflow
 			return first, errors.New("the number does not fit into 16 bits")
 		}
 		return nil, nil //nolint:nilnil // any value fits
@@ -240,8 +243,8 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 		switch {
 		case err != nil:
 			return d.columns[i], err
-		case written != part && d.key: // else two keys would be one row
-			return d.columns[i], fmt.Errorf("a key has to be written as PostgreSQL writes it: %s", written)
+		case written != part && d.key: // otherwise two keys could map to the same row
+			return d.columns[i], fmt.Errorf("a key must be in PostgreSQL's output format: %s", written)
 		case !d.key:
 			r.Set(d.fd, protoreflect.ValueOfString(written))
 		}
@@ -256,8 +259,8 @@ func (d *described) number(v protoreflect.Value) int64 {
 	return 0
 }
 
-// Key returns what takes a key apart into the texts of columns of some types; ok is false where
-// no row can have it. Of an enum any text is taken.
+// Key returns a function that splits a key into the values of columns with the given types. Its ok
+// result is false if no row can have that key. Enum columns accept any text.
 func Key(types []string) func(key string) (parts []string, ok bool) {
 	forms := make([]Form, len(types))
 	for i, typ := range types {
@@ -280,9 +283,11 @@ func Key(types []string) func(key string) (parts []string, ok bool) {
 	}
 }
 
-// Keep returns what gives an instance the read-only columns that it had before, and says which was
-// different. Either state is nil where the instance does not exist: where all columns are
-// read-only, that must not change. Errors are *txn.Error with errcode.FailedPrecondition and the field.
+// Keep returns a function that enforces read-only columns. The function resets each read-only field
+// of after to its value in before, and returns an error for the first field that differed. A nil
+// message means that the instance does not exist; if all columns are read-only, creating or
+// deleting an instance is also an error. Errors are of type *txn.Error, with
+// errcode.FailedPrecondition and, for a modified field, a detail that names it.
 func Keep(of proto.Message) func(after, before proto.Message) error {
 	var others []protoreflect.FieldDescriptor
 	desc := of.ProtoReflect().Descriptor()

@@ -1,41 +1,40 @@
-// Package column turns the fields of a protobuf message into the values of a
-// row and back. It is what generated storage mappings are made of, and what a
-// mapping written by hand may use for the plain part of its work.
+// Package column converts the fields of a protobuf message to and from the values of a row.
+// Generated storage mappings are built on it, and hand-written mappings can use it for fields that
+// need no special treatment.
 //
 //	codec := column.NewCodec(func() proto.Message { return new(rpgv1.Player) }, 1, 2, 3, 4)
 //	row, err := codec.Encode(player)  // []any{"p1", "brock01", true, ""}
 //	again, err := codec.Decode(row)   // equal to player
 //
-// The type of a column follows from its field:
+// The field type determines the column type:
 //
 //	string                              text
 //	bool                                boolean
 //	int32 sint32 sfixed32               integer
 //	int64 sint64 sfixed64               bigint
 //	uint32 fixed32                      bigint
-//	uint64 fixed64                      text, in decimal: no integer type holds them all
+//	uint64 fixed64                      text, in decimal: no integer type is wide enough
 //	float, double                       real, double precision
 //	bytes                               bytea
-//	enum                                integer, the number: it survives renaming
+//	enum                                integer, so that values can be renamed
 //	message, repeated, map              jsonb, see below
 //
-// A field that knows whether it is set (optional, a member of a oneof, a
-// message) may be NULL, which means not set. Any other column is NOT NULL and
-// holds the zero value ("", 0, false, [], {}); NULL is read as the zero value.
+// A field with explicit presence (an optional field, a oneof member or a message) has a nullable
+// column, in which NULL means "not set". All other columns are NOT NULL and store zero values as
+// "", 0, false, [] or {}. NULL is decoded as the zero value.
 //
-// jsonb holds the protobuf JSON form, with field names as in the .proto file
-// and enums as numbers. Not every message has such a form that PostgreSQL takes
-// and that is read again as the same message (NUL characters, the number -0, an Any
-// of an unknown type or with unknown fields, a Timestamp out of range, very deep
-// nesting, a field whose name is the json_name of another). Whatever a client manages to submit must be stored, or its
-// partition would stand still, so such a value becomes {"@wire": "<base64>"}.
+// A jsonb column holds protobuf JSON, with the field names of the .proto file and numeric enums.
+// Some values have no JSON form that survives a round trip through PostgreSQL: NUL characters, the
+// number -0, an Any with an unknown type or unknown fields, an out-of-range Timestamp, very deep
+// nesting, and a field whose name is another field's json_name. Every committed value must be
+// storable, or its partition would stall, so these values are stored as {"@wire": "<base64>"}.
 //
-// Fields that the program does not know (written by a newer one) are not kept:
-// a row has the columns that its mapping knows. Renaming a field, also one
-// inside a jsonb column, needs a migration of the data; removing one does not.
+// Unknown fields, such as those written by a newer program, are dropped: a row has only the columns
+// in its mapping. Renaming a field requires a data migration, even inside a jsonb column. Removing
+// a field does not.
 //
-// Option (rkcy.v1.field).column gives a field a column of any other type, whose values
-// then travel as text. Fit writes them as PostgreSQL does before they are committed.
+// The option (rkcy.v1.field).column maps a field to a column of another type, whose values are
+// transferred as text. Fit converts these values to PostgreSQL's output format before commit.
 //
-// The package imports protobuf and package txn. It must not know Kafka or a driver.
+// This package must not depend on Kafka or on a database driver.
 package column

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// Some fields of a message, as the columns of a row.
+// This example encodes selected fields of a message as the columns of a row.
 func ExampleCodec() {
 	codec := column.NewCodec(func() proto.Message { return new(relation.Employee) }, 1, 5, 6, 7)
 	row, err := codec.Encode(&relation.Employee{Id: "eve", Address: &relation.Address{City: "Ulm"}, Desks: []string{"a1"}})

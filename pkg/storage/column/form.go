@@ -12,14 +12,14 @@ import (
 	"unicode/utf8"
 )
 
-// Form writes text as PostgreSQL writes a value of one type, or says why the type cannot
-// hold it. So what is in memory is what a row gives back.
+// A Form converts text to PostgreSQL's output format for one type, so that the value in memory
+// equals the value read back from the row. It returns an error if the type cannot hold the value.
 type Form func(string) (string, error)
 
 var typeParts = regexp.MustCompile(`^([a-z][a-z ]*?)(?:\((\d+)(?:,(-?\d+))?\))?( with(?:out)? time zone)?(\[\])?$`)
 
-// FormOf returns the form of a type as format_type names it. Labels are those of an enum
-// type, whose name may be any.
+// FormOf returns the Form for a type, named as by format_type. If labels is not empty, the type is
+// an enum with those labels and its name is ignored.
 func FormOf(typ string, labels []string) (Form, error) {
 	if len(labels) > 0 {
 		return enumForm(labels), nil
@@ -29,7 +29,7 @@ func FormOf(typ string, labels []string) (Form, error) {
 	}
 	parts := typeParts.FindStringSubmatch(typ)
 	if parts == nil {
-		return nil, fmt.Errorf("type %s is not known", typ)
+		return nil, fmt.Errorf("type %s is not supported", typ)
 	}
 	limit, _ := strconv.Atoi(parts[2])
 	scale, _ := strconv.Atoi(parts[3])
@@ -62,12 +62,12 @@ func FormOf(typ string, labels []string) (Form, error) {
 	case JSONB:
 		f = jsonbForm
 	default:
-		return nil, fmt.Errorf("type %s is not known", typ)
+		return nil, fmt.Errorf("type %s is not supported", typ)
 	}
 	if parts[5] != "" {
 		switch parts[1] {
 		case "json", JSONB, "date", "time", "timestamp", Boolean:
-			return nil, fmt.Errorf("type %s is not known", typ)
+			return nil, fmt.Errorf("type %s is not supported", typ)
 		}
 		return arrayForm(f), nil
 	}
@@ -83,7 +83,8 @@ func textForm(limit int) Form {
 	}
 }
 
-// paddedForm: PostgreSQL fills up with spaces, which do not count.
+// paddedForm returns the Form for character(n). PostgreSQL pads values with insignificant spaces,
+// so the Form strips trailing spaces.
 func paddedForm(length int) Form {
 	text := textForm(length)
 	return func(s string) (string, error) { return text(strings.TrimRight(s, " ")) }
@@ -92,7 +93,7 @@ func paddedForm(length int) Form {
 func enumForm(labels []string) Form {
 	return func(s string) (string, error) {
 		if !slices.Contains(labels, s) {
-			return "", fmt.Errorf("the value is none of %s", strings.Join(labels, ", "))
+			return "", fmt.Errorf("the value must be one of %s", strings.Join(labels, ", "))
 		}
 		return s, nil
 	}
@@ -105,7 +106,7 @@ func integerForm(bits int) Form {
 			return "", fmt.Errorf("the number does not fit into %d bits", bits)
 		}
 		if err != nil {
-			return "", errors.New("the value is no whole number")
+			return "", errors.New("the value is not an integer")
 		}
 		return strconv.FormatInt(n, 10), nil
 	}
@@ -122,7 +123,7 @@ var uuidParts = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`
 
 func uuidForm(s string) (string, error) {
 	if s = strings.ToLower(s); !uuidParts.MatchString(s) {
-		return "", errors.New("the value is no UUID such as 018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83")
+		return "", errors.New("the value is not a UUID such as 018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83")
 	}
 	return s, nil
 }
@@ -130,11 +131,11 @@ func uuidForm(s string) (string, error) {
 var numberParts = regexp.MustCompile(`^([+-]?)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d+))?$`)
 
 const (
-	// What numeric holds without limits of its own.
+	// The maximum number of digits before and after the decimal point in an unconstrained numeric.
 	maxWhole, maxFraction = 131072, 16383
 )
 
-// numericForm: precision 0 is a type without limits.
+// numericForm returns the Form for numeric(precision, scale). Precision 0 means unconstrained.
 func numericForm(precision, scale int) Form {
 	return func(s string) (string, error) {
 		if s == "NaN" || precision == 0 && (s == "Infinity" || s == "-Infinity") {
@@ -142,7 +143,7 @@ func numericForm(precision, scale int) Form {
 		}
 		parts := numberParts.FindStringSubmatch(s)
 		if parts == nil || parts[2]+parts[3] == "" {
-			return "", errors.New("the value is no number")
+			return "", errors.New("the value is not a number")
 		}
 		exponent := 0
 		if parts[4] != "" {
@@ -175,7 +176,7 @@ func numericForm(precision, scale int) Form {
 	}
 }
 
-// shift moves the point, and leaves out zeros in front.
+// shift moves the decimal point right by the given number of places and strips leading zeros.
 func shift(whole, fraction string, by int) (string, string) {
 	switch {
 	case by > 0:
@@ -188,30 +189,30 @@ func shift(whole, fraction string, by int) (string, string) {
 	return strings.TrimLeft(whole, "0"), fraction
 }
 
-// fit gives a number as many digits behind the point as its column has. PostgreSQL would
-// round without a word.
+// fit pads or trims the fraction to the column's scale. It returns an error if the number is too
+// large, or if PostgreSQL would silently round it.
 func fit(whole, fraction string, precision, scale int) (string, string, error) {
 	behind := max(scale, 0)
 	if len(fraction) > behind {
 		if strings.Trim(fraction[behind:], "0") != "" {
-			return "", "", fmt.Errorf("the number has more than %d digits behind the point", behind)
+			return "", "", fmt.Errorf("the number has more than %d digits after the decimal point", behind)
 		}
 		fraction = fraction[:behind]
 	}
 	fraction += strings.Repeat("0", behind-len(fraction))
 	if scale < 0 && strings.Trim(whole[max(0, len(whole)+scale):], "0") != "" {
-		return "", "", fmt.Errorf("the number is no multiple of 1%s", strings.Repeat("0", -scale))
+		return "", "", fmt.Errorf("the number is not a multiple of 1%s", strings.Repeat("0", -scale))
 	}
 	if most := precision - scale; len(whole) > max(most, 0) || most < 0 && strings.Trim(fraction[:-most], "0") != "" {
-		return "", "", fmt.Errorf("the number has more than %d digits before the point", most)
+		return "", "", fmt.Errorf("the number has more than %d digits before the decimal point", most)
 	}
 	return whole, fraction, nil
 }
 
-// layouts are how times are written, those with a time zone in UTC.
+// layouts holds the time layout of each timestamp type. Values with a time zone are written in UTC.
 var layouts = map[string]string{Timestamp: "2006-01-02T15:04:05.999999", TimestampTZ: "2006-01-02T15:04:05.999999Z07:00"}
 
-// digitsOf returns how many digits of a second a type has.
+// digitsOf returns the number of fractional-second digits for a type modifier. The default is 6.
 func digitsOf(limit string) int {
 	if n, err := strconv.Atoi(limit); err == nil {
 		return n
@@ -219,7 +220,8 @@ func digitsOf(limit string) int {
 	return 6
 }
 
-// timeForm cuts what is finer than the type: clocks are.
+// timeForm returns the Form for a date or time type. It truncates excess precision instead of
+// rejecting it, because clocks are more precise than columns.
 func timeForm(layout string, digits int) Form {
 	unit := time.Duration(math.Pow10(9 - digits))
 	return func(s string) (string, error) {
@@ -228,7 +230,7 @@ func timeForm(layout string, digits int) Form {
 		}
 		t, err := time.Parse(layout, s)
 		if err != nil || t.Year() < 0 {
-			return "", fmt.Errorf("the value is not written as %s", strings.ReplaceAll(layout, "Z07:00", "Z"))
+			return "", fmt.Errorf("the value does not match the format %s", strings.ReplaceAll(layout, "Z07:00", "Z"))
 		}
 		return t.UTC().Truncate(unit).Format(layout), nil
 	}

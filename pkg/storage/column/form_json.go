@@ -10,7 +10,7 @@ import (
 	"unicode/utf16"
 )
 
-// jsonForm keeps the text: json has it as it was given.
+// jsonForm validates s and returns it unchanged, because the json type stores its input verbatim.
 func jsonForm(s string) (string, error) {
 	if err := checkText(s); err != nil {
 		return "", err
@@ -19,12 +19,12 @@ func jsonForm(s string) (string, error) {
 		return "", errors.New("the value is not JSON")
 	}
 	if deepest, _ := scan([]byte(s)); deepest > maxDepth {
-		return "", errors.New("the JSON is nested too deep")
+		return "", errors.New("the JSON is nested too deeply")
 	}
 	return s, nil
 }
 
-// jsonbForm writes JSON as jsonb does: numbers keep all their digits.
+// jsonbForm formats JSON as the jsonb type does. Numbers keep all their digits.
 func jsonbForm(s string) (string, error) {
 	if _, err := jsonForm(s); err != nil {
 		return "", err
@@ -42,7 +42,7 @@ func jsonbForm(s string) (string, error) {
 	return string(out), err
 }
 
-// checkEscapes refuses characters that jsonb cannot have: NUL, and half a pair.
+// checkEscapes rejects the escapes that jsonb cannot store: NUL and unpaired surrogates.
 func checkEscapes(s string) error {
 	code := func(at int) rune {
 		if at+6 > len(s) || s[at:at+2] != `\u` {
@@ -63,11 +63,11 @@ func checkEscapes(s string) error {
 			return errors.New("the JSON has a NUL character")
 		case utf16.IsSurrogate(r):
 			if utf16.DecodeRune(r, code(i+6)) == '\uFFFD' {
-				return errors.New("the JSON has half a surrogate pair")
+				return errors.New("the JSON has an unpaired surrogate")
 			}
 			i += 11
 		default:
-			i++ // what is behind the backslash
+			i++ // skip the escaped character
 		}
 	}
 	return nil
@@ -83,7 +83,7 @@ func appendJSONB(b []byte, value any) ([]byte, error) {
 		for k := range v {
 			keys = append(keys, k)
 		}
-		slices.SortFunc(keys, func(a, b string) int { // the order of jsonb
+		slices.SortFunc(keys, func(a, b string) int { // jsonb orders keys by length, then bytewise
 			if len(a) != len(b) {
 				return len(a) - len(b)
 			}
@@ -124,7 +124,7 @@ func appendJSONB(b []byte, value any) ([]byte, error) {
 	}
 }
 
-// arrayForm is for arrays of one dimension, written as {a,"b c",NULL}.
+// arrayForm returns the Form for a one-dimensional array, such as {a,"b c",NULL}.
 func arrayForm(item Form) Form {
 	return func(s string) (string, error) {
 		items, err := ParseArray(s)
@@ -145,10 +145,10 @@ func arrayForm(item Form) Form {
 	}
 }
 
-var errArray = errors.New(`the value is no array such as {a,"b c",NULL}`)
+var errArray = errors.New(`the value is not an array such as {a,"b c",NULL}`)
 
-// ParseArray returns the items of an array of one dimension that is written as PostgreSQL
-// writes it; nil stands for NULL.
+// ParseArray parses a one-dimensional array in PostgreSQL's output format. A nil element represents
+// NULL.
 func ParseArray(s string) ([]*string, error) {
 	if len(s) < 2 || s[0] != '{' || s[len(s)-1] != '}' {
 		return nil, errArray
@@ -176,7 +176,8 @@ func ParseArray(s string) ([]*string, error) {
 	return items, nil
 }
 
-// arrayItem reads the first item, which ends before s[n]; n < 0: there is none.
+// arrayItem parses the first element of s and returns the number of bytes consumed. n is negative
+// if a quoted element is unterminated.
 func arrayItem(s string) (item string, quoted bool, n int) {
 	quoted = strings.HasPrefix(s, `"`)
 	if !quoted {

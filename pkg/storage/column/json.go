@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// wireKey is the only member of an object that holds the field in wire form.
+	// wireKey is the only key of a JSON object that holds a field in protobuf wire format.
 	wireKey = "@wire"
-	// maxDepth is how deep JSON may nest. PostgreSQL's parser recurses, within
-	// a stack that is a setting of the server.
+	// maxDepth limits JSON nesting. PostgreSQL's parser is recursive, and its stack size is a
+	// server setting.
 	maxDepth = 256
 )
 
-// encodeJSON returns the JSON text of a message, list or map field. Of a field that
-// is doubtful, the text is read again.
+// encodeJSON returns the JSON text of a message, list or map field. If doubtful is set, it verifies
+// that the text round-trips, and falls back to the wire format if not.
 func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plannedField, doubtful bool) ([]byte, error) {
 	if !r.Has(fd) { // an empty list or map
 		if fd.IsMap() {
@@ -34,8 +34,8 @@ func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plan
 			return text, nil
 		}
 	}
-	// The field alone, in a message of its own, so that the JSON and the wire
-	// format of lists and maps come for free.
+	// Copy the field into an otherwise empty message, so that the standard marshalers can encode
+	// lists and maps.
 	alone := r.New()
 	alone.Set(fd, r.Get(fd))
 	text := jsonOf(alone)
@@ -52,15 +52,15 @@ func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plan
 	return json.Marshal(map[string][]byte{wireKey: wire})
 }
 
-// jsonOf returns the JSON of the one field that is set, or nil if it has none
-// that PostgreSQL would take or that could be told from the wire form.
+// jsonOf returns the JSON of the only populated field of alone, or nil if the field has no storable
+// JSON form.
 func jsonOf(alone protoreflect.Message) []byte {
 	object, err := protojson.MarshalOptions{AllowPartial: true, UseProtoNames: true, UseEnumNumbers: true}.
 		Marshal(alone.Interface())
 	if err != nil {
 		return nil
 	}
-	// The output of protojson has random spaces.
+	// protojson inserts random whitespace.
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, object); err != nil {
 		return nil
@@ -73,9 +73,8 @@ func jsonOf(alone protoreflect.Message) []byte {
 	return text
 }
 
-// readsAs says whether the JSON text of a field is read as what its wire form says.
-// Fields that the program does not know do not count, but those in an Any do: it is
-// kept as bytes, which nobody else looks into.
+// readsAs reports whether a field's JSON text and its wire encoding decode to the same value.
+// Unknown fields are ignored, except inside an Any, whose contents are opaque bytes.
 func readsAs(m protoreflect.Message, fd protoreflect.FieldDescriptor, text, wire []byte) bool {
 	known, back := m.New(), m.New()
 	options := proto.UnmarshalOptions{AllowPartial: true, DiscardUnknown: true}
@@ -83,17 +82,16 @@ func readsAs(m protoreflect.Message, fd protoreflect.FieldDescriptor, text, wire
 		decodeJSON(back, fd, text) == nil && proto.Equal(known.Interface(), back.Interface())
 }
 
-// takenName says whether the name of a field is the JSON name of another, which
-// protojson takes it for when it reads.
+// takenName reports whether a field's name is another field's JSON name, in which case protojson
+// would decode it into the other field.
 func takenName(fd protoreflect.FieldDescriptor) bool {
 	other := fd.ContainingMessage().Fields().ByJSONName(fd.TextName())
 	return other != nil && other.Number() != fd.Number()
 }
 
-// doubtfulType says whether protojson may read a message of a type as something else
-// than it wrote: because a name is taken, there or further in, or because of an Any,
-// whose message may have such names too, and fields that this program does not know.
-// seen has the types that were looked at already.
+// doubtfulType reports whether messages of type m may fail to round-trip through protojson. This is
+// the case if m or a nested type has a name collision (see takenName), has extensions, or is an
+// Any, which may contain collisions or unknown fields. seen holds the types already visited.
 func doubtfulType(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]bool) bool {
 	if m == nil || seen[m.FullName()] {
 		return false
@@ -110,8 +108,8 @@ func doubtfulType(m protoreflect.MessageDescriptor, seen map[protoreflect.FullNa
 	return false
 }
 
-// storable says whether PostgreSQL takes a JSON text and gives it back, and whether
-// it could not be taken for the wire form.
+// storable reports whether PostgreSQL preserves the value of a JSON text, and the text cannot be
+// mistaken for the wire-format wrapper.
 func storable(text []byte) bool {
 	if bytes.Contains(text, []byte(`\u0000`)) {
 		return false
@@ -120,8 +118,8 @@ func storable(text []byte) bool {
 	return deepest <= maxDepth && !negativeZero && wireForm(text) == nil
 }
 
-// scan returns how deep the objects and arrays of a JSON text nest, and whether a
-// number is -0, which PostgreSQL makes 0.
+// scan returns the maximum nesting depth of a JSON text and whether it contains the number -0,
+// which PostgreSQL converts to 0.
 func scan(text []byte) (deepest int, negativeZero bool) {
 	level, inString := 0, false
 	for i := 0; i < len(text); i++ {
@@ -163,7 +161,7 @@ func wireForm(text []byte) []byte {
 	return append([]byte{}, wire...)
 }
 
-// decodeJSON sets a message, list or map field to what JSON text says.
+// decodeJSON sets a message, list or map field from JSON text.
 func decodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, value any) error {
 	var text []byte
 	switch v := value.(type) {

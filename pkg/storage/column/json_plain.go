@@ -12,11 +12,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// plan says how the fields of one type of message become JSON without
-// protojson, which finds out everything about a message anew each time. The
-// text is the same, byte by byte. Types that protojson writes in a way of their
-// own, those with a name that it reads as another field's, and everything of proto2
-// that is not of proto3, have no plan.
+// plan describes how to encode one message type as JSON without protojson, which inspects the
+// descriptor on every call. The output is byte-for-byte identical. plain is false, and the plan
+// unusable, for well-known types, types with name collisions (see takenName), and types that use
+// proto2 groups or extensions.
 type plan struct {
 	fields []plannedField
 	plain  bool
@@ -25,14 +24,14 @@ type plan struct {
 type plannedField struct {
 	fd   protoreflect.FieldDescriptor
 	name []byte // with quotes and colon
-	// message is the plan of the field's message, or of the values of the map.
+	// message is the plan for the field's message type or, for a map, its value type.
 	message *plan
 }
 
-// plans makes plans, one per type of message, which may contain itself.
+// plans caches one plan per message type. Types may be recursive.
 type plans map[protoreflect.FullName]*plan
 
-// field returns how to write a field, and whether that can be done.
+// field returns the plan for a field, and whether the field can be encoded without protojson.
 func (ps plans) field(fd protoreflect.FieldDescriptor) (f plannedField, ok bool) {
 	f = plannedField{fd: fd, name: []byte(`"` + fd.TextName() + `":`)}
 	if takenName(fd) {
@@ -59,8 +58,8 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	if p := ps[m.FullName()]; p != nil {
 		return p
 	}
-	// Until all its fields are known, a type that contains itself counts as one
-	// with a plan. If it turns out to have none, settle corrects the others.
+	// Assume that a recursive type is plain until all its fields have been examined. If it is not,
+	// settle corrects the types that relied on the assumption.
 	p := &plan{plain: m.FullName().Parent() != "google.protobuf" && m.ExtensionRanges().Len() == 0}
 	ps[m.FullName()] = p
 	for i := range m.Fields().Len() {
@@ -71,7 +70,7 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	return p
 }
 
-// settle takes the plan from every type that contains one without.
+// settle clears plain for every type that contains a type that is not plain.
 func (ps plans) settle() {
 	for again := true; again; {
 		again = false
@@ -83,8 +82,8 @@ func (ps plans) settle() {
 	}
 }
 
-// appendField appends the JSON of a field that is set. false: it has none, or
-// protojson must say which.
+// appendField appends the JSON of a populated field. It returns false if the caller must fall back
+// to protojson.
 func (f plannedField) appendField(b []byte, v protoreflect.Value, level int) ([]byte, bool) {
 	if level > maxDepth {
 		return b, false
@@ -109,7 +108,7 @@ func (f plannedField) appendField(b []byte, v protoreflect.Value, level int) ([]
 	}
 }
 
-// appendMap writes a map in the order of its keys.
+// appendMap appends a map, sorted by key.
 func (f plannedField) appendMap(b []byte, m protoreflect.Map, level int) ([]byte, bool) {
 	type entry struct {
 		key   protoreflect.MapKey
@@ -157,7 +156,7 @@ func zeroOrOne(b bool) int {
 	return 0
 }
 
-// appendOne writes one value.
+// appendOne appends a single value.
 func (f plannedField) appendOne(b []byte, kind protoreflect.Kind, v protoreflect.Value, level int) ([]byte, bool) {
 	switch kind {
 	case protoreflect.BoolKind:
@@ -208,7 +207,7 @@ func (p *plan) appendMessage(b []byte, m protoreflect.Message, level int) ([]byt
 	return append(b, '}'), true
 }
 
-// appendFloat writes a number as JavaScript does.
+// appendFloat appends a number, formatted as in JavaScript.
 func appendFloat(b []byte, n float64, bits int) []byte {
 	switch {
 	case math.IsNaN(n):
@@ -225,7 +224,7 @@ func appendFloat(b []byte, n float64, bits int) []byte {
 	}
 	b = strconv.AppendFloat(b, n, format, -1, bits)
 	if end := len(b); format == 'e' && end >= 4 && b[end-4] == 'e' && b[end-3] == '-' && b[end-2] == '0' {
-		b[end-2] = b[end-1] // e-09 is e-9
+		b[end-2] = b[end-1] // shorten e-09 to e-9
 		b = b[:end-1]
 	}
 	return b
@@ -233,8 +232,8 @@ func appendFloat(b []byte, n float64, bits int) []byte {
 
 const hexDigits = "0123456789abcdef"
 
-// appendString writes a string. false: it is not valid UTF-8, or has a NUL
-// character, which no jsonb may have.
+// appendString appends a quoted string. It returns false if s is not valid UTF-8 or contains NUL,
+// which jsonb cannot store.
 func appendString(b []byte, s string) ([]byte, bool) {
 	if !utf8.ValidString(s) {
 		return b, false

@@ -36,7 +36,7 @@ func sameJSON(t *testing.T, codec *column.Codec, m proto.Message) {
 	}
 }
 
-// The text is what protojson writes, byte by byte.
+// The output is byte-for-byte identical to protojson's.
 func TestPlansAreProtojson(t *testing.T) {
 	codecs := map[*column.Codec]func() proto.Message{codecOf(everything): everything, codecOf(tree): tree}
 	for seed := range 3000 {
@@ -80,8 +80,7 @@ func TestPlansOfNumbersAndTexts(t *testing.T) {
 	}
 }
 
-// allKinds returns a type with lists and maps of every scalar kind, and with a
-// message of itself.
+// allKinds returns a recursive message type with lists and maps of every scalar kind.
 func allKinds(t *testing.T) func() proto.Message {
 	t.Helper()
 	const full = ".plans.All"
@@ -103,7 +102,7 @@ func allKinds(t *testing.T) func() proto.Message {
 		add("one_"+kind.String(), descriptorpb.FieldDescriptorProto_LABEL_OPTIONAL, kind, "")
 		add("many_"+kind.String(), descriptorpb.FieldDescriptorProto_LABEL_REPEATED, kind, "")
 		if kind == protoreflect.BytesKind || kind == protoreflect.FloatKind || kind == protoreflect.DoubleKind {
-			continue // are no keys
+			continue // not valid as map keys
 		}
 		name := kind.String()
 		entry := strings.ToUpper(name[:1]) + name[1:]
@@ -126,7 +125,7 @@ func allKinds(t *testing.T) func() proto.Message {
 	return func() proto.Message { return dynamicpb.NewMessage(file.Messages().Get(0)) }
 }
 
-// Past the depth that PostgreSQL takes, both have the wire form.
+// Beyond the maximum depth, both encoders use the wire format.
 func TestPlansOfDeepMessages(t *testing.T) {
 	codec := codecOf(tree)
 	for _, depth := range []int{1, 100, 127, 128, 129, 254, 255, 256, 257, 300, 2000} {
@@ -140,7 +139,7 @@ func TestPlansOfDeepMessages(t *testing.T) {
 	}
 }
 
-// That the fast way is taken, where it can be.
+// The fast path is used wherever possible.
 func TestPlannedFields(t *testing.T) {
 	for name, newMessage := range map[string]func() proto.Message{"everything": everything, "tree": tree} {
 		codec := codecOf(newMessage)

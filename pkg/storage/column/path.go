@@ -13,30 +13,33 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Path is a field, or a field of a message in it, as filters, orders and indexes have it.
+// Path identifies a field, possibly nested, for use in filters, sort orders and indexes.
 type Path struct {
-	// Name is how it was called, as in currency.gold.
+	// Name is the dotted path, such as currency.gold.
 	Name  string
 	Field protoreflect.FieldDescriptor
-	// In is the name of its column.
+	// In is the name of the column that contains the field.
 	In string
-	// SQL is its value: what is not set counts as the zero value. Bare is the same without that.
-	SQL, Bare string
-	// Type is that of SQL.
+	// SQL is an expression for the field's value, with NULL replaced by Zero if there is one.
+	SQL string
+	// Bare is the same expression without the replacement.
+	Bare string
+	// Type is the PostgreSQL type of the SQL expression.
 	Type string
-	// Zero is the zero value, "" where SQL may be NULL or needs none.
+	// Zero is the literal that replaces NULL. It is empty if the value is never NULL or the type
+	// has no zero value.
 	Zero string
-	// Unset says that SQL may be NULL.
+	// Unset is true if SQL may evaluate to NULL.
 	Unset bool
 }
 
-// zeros are the values of columns that may be NULL.
+// zeros holds the literal that replaces NULL for each column type.
 var zeros = map[string]string{
 	Text: "''", Boolean: "false", Smallint: "0", Integer: "0", Bigint: "0", Real: "0", Double: "0", "numeric": "0",
 	TimestampTZ: "'-infinity'", Timestamp: "'-infinity'",
 }
 
-// PathOf finds the field of a Concern message that a path names.
+// PathOf resolves a dotted field path in a Concern message.
 func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	p := Path{Name: path}
 	names := strings.Split(path, ".")
@@ -53,7 +56,7 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 			break
 		}
 		if in = p.Field.Message(); in == nil || p.Field.IsList() || p.Field.IsMap() {
-			return p, fmt.Errorf("%s is no message, so it has no field %q", strings.Join(names[:i+1], "."), names[i+1])
+			return p, fmt.Errorf("%s is not a message, so it has no field %q", strings.Join(names[:i+1], "."), names[i+1])
 		}
 	}
 	whole := md.Fields().ByName(protoreflect.Name(names[0]))
@@ -69,13 +72,13 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	p.Bare = Quote(p.In)
 	if len(names) > 1 {
 		if p.Type != JSONB {
-			return p, fmt.Errorf("%s is not kept as a message, so its fields cannot be looked for", names[0])
+			return p, fmt.Errorf("%s is not stored as jsonb, so its fields cannot be queried", names[0])
 		}
 		p.Type, nullable = Type(p.Field), true
 		p.Bare = fmt.Sprintf("((%s #>> '{%s}')::%s)", p.Bare, strings.Join(names[1:], ","), p.Type)
 	}
 	if k := p.Field.Kind(); p.Type == Text && (k == protoreflect.Uint64Kind || k == protoreflect.Fixed64Kind) {
-		p.Type, p.Bare = "numeric", "("+p.Bare+"::numeric)" // kept as text, which has another order
+		p.Type, p.Bare = "numeric", "("+p.Bare+"::numeric)" // stored as text, which sorts differently
 	}
 	p.SQL = p.Bare
 	if nullable {
@@ -90,27 +93,27 @@ func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
 	return p, nil
 }
 
-// Whole reports whether the path is that of a column.
+// Whole reports whether the path names a top-level field, and so a whole column.
 func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
 
 // Ordered returns an error if the values of the field cannot be compared.
 func (p Path) Ordered() error {
 	switch {
 	case p.Type == JSONB && isTimestamp(p.Field):
-		return fmt.Errorf("%s is kept as JSON; give it a column of type timestamp with time zone", p.Name)
+		return fmt.Errorf("%s is stored as JSON; give it a column of type timestamp with time zone", p.Name)
 	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == Bytea:
 		return fmt.Errorf("values of %s have no order", p.Name)
 	}
 	return nil
 }
 
-// Order is a part of an order.
+// Order is one term of a sort order.
 type Order struct {
 	Path
 	Desc bool
 }
 
-// Direction is what ORDER BY, and an index, have behind it.
+// Direction returns the term's suffix in ORDER BY or an index definition: " DESC" or "".
 func (o Order) Direction() string {
 	if o.Desc {
 		return " DESC"
@@ -118,8 +121,8 @@ func (o Order) Direction() string {
 	return ""
 }
 
-// OrderOf reads an order like "currency.gold desc, fullname", and adds the columns of the key: so no
-// two instances are in the same place.
+// OrderOf parses a sort order such as "currency.gold desc, fullname". It appends the key columns to
+// break ties.
 func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Column) (out []Order, err error) {
 	desc := false
 	for part := range strings.SplitSeq(text, ",") {
@@ -128,7 +131,7 @@ func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Colum
 			break
 		}
 		if len(words) == 0 || len(words) > 2 || len(words) == 2 && words[1] != "desc" && words[1] != "asc" {
-			return nil, fmt.Errorf("%q is not a field, or a field and desc", strings.TrimSpace(part))
+			return nil, fmt.Errorf("%q must be a field name, optionally followed by asc or desc", strings.TrimSpace(part))
 		}
 		p, err := PathOf(md, words[0])
 		if err == nil {
@@ -138,9 +141,9 @@ func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Colum
 		case err != nil:
 			return nil, err
 		case slices.ContainsFunc(out, func(o Order) bool { return o.Name == p.Name }):
-			return nil, fmt.Errorf("%s is there twice", p.Name)
+			return nil, fmt.Errorf("%s is listed twice", p.Name)
 		case p.Unset:
-			return nil, fmt.Errorf("%s may be without a value, and has no place then", p.Name)
+			return nil, fmt.Errorf("%s may be NULL, so it cannot be used for sorting", p.Name)
 		}
 		desc = len(words) == 2 && words[1] == "desc"
 		out = append(out, Order{p, desc})
@@ -153,7 +156,7 @@ func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Colum
 	return out, nil
 }
 
-// Index returns the columns of an index that serves lists with an order.
+// Index returns the column list of an index that supports a sort order.
 func Index(order []Order) string {
 	parts := make([]string, len(order))
 	for i, o := range order {
@@ -162,7 +165,7 @@ func Index(order []Order) string {
 	return strings.Join(parts, ", ")
 }
 
-// Indexed returns a value as an index has it.
+// Indexed formats a column or expression for an index definition, parenthesizing expressions.
 func Indexed(sql string) string {
 	if IsExpression(sql) {
 		return "(" + sql + ")"
@@ -170,10 +173,10 @@ func Indexed(sql string) string {
 	return sql
 }
 
-// IsExpression tells values from names of columns.
+// IsExpression reports whether sql is an expression rather than a column name.
 func IsExpression(sql string) bool { return strings.ContainsAny(sql, "(:") }
 
-// Quote returns a name as SQL has it, in quotes only if it needs them.
+// Quote returns name as an SQL identifier, quoted only if necessary.
 func Quote(name string) string {
 	if reserved[name] || !plainName.MatchString(name) {
 		return `"` + strings.ReplaceAll(name, `"`, `""`) + `"`
@@ -183,8 +186,7 @@ func Quote(name string) string {
 
 var plainName = regexp.MustCompile(`^[a-z_][a-z0-9_]*$`)
 
-// reserved are the words that PostgreSQL does not take for a table or a column
-// without quotes.
+// reserved holds the keywords that must be quoted when used as table or column names.
 var reserved = func() map[string]bool {
 	const words = `all analyse analyze and any array as asc asymmetric authorization binary both case cast check collate
 collation column concurrently constraint create cross current_catalog current_date current_role current_schema
