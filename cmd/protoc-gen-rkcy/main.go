@@ -1,7 +1,7 @@
-// Command protoc-gen-rkcy is the protoc plugin that generates the code and the
-// default SQL schema of Concerns. With the parameter against=FOLDER it refuses to remove
-// commands and fields that the code in that folder was generated with, unless they are
-// marked as retired or reserved.
+// Command protoc-gen-rkcy is the protoc plugin that generates Go code and the default SQL schema
+// for Concerns. With the parameter against=DIR, it compares the input with the code previously
+// generated in DIR, and fails if a command or field was removed without being marked as retired or
+// reserved.
 package main
 
 import (
@@ -14,7 +14,7 @@ import (
 
 func main() {
 	var flags flag.FlagSet
-	against := flags.String("against", "", "folder with the code that was generated before")
+	against := flags.String("against", "", "directory that contains the previously generated code")
 	protogen.Options{ParamFunc: flags.Set}.Run(func(plugin *protogen.Plugin) error {
 		if *against != "" {
 			if err := codegen.CheckRemoved(plugin, *against); err != nil {

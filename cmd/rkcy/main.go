@@ -1,4 +1,4 @@
-// Command rkcy is the platform's own tool.
+// Command rkcy is the Rocketcycle command-line tool.
 package main
 
 import (

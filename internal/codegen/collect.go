@@ -15,16 +15,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// collector reads the options of all files and gathers faults.
+// collector builds models from the options in .proto files and accumulates errors.
 type collector struct {
 	faults []error
-	// concerns and tables know who took a name, over all files.
+	// concerns and tables map each name in use, across all files, to the element that declared it.
 	concerns map[string]protoreflect.Descriptor
 	tables   map[string]protoreflect.Descriptor
 	goNames  map[protogen.GoImportPath]goNames
 }
 
-// collect returns the models of the files to generate that have Concerns.
+// collect returns a model for each file that is to be generated and declares Concerns.
 func collect(files []*protogen.File) ([]*fileModel, error) {
 	c := &collector{
 		concerns: map[string]protoreflect.Descriptor{},
@@ -42,7 +42,7 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 		known := len(c.faults)
 		model := c.file(f)
 		if !f.Generate {
-			c.faults = c.faults[:known] // its own generation tells
+			c.faults = c.faults[:known] // reported when that file is generated
 			continue
 		}
 		if len(model.concerns) > 0 {
@@ -52,8 +52,7 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 	return models, errors.Join(c.faults...)
 }
 
-// refuse notes a fault of an element: file, line, what the element is, and what
-// would be right.
+// refuse records an error, prefixed with the position and name of the offending element.
 func (c *collector) refuse(d protoreflect.Descriptor, format string, args ...any) {
 	c.faults = append(c.faults, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
 }
@@ -105,7 +104,7 @@ func (c *collector) file(f *protogen.File) *fileModel {
 	return model
 }
 
-// message returns the model of a Concern, nil for any other message.
+// message returns the model for m, or nil if m is not a Concern.
 func (c *collector) message(m *protogen.Message) *concernModel {
 	c.nested(m)
 	if !proto.HasExtension(m.Desc.Options(), rkcyv1.E_Concern) {
@@ -135,7 +134,7 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 	return concern
 }
 
-// lists makes an index of each list that an option names.
+// lists adds an index for each entry of the list option.
 func (c *collector) lists(concern *concernModel, lists []string) {
 	var key []*rkcyv1.Column
 	kept := map[string]bool{}
@@ -183,7 +182,7 @@ func (c *collector) tableName(concern *concernModel) {
 	case concern.existing && c.tables[name] == nil:
 		c.tables[name] = d
 	case concern.schema != "" && !concern.existing:
-		c.refuse(d, "migrations make tables in the schema that the search path of the database begins with; remove schema, or say existing of a table that is there")
+		c.refuse(d, "schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing")
 	case !validIdentifier.MatchString(concern.table):
 		c.refuse(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
 	case strings.HasPrefix(concern.table, platformPrefix), strings.HasPrefix(concern.table, "pg_"):
@@ -198,7 +197,7 @@ func (c *collector) tableName(concern *concernModel) {
 	}
 }
 
-// nested refuses Concerns, and options of their fields, within a message.
+// nested rejects Concern and field options on the messages nested in m.
 func (c *collector) nested(m *protogen.Message) {
 	for _, n := range m.Messages {
 		if proto.HasExtension(n.Desc.Options(), rkcyv1.E_Concern) {
@@ -210,17 +209,17 @@ func (c *collector) nested(m *protogen.Message) {
 	}
 }
 
-// strayFields refuses field options where they would do nothing.
+// strayFields rejects field options in a message that is not a Concern.
 func (c *collector) strayFields(m *protogen.Message) {
 	for _, f := range m.Fields {
 		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) {
-			c.refuse(f.Desc, "option (rkcy.v1.field) counts only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it")
+			c.refuse(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it")
 		}
 	}
 }
 
-// Generate adds the generated files to the plugin's response. The error joins
-// every fault that was found in the files to generate.
+// Generate adds the generated files to the plugin's response. The returned error joins all errors
+// found in the files to generate.
 func Generate(plugin *protogen.Plugin) error {
 	plugin.SupportedFeatures = uint64(pluginpb.CodeGeneratorResponse_FEATURE_PROTO3_OPTIONAL |
 		pluginpb.CodeGeneratorResponse_FEATURE_SUPPORTS_EDITIONS)

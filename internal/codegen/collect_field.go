@@ -40,7 +40,7 @@ func (c *collector) fields(concern *concernModel) {
 			continue
 		}
 		if len(options.GetColumn()) > 1 && !concern.existing {
-			c.refuse(f.Desc, "a key of several columns is for a table that was there before; keep one, or say existing in option (rkcy.v1.concern)")
+			c.refuse(f.Desc, "only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)")
 		}
 		for _, col.described = range column.Described(f.Desc) {
 			concern.columns = append(concern.columns, col)
@@ -53,7 +53,7 @@ func (c *collector) fields(concern *concernModel) {
 
 func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv1.FieldOptions) {
 	if concern.key != nil {
-		c.refuse(f.Desc, "a Concern has one key, and field %s is marked already; remove one", concern.key.Desc.Name())
+		c.refuse(f.Desc, "a Concern has one key, and field %s is already marked as the key; remove one", concern.key.Desc.Name())
 	} else {
 		concern.key = f
 	}
@@ -76,10 +76,10 @@ func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv
 	c.shown(f)
 }
 
-// shown refuses what would keep the value of a key from people; sensitive.Field
-// knows the same options.
+// shown rejects redaction options on a field whose value is used as a key. It must check the same
+// options as sensitive.Field.
 func (c *collector) shown(f *protogen.Field) {
-	const reason = "keys are shown everywhere, in logs too, and a unique value is a key; remove "
+	const reason = "keys and unique values appear in logs and tools, and cannot be redacted; remove "
 	if fieldOptions(f).GetSensitive() {
 		c.refuse(f.Desc, reason+"sensitive")
 	}
@@ -92,7 +92,7 @@ func (c *collector) column(f *protogen.Field) {
 	name := string(f.Desc.Name())
 	switch {
 	case strings.HasPrefix(name, platformPrefix):
-		c.refuse(f.Desc, "columns that begin with %s are the platform's; rename the field, or mark it transient", platformPrefix)
+		c.refuse(f.Desc, "the column prefix %s is reserved for the platform; rename the field, or mark it transient", platformPrefix)
 	case systemColumns[name]:
 		c.refuse(f.Desc, "every PostgreSQL table has a system column %s; rename the field, or mark it transient", name)
 	case !validIdentifier.MatchString(name):

@@ -21,7 +21,7 @@ func oneString(f *protogen.Field) bool {
 	return f.Desc.Kind() == protoreflect.StringKind && f.Desc.Cardinality() != protoreflect.Repeated
 }
 
-// kindOf says what a field is, for people.
+// kindOf describes a field's type for error messages.
 func kindOf(f *protogen.Field) string {
 	switch {
 	case f.Desc.IsMap():
@@ -33,8 +33,7 @@ func kindOf(f *protogen.Field) string {
 	}
 }
 
-// relations finds the parents of a Concern, once all Concerns of the file are
-// known.
+// relations resolves a Concern's parents. Call it after collecting all Concerns in the file.
 func (c *collector) relations(concern *concernModel, file *fileModel, byMessage map[string]*concernModel) {
 	if concern.config {
 		return
@@ -44,7 +43,7 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		options := fieldOptions(f)
 		if options.GetRefersTo() == "" {
 			if len(options.GetCopy()) > 0 {
-				c.refuse(f.Desc, "option (rkcy.v1.field).copy says what a parent sees, so it needs refers_to; add refers_to, or remove copy")
+				c.refuse(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy")
 			}
 			continue
 		}
@@ -54,13 +53,13 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 			c.refuse(f.Desc, "option (rkcy.v1.field).refers_to is %q, but must name a Concern message of the same file; %s",
 				options.GetRefersTo(), file.knownConcerns())
 		case parent.config:
-			c.refuse(f.Desc, "refers_to names %s, a config Concern, whose instances know no children; remove refers_to", options.GetRefersTo())
+			c.refuse(f.Desc, "refers_to names %s, a config Concern, which cannot have children; remove refers_to", options.GetRefersTo())
 		case !oneString(f):
-			c.refuse(f.Desc, "a field with refers_to has a key, so it is one string, but this is %s; remove refers_to", kindOf(f))
+			c.refuse(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
 		case options.GetTransient():
-			c.refuse(f.Desc, "a transient field is forgotten, so nobody could tell a parent that it lost a child; remove refers_to or transient")
+			c.refuse(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient")
 		case parents[parent] != nil:
-			c.refuse(f.Desc, "a parent knows a child once, and field %s refers to %s already; remove refers_to from one",
+			c.refuse(f.Desc, "only one field may refer to each parent, and field %s refers to %s already; remove refers_to from one",
 				parents[parent].Desc.Name(), options.GetRefersTo())
 		default:
 			parents[parent] = f
@@ -70,7 +69,7 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 	}
 }
 
-// copies returns the fields that a parent sees of a child.
+// copies returns the child fields that are copied to the parent, starting with the key.
 func (c *collector) copies(concern *concernModel, f *protogen.Field, names []string) []*protogen.Field {
 	var out []*protogen.Field
 	if concern.key != nil {
@@ -88,7 +87,7 @@ func (c *collector) copies(concern *concernModel, f *protogen.Field, names []str
 		case slices.Contains(out, other):
 			c.refuse(f.Desc, "copy names %q twice; remove one", name)
 		case fieldOptions(other).GetTransient():
-			c.refuse(f.Desc, "copy names %q, which is transient: once it is forgotten, the copy would be too; remove it", name)
+			c.refuse(f.Desc, "copy names %q, which is transient, so its copy could be lost; remove it", name)
 		default:
 			out = append(out, other)
 		}
@@ -96,8 +95,8 @@ func (c *collector) copies(concern *concernModel, f *protogen.Field, names []str
 	return out
 }
 
-// unique finds the fields whose values are unique. Each makes a Concern and a
-// table of its own.
+// unique collects a Concern's unique fields and constraints. Each gets a separate Concern and
+// table.
 func (c *collector) unique(concern *concernModel) {
 	if concern.config {
 		return
@@ -106,18 +105,18 @@ func (c *collector) unique(concern *concernModel) {
 		options := fieldOptions(f)
 		if !options.GetUnique() {
 			if options.GetNormalize() {
-				c.refuse(f.Desc, "normalize says how unique values are compared, and this field is not unique; remove normalize, or add unique")
+				c.refuse(f.Desc, "normalize applies only to unique fields; remove normalize, or add unique")
 			}
 			continue
 		}
 		u := uniqueModel{field: f, label: string(f.Desc.Name()), index: concern.name + "_" + string(f.Desc.Name())}
 		switch {
 		case options.GetKey():
-			c.refuse(f.Desc, "a key is unique without saying so; remove unique")
+			c.refuse(f.Desc, "a key is always unique; remove unique")
 		case !oneString(f):
-			c.refuse(f.Desc, "a unique field is one string, but this is %s; remove unique", kindOf(f))
+			c.refuse(f.Desc, "a unique field must be a single string, but this field is %s; remove unique", kindOf(f))
 		case options.GetTransient():
-			c.refuse(f.Desc, "a transient field is forgotten, so its value could not be given back; remove unique or transient")
+			c.refuse(f.Desc, "a transient field is not stored, so its unique value could never be released; remove unique or transient")
 		default:
 			c.values(concern, u, f.Desc, "rename the field")
 		}
@@ -136,7 +135,7 @@ func (c *collector) unique(concern *concernModel) {
 	}
 }
 
-// values finds room for the Concern and the table that have unique values.
+// values reserves the name of the Concern and table that store the values of u.
 func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
 	switch {
 	case !validConcern.MatchString(u.index) || !validIdentifier.MatchString(u.index):
@@ -155,7 +154,7 @@ func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.
 	}
 }
 
-// references finds the Concerns that FOREIGN KEY constraints refer to.
+// references resolves the Concerns that FOREIGN KEY constraints refer to.
 func (c *collector) references(concern *concernModel, byMessage map[string]*concernModel) {
 	for _, r := range concernOptions(concern.message).GetReference() {
 		parent := byMessage[r.GetConcern()]
@@ -168,14 +167,14 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 			}
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
-			c.refuse(concern.message.Desc, "option reference names %q, which is no Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
+			c.refuse(concern.message.Desc, "option reference names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
 			continue
 		}
 		concern.references = append(concern.references, parent)
 	}
 }
 
-// configConcern checks a Concern that has neither commands nor a table.
+// configConcern validates a config Concern, which has neither commands nor a table.
 func (c *collector) configConcern(concern *concernModel) {
 	c.names(concern)
 	if concern.table != "" {

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 )
 
-// compensations finds the commands that undo others in a saga, once all
-// commands of the Concern are known.
+// compensations resolves each command's saga compensation. Call it after collecting all of the
+// Concern's commands.
 func (c *collector) compensations(concern *concernModel) {
 	for i := range concern.commands {
 		cmd := &concern.commands[i]
@@ -20,7 +20,7 @@ func (c *collector) compensations(concern *concernModel) {
 		case cmd.readOnly:
 			c.refuse(cmd.method.Desc, "a read-only command needs no compensation; remove compensation")
 		case cmd.options.GetNoCompensation():
-			c.refuse(cmd.method.Desc, "compensation and no_compensation exclude each other; remove one")
+			c.refuse(cmd.method.Desc, "compensation and no_compensation are mutually exclusive; remove one")
 		default:
 			c.compensation(concern, cmd, name)
 		}
@@ -41,11 +41,11 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 	}
 	switch d := cmd.method.Desc; {
 	case undo == nil:
-		c.refuse(d, "compensation %q is no command of %s; it has %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
+		c.refuse(d, "compensation %q is not a command of %s; it has %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
 	case undo.readOnly:
 		c.refuse(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
 	case undo.outside != nil && cmd.outside == nil:
-		c.refuse(d, "compensation %s calls other services, so it can only undo a command that does, too; mark %s as outside, or name another compensation",
+		c.refuse(d, "compensation %s makes external calls, so it can only undo a command that also does; mark %s as outside, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
 		cmd.compensation = ".CompensatedBy(" + quoteGo(name) + ")"

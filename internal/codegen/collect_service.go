@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// providedCommands are there for every Concern, and rules are the optional
-// methods of a handler; neither can be the name of an own command.
+// providedCommands are the built-in commands of every Concern, and rules are a handler's optional
+// validation methods. User-defined commands cannot use these names.
 var (
 	providedCommands = map[string]bool{"create": true, "read": true, "update": true, "delete": true}
 	rules            = map[string]bool{"ValidateCreate": true, "ValidateUpdate": true, "ValidateDelete": true}
@@ -26,7 +26,7 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 	if !proto.HasExtension(s.Desc.Options(), rkcyv1.E_Commands) {
 		for _, m := range s.Methods {
 			if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Command) {
-				c.refuse(m.Desc, "option (rkcy.v1.command) counts only in a service of commands; "+
+				c.refuse(m.Desc, "option (rkcy.v1.command) is valid only in a command service; "+
 					"mark the service with option (rkcy.v1.commands).concern, or remove it")
 			}
 		}
@@ -51,8 +51,8 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 	}
 }
 
-// knownConcerns says which Concerns a file has, for people. Config Concerns take
-// no part in transactions.
+// knownConcerns lists a file's Concerns for error messages. It omits config Concerns, which do not
+// take part in transactions.
 func (f *fileModel) knownConcerns() string {
 	var known []string
 	for _, k := range f.concerns {
@@ -78,7 +78,7 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	}
 	for _, other := range concern.commands {
 		if other.method.GoName == m.GoName {
-			c.refuse(m.Desc, "the handler's method %s is there for rpc %s.%s (%s) already; choose another name",
+			c.refuse(m.Desc, "the handler's method %s is already generated for rpc %s.%s (%s); choose another name",
 				m.GoName, other.method.Parent.Desc.Name(), other.method.Desc.Name(), position(other.method.Desc))
 			return
 		}
@@ -92,25 +92,25 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	concern.commands = append(concern.commands, cmd)
 }
 
-// outside reads how a command calls other services; nil if it does not.
+// outside parses a command's external call options. It returns nil if there are none.
 func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) *outsideModel {
 	o := options.GetOutside()
 	if o == nil {
 		return nil
 	}
 	if options.GetReadOnly() {
-		c.refuse(m.Desc, "a command that calls other services never changes the instance; remove read_only")
+		c.refuse(m.Desc, "a command that makes external calls never changes the instance; remove read_only")
 	}
 	duration := func(name, text string) time.Duration {
 		d, err := time.ParseDuration(text)
 		if text != "" && (err != nil || d < time.Millisecond || d > txn.MaxTimeout) {
-			c.refuse(m.Desc, "outside.%s is %q, but must be a time from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
+			c.refuse(m.Desc, "outside.%s is %q, but must be a duration from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
 		}
 		return d
 	}
 	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetParallel()}
 	if within := cmp.Or(out.within, txn.DefaultWithin); out.timeout > within {
-		c.refuse(m.Desc, "outside.timeout, for one call, is longer than outside.within (%v), for all of them", within)
+		c.refuse(m.Desc, "outside.timeout (per call) must not exceed outside.within (%v for all attempts)", within)
 	}
 	return out
 }

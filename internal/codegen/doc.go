@@ -1,11 +1,10 @@
-// Package codegen writes the code of Concerns. For each .proto file in which a
-// message is marked as a Concern it generates two files beside the code of
-// protoc-gen-go:
+// Package codegen generates code for Concerns. For each .proto file that marks a message as a
+// Concern, it writes two files next to the output of protoc-gen-go:
 //
 //	<file>.rkcy.go   step constructors, handler interface, definition, mapping
 //	<file>.rkcy.sql  the default PostgreSQL schema
 //
-// The work has three parts: collect reads the options into a model and reports
-// every fault with file and line, then writeGo and writeSQL print the model.
-// cmd/protoc-gen-rkcy is the plugin; internal/protogen runs it without protoc.
+// First, collect reads the options into a model and reports every error with its file and line.
+// Then writeGo and writeSQL print the model. cmd/protoc-gen-rkcy wraps this package as a protoc
+// plugin, and internal/protogen runs the plugin without protoc.
 package codegen

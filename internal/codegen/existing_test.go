@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// before are the tables as somebody else made them.
+// before creates the tables that predate the platform.
 const before = `CREATE SCHEMA shop; CREATE EXTENSION citext; CREATE TYPE shop.state AS ENUM ('new', 'paid');
 CREATE TABLE shop."Orders" (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, "customerId" uuid NOT NULL, total numeric(10,2) NOT NULL, discount numeric,
@@ -45,7 +45,8 @@ func order() *existing.Order {
 
 const seatKey = "018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83/A%2F1/7/new/2026-12-19T19:24:27Z"
 
-// Rows of others are instances, what changes is written back, and the tables stay as they were.
+// Existing rows load as instances, changes are written back, and the table definitions are
+// unchanged.
 func TestExistingTables(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -135,8 +136,8 @@ func TestExistingTables(t *testing.T) {
 	}
 }
 
-// What a column cannot hold is refused before the commit, with its name; the rest is stored
-// as the column writes it.
+// A value that does not fit its column is rejected before commit, with the column's name. Other
+// values are normalized to the column's output format.
 func TestColumnsRefuse(t *testing.T) {
 	orders, seats := concerntest.Of(existing.NewOrder(nil)), concerntest.Of(existing.NewSeat(nil))
 	given := order()
@@ -148,10 +149,10 @@ func TestColumnsRefuse(t *testing.T) {
 		change func(*existing.Order)
 		why    string
 	}{
-		{func(o *existing.Order) { o.Total = "12.345" }, "column total of type numeric(10,2): the number has more than 2 digits behind the point"},
-		{func(o *existing.Order) { o.Total = "123456789" }, "column total of type numeric(10,2): the number has more than 8 digits before the point"},
+		{func(o *existing.Order) { o.Total = "12.345" }, "column total of type numeric(10,2): the number has more than 2 digits after the decimal point"},
+		{func(o *existing.Order) { o.Total = "123456789" }, "column total of type numeric(10,2): the number has more than 8 digits before the decimal point"},
 		{func(o *existing.Order) { o.CustomerId = "zoe" }, "column customerId of type uuid"},
-		{func(o *existing.Order) { o.State = "lost" }, "column state of type shop.state: the value is none of new, paid"},
+		{func(o *existing.Order) { o.State = "lost" }, "column state of type shop.state: the value must be one of new, paid"},
 		{func(o *existing.Order) { o.Items = 40000 }, "column items of type smallint: the number does not fit into 16 bits"},
 		{func(o *existing.Order) { o.Data = "{" }, "column data of type jsonb: the value is not JSON"},
 		{func(o *existing.Order) { o.Tags = "{" + strings.Repeat("x", 21) + "}" }, "column tags"},
@@ -166,13 +167,12 @@ func TestColumnsRefuse(t *testing.T) {
 	}
 	key := order()
 	key.Id = "01"
-	concerntest.Run(t, orders, existing.OrderCreate(key)).Refused(errcode.InvalidArgument, "column id of type bigint: a key has to be written as PostgreSQL writes it: 1")
+	concerntest.Run(t, orders, existing.OrderCreate(key)).Refused(errcode.InvalidArgument, "column id of type bigint: a key must be in PostgreSQL's output format: 1")
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: seatKey})).Becomes(&existing.Seat{Id: seatKey})
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Refused(errcode.InvalidArgument, "the key has 2 parts, and 5 are needed")
 }
 
-// An instance needs those that it refers to, and what a UNIQUE constraint of several columns says
-// is unique.
+// Foreign keys and multi-column UNIQUE constraints are enforced.
 func TestExistingConstraints(t *testing.T) {
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{existing.NewOrder(nil), existing.NewCustomer(nil)}})
 	run := func(code errcode.Code, steps ...func(*txn.Builder)) {
@@ -196,7 +196,7 @@ func TestExistingConstraints(t *testing.T) {
 	run(errcode.NotFound, put("1", "new"))
 	run(0, put("1", "new"), customer)
 	run(errcode.AlreadyExists, put("2", "new"))
-	run(0, put("2", "paid")) // the index is on new ones
+	run(0, put("2", "paid")) // the partial index covers only the state "new"
 	moved := order()
 	moved.Id, moved.Email = "2", "nobody"
 	run(errcode.NotFound, func(b *txn.Builder) { txn.Add(b, existing.OrderUpdate(moved, "email")) })

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
 )
 
-// Where generated code does not compile, this test does not either: then
-// generate with go run ./internal/protogen all.
+// If the generated code does not compile, neither does this test. In that case, regenerate it with
+// go run ./internal/protogen all.
 var update = flag.Bool("update", false, "write the golden files")
 
 const golden = "testdata/golden"
@@ -76,8 +76,8 @@ func firstDifference(want, got string) string {
 	return "more lines than before"
 }
 
-// The order of files given to the generator does not matter, and generating
-// one alone gives what generating all does.
+// A file's output does not depend on the order of the input files, or on which other files are
+// generated.
 func TestGenerateOneByOne(t *testing.T) {
 	names, err := compile.Find(golden)
 	if err != nil {
@@ -96,7 +96,7 @@ func TestGenerateOneByOne(t *testing.T) {
 	}
 }
 
-// The program writes what the function does.
+// The plugin binary produces the same output as the in-process generator.
 func TestPluginProgram(t *testing.T) {
 	program := childproc.Build(t, "cmd/protoc-gen-rkcy")
 	request, err := compile.Compile(t.Context(), []string{golden}, "plain/plain.proto")

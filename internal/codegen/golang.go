@@ -25,20 +25,20 @@ const (
 	protoPackage   = protogen.GoImportPath("google.golang.org/protobuf/proto")
 )
 
-// goPrinter prints the Go code of one Concern. Its fields are what the code is
-// made of, qualified for the file.
+// goPrinter prints the Go code for one Concern. step, context, message and definition are type
+// names, qualified for the generated file.
 type goPrinter struct {
 	*protogen.GeneratedFile
 	*concernModel
 	// typ is the Go name of the message.
 	typ                                string
 	step, context, message, definition string
-	// imported are the names that packages have in this file.
+	// imported holds the names of the packages that declare the commands' messages.
 	imported map[string]bool
 }
 
-// local returns a name for a variable that hides no package: the messages of a
-// command may come from any.
+// local returns a variable name that does not shadow an imported package. A command's messages can
+// come from a package with any name.
 func (p *goPrinter) local(name string) string {
 	for p.imported[name] {
 		name += "_"
@@ -85,14 +85,14 @@ func writeGo(g *protogen.GeneratedFile, f *fileModel) {
 	}
 }
 
-// getter is the name of the method that returns a field. The opaque API has names of
-// its own where others are taken.
+// getter returns the name of a field's getter method. The opaque API resolves name conflicts
+// differently from the open API.
 func getter(f *protogen.Field) string {
 	name, _ := f.MethodName("Get")
 	return name
 }
 
-// doc prints a comment, and below it the comment of the .proto file.
+// doc prints a doc comment, followed by the element's comment from the .proto file.
 func (p *goPrinter) doc(text string, leading protogen.Comments) {
 	p.P()
 	p.P("// ", text)
@@ -107,7 +107,7 @@ func (p *goPrinter) name() {
 	p.P("const ", p.typ, "Concern = ", strconv.Quote(p.concernModel.name))
 }
 
-// provided prints the constructors of the steps that every Concern has.
+// provided prints the step constructors for the built-in commands.
 func (p *goPrinter) provided() {
 	var (
 		t       = p.typ
@@ -123,19 +123,19 @@ func (p *goPrinter) provided() {
 			access, ", ", payload, ", func() *", t, " { return new(", t, ") })")
 		p.P("}")
 	}
-	p.doc(t+"Create is the step that creates in, and returns it.", "")
+	p.doc(t+"Create returns a step that creates in. Its result is the new instance.", "")
 	step("Create", "in *"+t, key, "Create", write, "in")
-	p.doc(t+"Read is the step that returns the "+t+" with the given "+string(p.key.Desc.Name())+".", "")
+	p.doc(t+"Read returns a step that reads the "+t+" with the given "+string(p.key.Desc.Name())+".", "")
 	step("Read", "id string", "id", "Read", read, empty)
-	p.doc(t+"Update is the step that sets the fields that paths name to what in has, every field with", "")
-	p.P("// ", "txn.AllFields, and returns what the ", t, " is then. Without paths it is refused.")
+	p.doc(t+"Update returns a step that copies the fields named by paths from in. At least one path is required;", "")
+	p.P("// ", "txn.AllFields selects every field. The step's result is the updated ", t, ".")
 	step("Update", "in *"+t+", paths ...string", key, "Update", write,
 		p.QualifiedGoIdent(txnPackage.Ident("UpdatePayload"))+"(in, paths...)")
-	p.doc(t+"Delete is the step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+", and returns what it was.", "")
+	p.doc(t+"Delete returns a step that deletes the "+t+" with the given "+string(p.key.Desc.Name())+". Its result is the deleted instance.", "")
 	step("Delete", "id string", "id", "Delete", write, empty)
 }
 
-// command prints the constructor of a step of an own command.
+// command prints the step constructor for a user-defined command.
 func (p *goPrinter) command(cmd commandModel) {
 	m := cmd.method
 	access := "Access_ACCESS_WRITE"
@@ -144,7 +144,7 @@ func (p *goPrinter) command(cmd commandModel) {
 	}
 	result := p.QualifiedGoIdent(m.Output.GoIdent)
 	id, in := p.local("id"), p.local("in")
-	p.doc(p.typ+m.GoName+" is the step that runs "+m.GoName+" on the "+p.typ+" with the given "+string(p.key.Desc.Name())+".",
+	p.doc(p.typ+m.GoName+" returns a step that runs "+m.GoName+" on the "+p.typ+" with the given "+string(p.key.Desc.Name())+".",
 		m.Comments.Leading)
 	p.P("func ", p.typ, m.GoName, "(", id, " string, ", in, " *", m.Input.GoIdent, ") ", p.step, "[*", result, "] {")
 	p.P("return ", txnPackage.Ident("NewStep"), "(", p.typ, "Concern, ", id, ", ", strconv.Quote(string(m.Desc.Name())), ", ",
@@ -152,7 +152,7 @@ func (p *goPrinter) command(cmd commandModel) {
 	p.P("}")
 }
 
-// within is what makes the step one that calls another service, or nothing.
+// within returns the method call that marks a step as an external call, or "" for other commands.
 func (p *goPrinter) within(cmd commandModel) string {
 	switch {
 	case cmd.outside == nil:
@@ -163,7 +163,7 @@ func (p *goPrinter) within(cmd commandModel) string {
 	return ".Outside(" + p.duration(cmd.outside.within) + ")"
 }
 
-// duration returns an expression with the largest unit that has no remainder.
+// duration returns a Go expression for d, using the largest unit that divides it.
 func (p *goPrinter) duration(d time.Duration) string {
 	unit, name := time.Millisecond, "Millisecond"
 	for _, u := range []struct {
@@ -181,12 +181,12 @@ func (p *goPrinter) duration(d time.Duration) string {
 func (p *goPrinter) handler() {
 	t := p.typ
 	if len(p.commands) == 0 {
-		p.doc(t+"Handler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:", "")
+		p.doc(t+"Handler may be any value or nil, because the Concern has no custom commands. Its optional methods are:", "")
 	} else {
-		p.doc(t+"Handler runs the commands of the Concern. Its methods are called concurrently, for different", "")
-		p.P("// instances. They may change the instance that they are given; one that returns an error changes nothing.")
+		p.doc(t+"Handler implements the Concern's commands. Its methods are called concurrently for different", "")
+		p.P("// instances. A method may modify its instance; if it returns an error, the changes are discarded.")
 		p.P("//")
-		p.P("// A handler may also have these rules, which are asked before a provided command takes effect:")
+		p.P("// A handler may also implement these methods, which run before a built-in command takes effect:")
 	}
 	p.P("//")
 	p.P("//	ValidateCreate(ctx ", p.context, ", in *", t, ") error")
@@ -201,9 +201,9 @@ func (p *goPrinter) handler() {
 		note := ""
 		switch {
 		case cmd.readOnly:
-			note = "// Read-only: what it changes of the instance is dropped."
+			note = "// Read-only: changes to the instance are discarded."
 		case cmd.outside != nil:
-			note = "// Calls other services: it may block, and is called again if it fails. What it changes of the instance is dropped."
+			note = "// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded."
 		}
 		if note != "" {
 			if m.Comments.Leading != "" {
@@ -216,7 +216,7 @@ func (p *goPrinter) handler() {
 	p.P("}")
 }
 
-// contextOf returns the type of the context that the handler of a command gets.
+// contextOf returns the type of the context passed to a command's handler.
 func (p *goPrinter) contextOf(cmd commandModel) string {
 	if cmd.outside != nil {
 		return p.QualifiedGoIdent(concernPackage.Ident("Call"))
@@ -224,14 +224,14 @@ func (p *goPrinter) contextOf(cmd commandModel) string {
 	return p.context
 }
 
-// constructor prints what makes a definition of a handler.
+// constructor prints the function that builds a concern.Definition from a handler.
 func (p *goPrinter) constructor() {
 	t := p.typ
-	p.doc("New"+t+" makes the definition of the Concern, with the commands and rules of h.", "")
+	p.doc("New"+t+" returns the Concern's definition, using the commands and validation methods of h.", "")
 	if len(p.commands) > 0 {
-		p.P("// It panics if h is nil, or if a rule of h has another signature.")
+		p.P("// It panics if h is nil, or if a validation method has the wrong signature.")
 	} else {
-		p.P("// It panics if a rule of h has another signature.")
+		p.P("// It panics if a validation method has the wrong signature.")
 	}
 	h, d := p.local("h"), p.local("d")
 	p.P("func New", t, "(", h, " ", t, "Handler) ", p.definition, " {")
@@ -299,7 +299,7 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 	p.P("},")
 }
 
-// rule prints the use of an optional method of the handler.
+// rule prints the code that installs an optional validation method of the handler.
 func (p *goPrinter) rule(h, d, name string, parameters ...string) {
 	types := strings.TrimSuffix(strings.Repeat("*"+p.typ+", ", len(parameters)), ", ")
 	var arguments []string
@@ -315,17 +315,17 @@ func (p *goPrinter) rule(h, d, name string, parameters ...string) {
 	p.P("}")
 }
 
-// mapping prints how instances become rows.
+// mapping prints the function that returns the Concern's storage mapping.
 func (p *goPrinter) mapping() {
 	t := p.typ
-	p.doc(t+"Mapping says how each "+t+" becomes a row of table "+p.table+".", "")
+	p.doc(t+"Mapping returns the storage mapping between "+t+" and table "+p.table+".", "")
 	p.P("func ", t, "Mapping() ", storagePackage.Ident("Mapping"), " {")
 	p.P("newMessage := func() ", p.message, " { return new(", t, ") }")
 	var numbers []string
 	for _, c := range p.columns {
 		numbers = append(numbers, strconv.Itoa(int(c.field.Desc.Number())))
 	}
-	numbers = slices.Compact(numbers) // of a key with several columns
+	numbers = slices.Compact(numbers) // a multi-column key repeats its field number
 	p.P("codec := ", columnPackage.Ident("NewCodec"), "(newMessage, ", strings.Join(numbers, ", "), ")")
 	p.P("return ", storagePackage.Ident("Mapping"), "{")
 	p.P("Concern: ", t, "Concern,")
@@ -378,7 +378,7 @@ func (p *goPrinter) mapping() {
 	p.P("}")
 }
 
-// typeConstants are the names that package column has for its types.
+// typeConstants maps column types to the names of their constants in package column.
 var typeConstants = map[string]string{
 	column.Text: "Text", column.Smallint: "Smallint", column.Timestamp: "Timestamp", column.TimestampTZ: "TimestampTZ", column.Boolean: "Boolean", column.Integer: "Integer", column.Bigint: "Bigint",
 	column.Real: "Real", column.Double: "Double", column.Bytea: "Bytea", column.JSONB: "JSONB",

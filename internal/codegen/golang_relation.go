@@ -8,8 +8,7 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 )
 
-// derived prints what follows from a change of an instance: what parents are
-// told, and which values are taken.
+// derived prints the definition's Relations, Unique and References fields.
 func (p *goPrinter) derived() {
 	if len(p.relations) > 0 {
 		p.P("Relations: []", concernPackage.Ident("Relation"), "{")
@@ -60,7 +59,7 @@ func (p *goPrinter) derived() {
 	}
 }
 
-// childrenOf prints what finds the children of an instance.
+// childrenOf prints one accessor function for each child Concern.
 func (p *goPrinter) childrenOf() {
 	for _, child := range p.children {
 		typ, name := child.message.GoIdent.GoName, p.childrenName(child)
@@ -72,15 +71,15 @@ func (p *goPrinter) childrenOf() {
 				}
 			}
 		}
-		p.doc(name+" returns every "+typ+" that refers to the "+p.typ+" whose handler got ctx, in order of key. Of", "")
-		p.P("// each it has ", list(seen), ".")
+		p.doc(name+" returns every "+typ+" that refers to the "+p.typ+" being handled, sorted by key.", "")
+		p.P("// Populated fields: ", list(seen), ".")
 		p.P("func ", name, "(ctx ", p.context, ") ([]*", typ, ", error) {")
 		p.P("return ", concernPackage.Ident("Related"), "(ctx, ", typ, "Concern, func() *", typ, " { return new(", typ, ") })")
 		p.P("}")
 	}
 }
 
-// list puts words into a sentence.
+// list joins words into an English list: "a, b and c", or "a only".
 func list(words []string) string {
 	if n := len(words); n > 1 {
 		return strings.Join(words[:n-1], ", ") + " and " + words[n-1]
@@ -88,11 +87,11 @@ func list(words []string) string {
 	return strings.Join(words, "") + " only"
 }
 
-// config prints all that there is of a config Concern.
+// config prints all the code for a config Concern.
 func (p *goPrinter) config() {
 	t := p.typ
 	definition := p.QualifiedGoIdent(concernPackage.Ident("ConfigDefinition"))
-	p.doc("New"+t+"Config makes the definition of the config Concern. validate, where it is not nil, may refuse", "")
+	p.doc("New"+t+"Config returns the config Concern's definition. If validate is not nil, it can reject", "")
 	p.P("// an instance before it is published.")
 	p.P("func New", t, "Config(validate func(*", t, ") error) ", definition, " {")
 	p.P("d := ", definition, "{")
@@ -105,8 +104,8 @@ func (p *goPrinter) config() {
 	p.P("}")
 	p.P("return d")
 	p.P("}")
-	p.doc(t+"Of returns the "+t+" with the given "+string(p.key.Desc.Name())+", as published when the batch of the handler that", "")
-	p.P("// got ctx began; ok is false if there is none.")
+	p.doc(t+"Of returns the "+t+" with the given "+string(p.key.Desc.Name())+", as published when the current batch began.", "")
+	p.P("// ok is false if there is no such instance.")
 	p.P("func ", t, "Of(ctx ", p.context, ", id string) (found *", t, ", ok bool) {")
 	p.P("return ", concernPackage.Ident("ConfigOf"), "[*", t, "](ctx, ", t, "Concern, id)")
 	p.P("}")

@@ -169,7 +169,7 @@ func TestDefinitionsAndMappingsAreValid(t *testing.T) {
 	}
 }
 
-// The generated schema is the one that the runtime makes of the mapping.
+// The generated schema matches the schema derived from the mapping at run time.
 func TestSchemaIsThatOfTheMapping(t *testing.T) {
 	for name, list := range mappings() {
 		raw, err := os.ReadFile(filepath.Join(golden, name, name+".rkcy.sql"))
@@ -276,7 +276,7 @@ func TestDefinitionCallsTheHandler(t *testing.T) {
 	}
 }
 
-// wrongRule has a rule that is not the one of a Tree.
+// wrongRule has a validation method with the wrong signature for Tree.
 type wrongRule struct{}
 
 func (wrongRule) ValidateDelete(*nested.Tree) error { return nil }

@@ -12,11 +12,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// goNames are the package-level names of one Go package, each with what it was
-// made of.
+// goNames maps each package-level name in a Go package to a description of its source.
 type goNames map[string]string
 
-// addFile adds what protoc-gen-go and protoc-gen-go-grpc make of a file.
+// addFile adds the names that protoc-gen-go and protoc-gen-go-grpc generate for a file.
 func (n goNames) addFile(f *protogen.File) {
 	add := func(d protoreflect.Descriptor, what string, names ...string) {
 		for _, name := range names {
@@ -56,8 +55,7 @@ func (n goNames) addFile(f *protogen.File) {
 	}
 }
 
-// addConcern adds what is generated for a Concern, and refuses what is there
-// already.
+// addConcern adds the names generated for a Concern and reports conflicts.
 func (n goNames) addConcern(c *collector, concern *concernModel) {
 	message := concern.message
 	claim := func(d protoreflect.Descriptor, name, what, hint string) {
@@ -71,28 +69,28 @@ func (n goNames) addConcern(c *collector, concern *concernModel) {
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		claim(message.Desc, name, names[name], "rename one of the two")
 	}
-	for _, child := range concern.children { // two may have one plural
-		claim(message.Desc, concern.childrenName(child), "what finds the children of type "+child.message.GoIdent.GoName, "rename one of the two")
+	for _, child := range concern.children { // two children may have the same plural
+		claim(message.Desc, concern.childrenName(child), "the accessor for children of type "+child.message.GoIdent.GoName, "rename one of the two")
 	}
 	for _, cmd := range concern.commands {
 		if providedCommands[strings.ToLower(cmd.method.GoName)] {
-			continue // was refused for that
+			continue // already reported
 		}
 		claim(cmd.method.Desc, message.GoIdent.GoName+cmd.method.GoName, "the constructor of the step", "rename the rpc")
 	}
 }
 
 var (
-	// validConcern and validIdentifier are what concern.Definition and
-	// storage.Mapping accept.
+	// validConcern and validIdentifier match the names accepted by concern.Definition and
+	// storage.Mapping.
 	validConcern    = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
 	validIdentifier = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 )
 
-// platformPrefix begins the names of the platform's own columns and tables.
+// platformPrefix is reserved for the platform's columns and tables.
 const platformPrefix = "rkcy_"
 
-// systemColumns are in every table of PostgreSQL.
+// systemColumns exist in every PostgreSQL table.
 var systemColumns = map[string]bool{
 	"tableoid": true, "xmin": true, "cmin": true, "xmax": true, "cmax": true, "ctid": true,
 }
@@ -115,7 +113,7 @@ func snakeCase(name string) string {
 	return out.String()
 }
 
-// plural makes the plural of a name by the rules that most words follow.
+// plural returns the regular English plural of name.
 func plural(name string) string {
 	lower := strings.ToLower(name)
 	for _, ending := range []string{"s", "x", "z", "ch", "sh"} {

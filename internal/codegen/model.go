@@ -17,45 +17,48 @@ type fileModel struct {
 	concerns []*concernModel
 }
 
-// concernModel is a Concern as the printers need it. It has no faults.
+// concernModel is a validated Concern, ready for printing.
 type concernModel struct {
 	message *protogen.Message
 	name    string
-	// config Concerns have a name, a key, and nothing else of what follows.
+	// config is true for a config Concern, for which only message, name and key are set.
 	config bool
 	table  string
-	// existing says that the table was there before, schema where it is.
+	// existing is true if the table predates the platform.
 	existing bool
+	// schema is the schema of an existing table, or "" to use the search path.
 	schema   string
 	key      *protogen.Field
 	columns  []columnModel
 	commands []commandModel
-	// relations are those to parents, children the Concerns that have one to
-	// this.
+	// relations are the references to this Concern's parents.
 	relations []relationModel
-	children  []*concernModel
-	unique    []uniqueModel
-	// indexes are the columns of those that lists need, as SQL.
+	// children are the Concerns that refer to this one.
+	children []*concernModel
+	unique   []uniqueModel
+	// indexes holds the SQL column list of each index requested by the list option.
 	indexes []string
-	// references are those of the option with the same name, each the Concern that is referred to.
+	// references holds the target Concern of each entry of the reference option.
 	references []*concernModel
 }
 
-// relationModel is a field that has the key of a parent.
+// relationModel is a field that holds a parent's key.
 type relationModel struct {
 	field  *protogen.Field
 	parent *concernModel
-	// copies are what the parent sees: the key first.
+	// copies are the fields copied to the parent, starting with the key.
 	copies []*protogen.Field
 }
 
-// uniqueModel is a field, or a constraint of the table, whose values are unique.
+// uniqueModel is a unique field or a UNIQUE constraint.
 type uniqueModel struct {
-	// field is nil of constraint number i, whose columns label names.
+	// field is nil for a constraint.
 	field *protogen.Field
-	i     int
+	// i is the constraint's position in the unique option.
+	i int
+	// label is the field name, or the list of the constraint's columns.
 	label string
-	// index is the name of the Concern, and of the table, that has the values.
+	// index is the name of the Concern and table that reserve the values.
 	index string
 }
 
@@ -63,7 +66,7 @@ type columnModel struct {
 	field *protogen.Field
 	key   bool
 	index bool
-	// described is what an option says of the column, nil for nothing.
+	// described is the column option, or nil for a default column.
 	described *rkcyv1.Column
 }
 
@@ -91,28 +94,28 @@ type commandModel struct {
 	method   *protogen.Method
 	options  *rkcyv1.CommandOptions
 	readOnly bool
-	// compensation is what makes the step one that a saga can undo: a call of a
-	// method of txn.TypedStep, or nothing.
+	// compensation is the source text of the txn.TypedStep method call that declares the step's
+	// saga compensation, or "".
 	compensation string
-	// outside is how it calls other services, nil if it does not.
+	// outside is nil unless the command makes external calls.
 	outside *outsideModel
 }
 
-// outsideModel is the option outside. What is 0 has its default.
+// outsideModel is the parsed outside option. Zero values select the defaults.
 type outsideModel struct {
 	within, timeout time.Duration
 	parallel        uint32
 }
 
-// goNames are the package-level Go names that are generated for every Concern,
-// each with what it is for. childrenName and commands have more.
+// goNames maps the package-level Go names generated for every Concern to their descriptions. It
+// excludes the names generated for children and commands.
 func (c *concernModel) goNames() map[string]string {
 	m := c.message.GoIdent.GoName
 	if c.config {
 		return map[string]string{
 			m + "Concern":        "the name of the Concern",
 			"New" + m + "Config": "the constructor of the definition",
-			m + "Of":             "what finds an instance",
+			m + "Of":             "the instance lookup function",
 		}
 	}
 	return map[string]string{
@@ -127,7 +130,7 @@ func (c *concernModel) goNames() map[string]string {
 	}
 }
 
-// fitted reports whether options say what columns can hold.
+// fitted reports whether the Concern has check or column options, and so needs column.Fit.
 func (c *concernModel) fitted() bool {
 	return len(concernOptions(c.message).GetCheck()) > 0 || slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
 }
@@ -137,7 +140,7 @@ func concernOptions(m *protogen.Message) *rkcyv1.ConcernOptions {
 	return options
 }
 
-// childrenName is that of the function which returns the children of a type.
+// childrenName returns the name of the generated accessor for a child Concern.
 func (c *concernModel) childrenName(child *concernModel) string {
 	return c.message.GoIdent.GoName + plural(child.message.GoIdent.GoName)
 }

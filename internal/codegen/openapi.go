@@ -23,7 +23,7 @@ import (
 // object is a JSON object.
 type object = map[string]any
 
-// member returns an object within another one, and makes it if need be.
+// member returns the object nested in o at the given path, creating it if necessary.
 func member(o object, names ...string) object {
 	for _, name := range names {
 		next, ok := o[name].(object)
@@ -36,7 +36,8 @@ func member(o object, names ...string) object {
 	return o
 }
 
-// media returns what a request or a response is as JSON, nil if it has no body.
+// media returns the application/json media type object of a request body or response, or nil if
+// there is none.
 func media(of any) object {
 	o, _ := of.(object)
 	content, _ := o["content"].(object)
@@ -46,8 +47,8 @@ func media(of any) object {
 
 func ref(kind, name string) object { return object{"$ref": "#/components/" + kind + "/" + name} }
 
-// OpenAPI runs protoc-gen-openapiv3 and finishes its documents: fields have the names of the
-// .proto file, and operations the headers, failures and examples of an edge.
+// OpenAPI wraps protoc-gen-openapiv3 and post-processes its documents. It renames fields to their
+// .proto names and adds the edge's headers, error responses and examples to each operation.
 func OpenAPI(program compile.Generator) compile.Generator {
 	return func(ctx context.Context, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
 		files, err := program(ctx, request)
@@ -106,7 +107,7 @@ func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *pr
 	if err := onePathEach(doc); err != nil {
 		return "", err
 	}
-	out, err := json.MarshalIndent(struct { // in the order that people read them
+	out, err := json.MarshalIndent(struct { // a struct keeps the conventional key order
 		OpenAPI    any `json:"openapi"`
 		Info       any `json:"info"`
 		Tags       any `json:"tags,omitempty"`
@@ -122,8 +123,7 @@ const (
 	exampleTxn    = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
 )
 
-// renameFields gives the properties of a message their names in the .proto file, which is
-// what answers have.
+// renameFields renames a schema's properties to their .proto names, which responses use.
 func renameFields(schema object, md protoreflect.MessageDescriptor) {
 	properties, _ := schema["properties"].(object)
 	for i := range md.Fields().Len() {
@@ -135,7 +135,7 @@ func renameFields(schema object, md protoreflect.MessageDescriptor) {
 	}
 }
 
-// markNull says which fields of answers may be null: messages that are not there.
+// markNull marks message-typed fields as nullable, because responses have null for unset messages.
 func markNull(schema object, md protoreflect.MessageDescriptor) {
 	properties, _ := schema["properties"].(object)
 	for i := range md.Fields().Len() {
@@ -155,15 +155,14 @@ func markNull(schema object, md protoreflect.MessageDescriptor) {
 
 var (
 	pathVariable = regexp.MustCompile(`\{[^}]*\}`)
-	// binding is what the ids of operations end with that are another way to the same method.
+	// binding matches the operation ID suffix of a method's additional HTTP bindings.
 	binding = regexp.MustCompile(`_\d+$`)
 )
 
-// onePathEach puts operations whose paths differ in the names of their variables
-// only under one path: there may be no two. Variables that lead into a message are
-// called by its field.
+// onePathEach merges paths that differ only in their variable names, because OpenAPI forbids such
+// duplicates. It also shortens dotted variable names to their last component.
 func onePathEach(doc object) error {
-	paths, named := member(doc, "paths"), map[string]string{} // by path without names
+	paths, named := member(doc, "paths"), map[string]string{} // named is keyed by the path without variable names
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		item, _ := paths[path].(object)
 		to := pathVariable.ReplaceAllStringFunc(path, func(v string) string {
@@ -192,7 +191,7 @@ func onePathEach(doc object) error {
 			}
 			into := member(paths, to)
 			if _, twice := into[method]; twice {
-				return fmt.Errorf("%s %s is described twice, as %s too", method, to, path)
+				return fmt.Errorf("%s %s is also described as %s", method, to, path)
 			}
 			into[method] = operation
 		}
@@ -200,14 +199,14 @@ func onePathEach(doc object) error {
 	return nil
 }
 
-// failures are the responses that any operation may have, by HTTP status.
+// failures maps HTTP status codes to the error responses that operations share.
 var failures = map[string]string{
 	"400": "BadRequest", "401": "Unauthenticated", "403": "Forbidden", "404": "NotFound", "409": "Conflict", "412": "PreconditionFailed",
 	"413": "TooLarge", "429": "Overloaded", "503": "Unavailable", "504": "DeadlineExceeded",
 }
 
-// finishOperation adds to an operation what an edge does with it. Those of the platform
-// itself are about no instance.
+// finishOperation adds the edge's headers, responses and examples to an operation. The platform's
+// own operations do not address instances, so they get no conditional or transaction headers.
 func finishOperation(doc, operation object, reads bool, source protoreflect.FileDescriptor) error {
 	id, _ := operation["operationId"].(string)
 	service, name, _ := strings.Cut(binding.ReplaceAllString(id, ""), "_")
@@ -233,11 +232,11 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 	if !ofPlatform {
 		told, asked = append(told, "ETag", "Rkcy-Txn-Id"), append(asked, "If-Match", "If-None-Match")
 		if reads {
-			responses["304"] = object{"description": "The answer is the one that a tag of If-None-Match is of.", "headers": headerRefs("ETag", "Traceparent")}
+			responses["304"] = object{"description": "The response matches an entity tag in If-None-Match.", "headers": headerRefs("ETag", "Traceparent")}
 		} else {
 			asked = append(asked, "Idempotency-Key", "Prefer")
 			responses["202"] = object{
-				"description": "The transaction is in the log, and its end was not to be waited for.",
+				"description": "The transaction is in the log, and the client asked not to wait for its outcome.",
 				"headers":     headerRefs("Location", "Preference-Applied", "Rkcy-Txn-Id", "Traceparent"),
 				"content":     object{"application/json": object{"schema": ref("schemas", pendingSchema)}},
 			}
@@ -255,7 +254,7 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 		text string
 	}{{operation["requestBody"], options.GetRequestExample()}, {responses["200"], options.GetResponseExample()}, {responses["202"], ""}} {
 		if err := exemplify(doc, e.of, e.text); err != nil {
-			return fmt.Errorf("its example %s: %w", e.text, err)
+			return fmt.Errorf("invalid example %s: %w", e.text, err)
 		}
 	}
 	return nil
@@ -269,7 +268,8 @@ func headerRefs(names ...string) object {
 	return out
 }
 
-// exemplify gives what has a body in JSON an example: the given one, else what its schema allows.
+// exemplify adds an example to a JSON request body or response. If text is empty, it derives the
+// example from the schema.
 func exemplify(doc object, of any, text string) error {
 	body := media(of)
 	if body == nil {
@@ -286,7 +286,7 @@ func exemplify(doc object, of any, text string) error {
 	return nil
 }
 
-// exampleOf makes a value of a schema; name is that of the field.
+// exampleOf returns an example value for a schema. name is the field name.
 func exampleOf(doc, schema object, name string, depth int) any {
 	const deepest = 5
 	if to, ok := schema["$ref"].(string); ok {
@@ -299,7 +299,7 @@ func exampleOf(doc, schema object, name string, depth int) any {
 		}
 	}
 	if values, ok := schema["enum"].([]any); ok && len(values) > 0 {
-		return values[len(values)-1] // the first often stands for none
+		return values[len(values)-1] // the first value usually means "unspecified"
 	}
 	switch schema["type"] {
 	case "object":

@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
 )
 
-// Documents are finished, or refused, when they are generated. Those in the repository are
-// checked against the specification by test/openapiclient.
+// Documents are post-processed or rejected at generation time. test/openapiclient validates the
+// checked-in documents against the specification.
 func TestOpenAPI(t *testing.T) {
 	const source = `syntax = "proto3"; package p; option go_package = "example.com/p"; import "rkcy/edge/v1/options.proto";
 		service S { rpc Make(Thing) returns (Thing) { option (rkcy.edge.v1.method).request_example = 'EXAMPLE'; } }
@@ -25,8 +25,8 @@ func TestOpenAPI(t *testing.T) {
 	}
 	for _, c := range []struct{ name, example, paths, want string }{
 		{"good", `{"first_name":"x"}`, `"/a/{inner.id}":{"patch":` + operation("S_Make") + `},"/a/{id}":{"post":` + operation("S_Make_1") + `}`, ""},
-		{"an example that is no JSON", `{"first_name"`, `"/a":{"post":` + operation("S_Make") + `}`, "POST /a: its example"},
-		{"an operation twice", "", `"/a/{inner.id}":{"post":` + operation("S_Make") + `},"/a/{name}":{"post":` + operation("S_Make_1") + `}`, "described twice"},
+		{"an example that is no JSON", `{"first_name"`, `"/a":{"post":` + operation("S_Make") + `}`, "POST /a: invalid example"},
+		{"an operation twice", "", `"/a/{inner.id}":{"post":` + operation("S_Make") + `},"/a/{name}":{"post":` + operation("S_Make_1") + `}`, "is also described as"},
 	} {
 		folder := t.TempDir()
 		if err := os.WriteFile(filepath.Join(folder, "a.proto"), []byte(strings.ReplaceAll(source, "EXAMPLE", c.example)), 0o600); err != nil {

@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// tables makes the tables of all generated schemas in a fresh database.
+// tables creates the tables of all generated schemas in a fresh database.
 func tables(t *testing.T) *postgres.Target {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
@@ -55,14 +55,14 @@ func tables(t *testing.T) *postgres.Target {
 	return target
 }
 
-// PostgreSQL takes the generated schemas, and they are what the mappings need.
+// PostgreSQL accepts the generated schemas, and they match the mappings.
 func TestSchemaOnPostgreSQL(t *testing.T) {
 	if err := tables(t).CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
 
-// Whatever a client can submit is stored, and read again as it was.
+// Every message that a client can submit survives a round trip through the database.
 func TestRowsOnPostgreSQL(t *testing.T) {
 	target := tables(t)
 	for _, name := range slices.Sorted(maps.Keys(mappings())) {
@@ -118,7 +118,7 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 	}
 }
 
-// The words that are quoted are those that PostgreSQL says it needs so.
+// The list of quoted keywords matches PostgreSQL's.
 func TestKeywordsArePostgreSQLs(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), devpostgres.Test(t).DSN())
 	if err != nil {

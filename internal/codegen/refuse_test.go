@@ -22,7 +22,7 @@ func TestRefused(t *testing.T) {
 	const keyHint = "mark one plain string field with [(rkcy.v1.field).key = true]"
 	for name, c := range map[string]struct {
 		source string
-		want   []string // the whole error, one fault a line
+		want   []string // the whole error, one line per problem
 	}{
 		"no key": {
 			"\nmessage Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1;\n}",
@@ -30,7 +30,7 @@ func TestRefused(t *testing.T) {
 		},
 		"two keys": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string a = 1 [(rkcy.v1.field).key = true];\n  string b = 2 [(rkcy.v1.field).key = true];\n}",
-			[]string{"shop.proto:5: field Cart.b: a Concern has one key, and field a is marked already; remove one"},
+			[]string{"shop.proto:5: field Cart.b: a Concern has one key, and field a is already marked as the key; remove one"},
 		},
 		"retired command": {
 			cart + "service CartCommands {\n  option (rkcy.v1.commands) = {concern: \"Cart\", retired: [\"Add\"]};\n  rpc Add(Cart) returns (Cart);\n}",
@@ -42,12 +42,12 @@ func TestRefused(t *testing.T) {
 				"  string b = 4 [(rkcy.v1.field).column = {type: \"uuid\", not_null: true}];\n  bool c = 5 [(rkcy.v1.field).column = {default: \"x\"}];\n" +
 				"  string d = 6 [(rkcy.v1.field).column = {name: \"e\"}, (rkcy.v1.field).column = {name: \"f\"}];\n}",
 			[]string{
-				"shop.proto:2: message Cart: migrations make tables in the schema that the search path of the database begins with; remove schema, or say existing of a table that is there",
-				"shop.proto:4: field Cart.id: a key of several columns is for a table that was there before; keep one, or say existing in option (rkcy.v1.concern)",
-				"shop.proto:5: field Cart.n: option (rkcy.v1.field).column: a column of type numeric cannot have the values of the field, which need bigint or, if the field is a string, any type",
-				"shop.proto:6: field Cart.a: option (rkcy.v1.field).column: type interval is not known",
+				"shop.proto:2: message Cart: schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing",
+				"shop.proto:4: field Cart.id: only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)",
+				"shop.proto:5: field Cart.n: option (rkcy.v1.field).column: a column of type numeric cannot store this field; use type bigint, or make the field a string",
+				"shop.proto:6: field Cart.a: option (rkcy.v1.field).column: type interval is not supported",
 				"shop.proto:7: field Cart.b: option (rkcy.v1.field).column: the field always has a value; remove not_null",
-				"shop.proto:8: field Cart.c: option (rkcy.v1.field).column: default is for strings, and now for fields of type google.protobuf.Timestamp",
+				"shop.proto:8: field Cart.c: option (rkcy.v1.field).column: default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields",
 				"shop.proto:9: field Cart.d: option (rkcy.v1.field).column: only a key can have several columns",
 			},
 		},
@@ -88,25 +88,25 @@ func TestRefused(t *testing.T) {
 		},
 		"sensitive key": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field) = {key: true, sensitive: true}];\n}",
-			[]string{"shop.proto:4: field Cart.id: keys are shown everywhere, in logs too, and a unique value is a key; remove sensitive"},
+			[]string{"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove sensitive"},
 		},
 		"sensitive and unique": {
 			cart + "message Box {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  string x = 2 [(rkcy.v1.field) = {unique: true, sensitive: true}];\n}",
-			[]string{"shop.proto:6: field Box.x: keys are shown everywhere, in logs too, and a unique value is a key; remove sensitive"},
+			[]string{"shop.proto:6: field Box.x: keys and unique values appear in logs and tools, and cannot be redacted; remove sensitive"},
 		},
 		"redacted key and unique field": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true, debug_redact = true];\n" +
 				"  string x = 2 [(rkcy.v1.field).unique = true, debug_redact = true];\n  string y = 3 [debug_redact = true];\n}\n" +
 				"message Limit {\n  option (rkcy.v1.concern).config = true;\n  string id = 1 [(rkcy.v1.field).key = true, debug_redact = true];\n}",
 			[]string{
-				"shop.proto:4: field Cart.id: keys are shown everywhere, in logs too, and a unique value is a key; remove debug_redact",
-				"shop.proto:5: field Cart.x: keys are shown everywhere, in logs too, and a unique value is a key; remove debug_redact",
-				"shop.proto:10: field Limit.id: keys are shown everywhere, in logs too, and a unique value is a key; remove debug_redact",
+				"shop.proto:4: field Cart.id: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
+				"shop.proto:5: field Cart.x: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
+				"shop.proto:10: field Limit.id: keys and unique values appear in logs and tools, and cannot be redacted; remove debug_redact",
 			},
 		},
 		"platform's column": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  int64 rkcy_version = 2;\n}",
-			[]string{"shop.proto:5: field Cart.rkcy_version: columns that begin with rkcy_ are the platform's; rename the field, or mark it transient"},
+			[]string{"shop.proto:5: field Cart.rkcy_version: the column prefix rkcy_ is reserved for the platform; rename the field, or mark it transient"},
 		},
 		"PostgreSQL's column": {
 			"message Cart {\n  option (rkcy.v1.concern) = {};\n  string id = 1 [(rkcy.v1.field).key = true];\n  int64 xmin = 2;\n}",
@@ -147,13 +147,13 @@ func TestRefused(t *testing.T) {
 		"option that does nothing": {
 			"message Note {\n  string id = 1 [(rkcy.v1.field).index = true];\n  message Page { string id = 1 [(rkcy.v1.field).key = true]; }\n}",
 			[]string{
-				"shop.proto:4: field Page.id: option (rkcy.v1.field) counts only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
-				"shop.proto:3: field Note.id: option (rkcy.v1.field) counts only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
+				"shop.proto:4: field Page.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
+				"shop.proto:3: field Note.id: option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it",
 			},
 		},
 		"command option that does nothing": {
 			cart + "service S {\n  rpc Get(Cart) returns (Cart) { option (rkcy.v1.command).read_only = true; }\n}",
-			[]string{"shop.proto:4: rpc S.Get: option (rkcy.v1.command) counts only in a service of commands; mark the service with option (rkcy.v1.commands).concern, or remove it"},
+			[]string{"shop.proto:4: rpc S.Get: option (rkcy.v1.command) is valid only in a command service; mark the service with option (rkcy.v1.commands).concern, or remove it"},
 		},
 		"unknown Concern": {
 			cart + "service S {\n  option (rkcy.v1.commands).concern = \"Trolley\";\n  rpc Fill(Cart) returns (Cart);\n}",
@@ -183,7 +183,7 @@ func TestRefused(t *testing.T) {
 		},
 		"two commands of one Go name": {
 			cart + "service S { option (rkcy.v1.commands).concern = \"Cart\"; rpc fill_up(Cart) returns (Cart); }\nservice T { option (rkcy.v1.commands).concern = \"Cart\"; rpc FillUp(Cart) returns (Cart); }",
-			[]string{"shop.proto:4: rpc T.FillUp: the handler's method FillUp is there for rpc S.fill_up (shop.proto:3) already; choose another name"},
+			[]string{"shop.proto:4: rpc T.FillUp: the handler's method FillUp is already generated for rpc S.fill_up (shop.proto:3); choose another name"},
 		},
 		"Go name of a message": {
 			cart + "\nmessage CartConcern {}\nmessage NewCart {}",
@@ -225,10 +225,10 @@ rpc Look(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, com
 rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_compensation: true}; }
 }`,
 			[]string{
-				`shop.proto:4: rpc S.A: compensation "Z" is no command of Cart; it has A, B, C, D, E`,
+				`shop.proto:4: rpc S.A: compensation "Z" is not a command of Cart; it has A, B, C, D, E`,
 				"shop.proto:5: rpc S.B: compensation Look is read-only, so it undoes nothing; name one of A, B, C, D, E",
 				"shop.proto:6: rpc S.C: compensation E takes a shop.N, but must take what C takes (shop.Cart) or returns (shop.Cart)",
-				"shop.proto:7: rpc S.D: compensation and no_compensation exclude each other; remove one",
+				"shop.proto:7: rpc S.D: compensation and no_compensation are mutually exclusive; remove one",
 				"shop.proto:9: rpc S.Look: a read-only command needs no compensation; remove compensation",
 				"shop.proto:10: rpc S.Peek: a read-only command needs no compensation; remove no_compensation",
 			},
@@ -240,12 +240,12 @@ rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {outside: {timeout: "11m
 rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 }`,
 			[]string{
-				`shop.proto:4: rpc S.A: outside.within is "soon", but must be a time from 1ms to 24h0m0s, such as 90s or 10m`,
-				`shop.proto:4: rpc S.A: outside.timeout is "48h", but must be a time from 1ms to 24h0m0s, such as 90s or 10m`,
-				"shop.proto:4: rpc S.A: outside.timeout, for one call, is longer than outside.within (10m0s), for all of them",
-				"shop.proto:5: rpc S.B: a command that calls other services never changes the instance; remove read_only",
-				"shop.proto:5: rpc S.B: outside.timeout, for one call, is longer than outside.within (10m0s), for all of them",
-				"shop.proto:6: rpc S.C: compensation A calls other services, so it can only undo a command that does, too; mark C as outside, or name another compensation",
+				`shop.proto:4: rpc S.A: outside.within is "soon", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
+				`shop.proto:4: rpc S.A: outside.timeout is "48h", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
+				"shop.proto:4: rpc S.A: outside.timeout (per call) must not exceed outside.within (10m0s for all attempts)",
+				"shop.proto:5: rpc S.B: a command that makes external calls never changes the instance; remove read_only",
+				"shop.proto:5: rpc S.B: outside.timeout (per call) must not exceed outside.within (10m0s for all attempts)",
+				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; mark C as outside, or name another compensation",
 			},
 		},
 		"relation": {
@@ -268,17 +268,17 @@ message Note {}`,
 			[]string{
 				`shop.proto:5: field Line.a: option (rkcy.v1.field).refers_to is "Trolley", but must name a Concern message of the same file; it has Cart, Line`,
 				`shop.proto:6: field Line.b: option (rkcy.v1.field).refers_to is "Note", but must name a Concern message of the same file; it has Cart, Line`,
-				"shop.proto:7: field Line.c: refers_to names Limit, a config Concern, whose instances know no children; remove refers_to",
-				"shop.proto:8: field Line.d: a field with refers_to has a key, so it is one string, but this is repeated; remove refers_to",
-				"shop.proto:9: field Line.e: a field with refers_to has a key, so it is one string, but this is of kind int64; remove refers_to",
-				"shop.proto:10: field Line.f: a field with refers_to has a key, so it is one string, but this is a map; remove refers_to",
-				"shop.proto:11: field Line.g: a transient field is forgotten, so nobody could tell a parent that it lost a child; remove refers_to or transient",
+				"shop.proto:7: field Line.c: refers_to names Limit, a config Concern, which cannot have children; remove refers_to",
+				"shop.proto:8: field Line.d: a field with refers_to holds a key and must be a single string, but this field is repeated; remove refers_to",
+				"shop.proto:9: field Line.e: a field with refers_to holds a key and must be a single string, but this field is of kind int64; remove refers_to",
+				"shop.proto:10: field Line.f: a field with refers_to holds a key and must be a single string, but this field is a map; remove refers_to",
+				"shop.proto:11: field Line.g: a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient",
 				`shop.proto:12: field Line.h: copy names "nope", but Line has no such field`,
 				`shop.proto:12: field Line.h: copy names "id", the key, which is always copied; remove it`,
-				`shop.proto:12: field Line.h: copy names "gone", which is transient: once it is forgotten, the copy would be too; remove it`,
+				`shop.proto:12: field Line.h: copy names "gone", which is transient, so its copy could be lost; remove it`,
 				`shop.proto:12: field Line.h: copy names "k" twice; remove one`,
-				"shop.proto:13: field Line.i: a parent knows a child once, and field h refers to Cart already; remove refers_to from one",
-				"shop.proto:14: field Line.j: option (rkcy.v1.field).copy says what a parent sees, so it needs refers_to; add refers_to, or remove copy",
+				"shop.proto:13: field Line.i: only one field may refer to each parent, and field h refers to Cart already; remove refers_to from one",
+				"shop.proto:14: field Line.j: option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy",
 			},
 		},
 		"unique": {
@@ -296,16 +296,16 @@ string h = 10 [(rkcy.v1.field).normalize = true];
 message E { option (rkcy.v1.concern).name = "line_e"; string id = 1 [(rkcy.v1.field).key = true]; }
 message F { option (rkcy.v1.concern).table = "line_f"; string id = 1 [(rkcy.v1.field).key = true]; }`,
 			[]string{
-				"shop.proto:3: field Line.id: a key is unique without saying so; remove unique",
-				"shop.proto:4: field Line.a: a unique field is one string, but this is of kind int64; remove unique",
-				"shop.proto:5: field Line.b: a unique field is one string, but this is repeated; remove unique",
-				"shop.proto:6: field Line.c: a unique field is one string, but this is a map; remove unique",
-				"shop.proto:7: field Line.d: a transient field is forgotten, so its value could not be given back; remove unique or transient",
+				"shop.proto:3: field Line.id: a key is always unique; remove unique",
+				"shop.proto:4: field Line.a: a unique field must be a single string, but this field is of kind int64; remove unique",
+				"shop.proto:5: field Line.b: a unique field must be a single string, but this field is repeated; remove unique",
+				"shop.proto:6: field Line.c: a unique field must be a single string, but this field is a map; remove unique",
+				"shop.proto:7: field Line.d: a transient field is not stored, so its unique value could never be released; remove unique or transient",
 				`shop.proto:8: field Line.e: the values of a unique field are in a Concern called "line_e", and that name is taken by message E (shop.proto:14); rename one of the two`,
 				`shop.proto:9: field Line.f: the values of a unique field are in table "line_f", and that name is taken by message F (shop.proto:15); rename one of the two`,
 				`shop.proto:10: field Line.` + strings.Repeat("x", 60) + `: the values of a unique field are in a Concern and a table that are both called "line_` + strings.Repeat("x", 60) + `", which must match ^[a-z_][a-z0-9_]{0,62}$; rename the field`,
-				"shop.proto:11: field Line.g: a unique field is one string, but this is of kind bytes; remove unique",
-				"shop.proto:12: field Line.h: normalize says how unique values are compared, and this field is not unique; remove normalize, or add unique",
+				"shop.proto:11: field Line.g: a unique field must be a single string, but this field is of kind bytes; remove unique",
+				"shop.proto:12: field Line.h: normalize applies only to unique fields; remove normalize, or add unique",
 			},
 		},
 		"config Concern": {
@@ -332,7 +332,7 @@ service S { option (rkcy.v1.commands).concern = "Limit"; rpc Get(Limit) returns 
 			cart + `message Ax { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }
 message Axe { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }`,
 			[]string{
-				"shop.proto:2: message Cart: the Go name CartAxes, what finds the children of type Axe, is taken by what finds the children of type Ax of message Cart (shop.proto:2); rename one of the two",
+				"shop.proto:2: message Cart: the Go name CartAxes, the accessor for children of type Axe, is taken by the accessor for children of type Ax of message Cart (shop.proto:2); rename one of the two",
 			},
 		},
 		"Go names of relations and config Concerns": {
@@ -344,9 +344,9 @@ message LimitOf {}
 message Box { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field) = {key: true, refers_to: "Cart"}]; }
 service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns (Cart); }`,
 			[]string{
-				"shop.proto:2: message Cart: the Go name CartLines, what finds the children of type Line, is taken by message CartLines (shop.proto:4); rename one of the two",
-				"shop.proto:9: rpc S.Boxes: the Go name CartBoxes, the constructor of the step, is taken by what finds the children of type Box of message Cart (shop.proto:2); rename the rpc",
-				"shop.proto:5: message Limit: the Go name LimitOf, what finds an instance, is taken by message LimitOf (shop.proto:7); rename one of the two",
+				"shop.proto:2: message Cart: the Go name CartLines, the accessor for children of type Line, is taken by message CartLines (shop.proto:4); rename one of the two",
+				"shop.proto:9: rpc S.Boxes: the Go name CartBoxes, the constructor of the step, is taken by the accessor for children of type Box of message Cart (shop.proto:2); rename the rpc",
+				"shop.proto:5: message Limit: the Go name LimitOf, the instance lookup function, is taken by message LimitOf (shop.proto:7); rename one of the two",
 				"shop.proto:5: message Limit: the Go name NewLimitConfig, the constructor of the definition, is taken by message NewLimitConfig (shop.proto:6); rename one of the two",
 			},
 		},
@@ -367,8 +367,8 @@ service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns 
 	}
 }
 
-// Faults of an imported file are told where that is generated, but its names
-// are taken here too.
+// Errors in an imported file are reported only when that file is generated, but its names still
+// cause conflicts.
 func TestRefusedAcrossFiles(t *testing.T) {
 	folder := t.TempDir()
 	for name, source := range map[string]string{
@@ -387,8 +387,8 @@ other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2
 	}
 }
 
-// A text column cannot hold what a field without UTF-8 validation lets in, and its
-// partition would stand still. jsonb has the wire form for that.
+// A field without UTF-8 validation could hold a value that a text column rejects, which would stall
+// its partition. jsonb columns fall back to the wire format instead.
 func TestRefusedWithoutUTF8(t *testing.T) {
 	const begin = `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;`
 	const why = ": a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes"
@@ -422,7 +422,7 @@ func TestNothingToGenerate(t *testing.T) {
 	}
 }
 
-// The features that the plugin announces decide whether protoc calls it.
+// protoc invokes the plugin only if it declares support for the features in use.
 func TestPluginTakesEditions(t *testing.T) {
 	folder := t.TempDir()
 	source := `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;` + "\n" + cart

@@ -54,7 +54,7 @@ func TestRelations(t *testing.T) {
 	if !relation.CompanyMapping().Related || !relation.EmployeeMapping().Related || relation.SubsidiaryMapping().Related {
 		t.Error("the tables that have a column for children are not those of parents")
 	}
-	// The helpers that the compiler checks; without children there are none.
+	// The compiler checks the accessors' types. Only parents have accessors.
 	employees, err := relation.CompanyEmployees(concern.Context{})
 	subsidiaries, err2 := relation.CompanySubsidiaries(concern.Context{})
 	below, err3 := relation.EmployeeEmployees(concern.Context{})
@@ -107,7 +107,7 @@ func TestConfigConcern(t *testing.T) {
 	}
 }
 
-// A file may have no other Concerns.
+// A file may contain only a config Concern.
 func TestConfigConcernAlone(t *testing.T) {
 	d := config.NewFeeConfig(nil)
 	if key := d.KeyOf(&config.Fee{Country: "ch"}); d.Name != config.FeeConcern || key != "ch" {

@@ -21,11 +21,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// CheckRemoved refuses what would make records in the log, or rows, unreadable: a
-// command, or a field or an enum value of a message that is stored, which the code in
-// folder was generated with and the files of plugin do not have any more. A command is
-// taken away with option (rkcy.v1.commands).retired, the others with reserved. Code that
-// is generated has the descriptors of its files, so nothing else has to be kept.
+// CheckRemoved rejects changes that would make log records or rows unreadable. It compares the
+// plugin's files with the descriptors embedded in the previously generated code, so no separate
+// history is needed. A removed command must be listed in the option (rkcy.v1.commands).retired. A
+// removed field or enum value of a stored message must be reserved.
 func CheckRemoved(plugin *protogen.Plugin, folder string) error {
 	before, err := generatedWith(folder)
 	if err != nil || len(before.GetFile()) == 0 {
@@ -42,7 +41,7 @@ func CheckRemoved(plugin *protogen.Plugin, folder string) error {
 	old.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Messages().Len() {
 			m := f.Messages().Get(i)
-			// platform update refuses to lose a whole Concern.
+			// Removal of a whole Concern is rejected later, by "platform update".
 			if now := r.now[m.FullName()]; now != nil && proto.HasExtension(m.Options(), rkcyv1.E_Concern) {
 				r.message(m, now.message)
 			}
@@ -55,17 +54,17 @@ func CheckRemoved(plugin *protogen.Plugin, folder string) error {
 	if len(r.faults) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w\nThis is for data that is there. Where there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.faults...), folder)
+	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.faults...), folder)
 }
 
-// removal looks for what has gone.
+// removal finds removed commands, fields and enum values.
 type removal struct {
 	now    map[protoreflect.FullName]*concernCommands
 	seen   map[protoreflect.FullName]bool
 	faults []error
 }
 
-// concernCommands are the commands that a Concern has now.
+// concernCommands holds a Concern's current and retired commands.
 type concernCommands struct {
 	message protoreflect.MessageDescriptor
 	methods map[protoreflect.Name]protoreflect.MethodDescriptor
@@ -76,7 +75,7 @@ func (r *removal) refuse(d protoreflect.Descriptor, format string, args ...any) 
 	r.faults = append(r.faults, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
 }
 
-// known notes the Concerns of a file.
+// known records the Concerns in a file and their commands.
 func (r *removal) known(f *protogen.File) {
 	for _, m := range f.Messages {
 		if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Concern) {
@@ -98,7 +97,7 @@ func (r *removal) known(f *protogen.File) {
 	}
 }
 
-// commandsOf returns which Concern the commands of a service are of, and what it had.
+// commandsOf returns the Concern whose commands a service defines, and its retired commands.
 func commandsOf(s protoreflect.ServiceDescriptor) (concern protoreflect.FullName, retired []string) {
 	options, ok := proto.GetExtension(s.Options(), rkcyv1.E_Commands).(*rkcyv1.CommandsOptions)
 	if !ok || options == nil {
@@ -120,17 +119,17 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 			r.message(m.Input(), next.Input())
 			r.message(m.Output(), next.Output())
 		case !now.retired[string(m.Name())]:
-			r.refuse(now.message, "the command %[1]s has gone, and transactions that are delayed may still have it. Keep it until none does; then write retired: %[1]q in option (rkcy.v1.commands)", m.Name())
+			r.refuse(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then write retired: %[1]q in option (rkcy.v1.commands)", m.Name())
 		}
 	}
 	for _, name := range retired {
 		if !now.retired[name] && now.methods[protoreflect.Name(name)] == nil {
-			r.refuse(now.message, "the command %s stays retired, so that none gets its name; write retired: %[1]q in option (rkcy.v1.commands) again", name)
+			r.refuse(now.message, "the command %s must stay retired so that its name is not reused; write retired: %[1]q in option (rkcy.v1.commands) again", name)
 		}
 	}
 }
 
-// message compares what a stored message was with what it is now.
+// message compares the old and new definitions of a stored message.
 func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 	if r.seen[old.FullName()] || old.IsPlaceholder() || now.IsPlaceholder() {
 		return
@@ -141,10 +140,10 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		is := now.Fields().ByNumber(was.Number())
 		switch {
 		case is == nil && !now.ReservedRanges().Has(was.Number()):
-			r.refuse(now, "field %s = %d has gone, and what is stored may still have it; write reserved %[2]d; in the message", was.Name(), was.Number())
+			r.refuse(now, "field %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the message", was.Name(), was.Number())
 		case is == nil:
 		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.refuse(is, "number %d was %s, and what is stored has that; give the field a new number, and write reserved %[1]d; in the message", was.Number(), kindText(was))
+			r.refuse(is, "number %d was %s, and stored data still has that type; give the field a new number, and write reserved %[1]d; in the message", was.Number(), kindText(was))
 		case was.Enum() != nil && is.Enum() != nil:
 			r.enum(was.Enum(), is.Enum())
 		case was.Message() != nil && is.Message() != nil:
@@ -155,11 +154,11 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		from, to := old.ReservedRanges().Get(i)[0], old.ReservedRanges().Get(i)[1]
 		for n := from; n < to; n++ {
 			if !now.ReservedRanges().Has(n) {
-				r.refuse(now, "number %d was reserved, since what is stored may have it; write reserved %[1]d; in the message again", n)
+				r.refuse(now, "number %d was reserved because stored data may contain it; write reserved %[1]d; in the message again", n)
 				break
 			}
 			if to-from > 1000 {
-				break // to max, say
+				break // check only the start of a huge range, such as "to max"
 			}
 		}
 	}
@@ -173,12 +172,12 @@ func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
 	for i := range old.Values().Len() {
 		v := old.Values().Get(i)
 		if now.Values().ByNumber(v.Number()) == nil && !now.ReservedRanges().Has(v.Number()) {
-			r.refuse(now, "value %s = %d has gone, and what is stored may still have it; write reserved %[2]d; in the enum", v.Name(), v.Number())
+			r.refuse(now, "value %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the enum", v.Name(), v.Number())
 		}
 	}
 }
 
-// wireKind is the same for kinds that read each other's values.
+// wireKind maps wire-compatible kinds to the same value.
 func wireKind(f protoreflect.FieldDescriptor) protoreflect.Kind {
 	switch k := f.Kind(); k {
 	case protoreflect.Int32Kind, protoreflect.Uint32Kind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.EnumKind:
@@ -204,7 +203,7 @@ func kindText(f protoreflect.FieldDescriptor) string {
 	return f.Kind().String()
 }
 
-// generatedWith returns the files that the code below a folder was generated from.
+// generatedWith returns the file descriptors embedded in the generated code in a directory tree.
 func generatedWith(folder string) (*descriptorpb.FileDescriptorSet, error) {
 	set := &descriptorpb.FileDescriptorSet{}
 	known := map[string]bool{}
@@ -212,7 +211,7 @@ func generatedWith(folder string) (*descriptorpb.FileDescriptorSet, error) {
 		if err != nil || !entry.Type().IsRegular() || !strings.HasSuffix(path, ".pb.go") {
 			return err
 		}
-		source, err := os.ReadFile(path) //nolint:gosec // the user's own folder
+		source, err := os.ReadFile(path) //nolint:gosec // the user's own directory
 		if err != nil {
 			return err
 		}
@@ -222,7 +221,7 @@ func generatedWith(folder string) (*descriptorpb.FileDescriptorSet, error) {
 		}
 		file := &descriptorpb.FileDescriptorProto{}
 		if err := proto.Unmarshal([]byte(raw), file); err != nil {
-			return fmt.Errorf("%s: its descriptor: %w", path, err)
+			return fmt.Errorf("%s: decode descriptor: %w", path, err)
 		}
 		if !known[file.GetName()] {
 			known[file.GetName()] = true
@@ -236,12 +235,12 @@ func generatedWith(folder string) (*descriptorpb.FileDescriptorSet, error) {
 	return set, err
 }
 
-// rawDescriptor returns the constant in which protoc-gen-go puts the descriptor of a
-// file, "" if there is none.
+// rawDescriptor returns the value of the descriptor constant in a protoc-gen-go output file, or ""
+// if there is none.
 func rawDescriptor(source []byte) string {
 	file, err := parser.ParseFile(token.NewFileSet(), "", source, parser.SkipObjectResolution)
 	if err != nil {
-		return "" // somebody is at work on it; it is about to be written anew
+		return "" // ignore a file that does not parse; it is about to be regenerated
 	}
 	for _, d := range file.Decls {
 		constants, ok := d.(*ast.GenDecl)

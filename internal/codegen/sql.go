@@ -16,16 +16,16 @@ type sqlColumn struct {
 	index        bool
 }
 
-// relatedColumn is in the tables of Concerns that others refer to.
+// relatedColumn is added to the table of every Concern that has children.
 var relatedColumn = sqlColumn{name: "rkcy_related", typ: column.Bytea}
 
-// indexColumns are those of a table of unique values.
+// indexColumns are the columns of a table that reserves unique values.
 var indexColumns = []sqlColumn{
 	{name: "value", typ: column.Text, key: true},
 	{name: "owner", typ: column.Text, notNull: true},
 }
 
-// platformColumns are in every table; package storage says what they hold.
+// platformColumns are added to every table. Package storage documents their contents.
 var platformColumns = []sqlColumn{
 	{name: "rkcy_version", typ: column.Bigint, notNull: true},
 	{name: "rkcy_time", typ: "timestamptz", notNull: true},
@@ -47,7 +47,7 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 		}
 		g.P()
 		if c.existing {
-			g.P("-- ", c.message.GoIdent.GoName, ": the instances of Concern ", c.name, " are in a table that was there before.")
+			g.P("-- ", c.message.GoIdent.GoName, ": the instances of Concern ", c.name, " are in an existing table.")
 		} else {
 			g.P("-- ", c.message.GoIdent.GoName, ": the instances of Concern ", c.name, ".")
 			g.P(strings.TrimSuffix(createTable(c.table, columns, len(c.children) > 0, c.indexes...), "\n"))
@@ -60,9 +60,9 @@ func writeSQL(g *protogen.GeneratedFile, f *fileModel) {
 	}
 }
 
-// createTable returns the statements that make a table with its indexes. They
-// are the same, letter by letter, as postgres.Schema makes of the mapping; this
-// package does without it so that the plugin links no driver.
+// createTable returns the statements that create a table and its indexes. The output must be
+// identical to that of postgres.Schema, which is not called here so that the plugin does not link a
+// database driver.
 func createTable(table string, columns []sqlColumn, related bool, indexes ...string) string {
 	all := append(append([]sqlColumn{}, columns...), platformColumns...)
 	if related {
@@ -100,9 +100,9 @@ func createTable(table string, columns []sqlColumn, related bool, indexes ...str
 	return b.String()
 }
 
-// indexOf says how a column is indexed. An entry of a btree has at most 2704
-// bytes, and a longer value would be refused long after its transaction was
-// acknowledged; the other kinds have no such limit.
+// indexOf returns the index method and column list for c. Variable-length types avoid btree, whose
+// entries are limited to 2704 bytes: a longer value would be rejected long after its transaction
+// was acknowledged.
 func indexOf(c sqlColumn) string {
 	switch c.typ {
 	case column.Text, column.Bytea:

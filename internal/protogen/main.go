@@ -3,7 +3,7 @@
 // a package of this module, so nothing has to be installed by hand.
 //
 //	go run ./internal/protogen all      generate everything in the repository
-//	go run ./internal/protogen verify   fail if something generated is stale
+//	go run ./internal/protogen verify   fail if generated code is stale
 //	go run ./internal/protogen -I DIR [-I DIR] -plugin PROGRAM:OUTDIR[:PARAMETER] file.proto ...
 package main
 
@@ -29,14 +29,14 @@ func main() {
 	defer stop()
 	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "protogen:", err)
-		os.Exit(1) //nolint:gocritic // nothing is left to stop
+		os.Exit(1) //nolint:gocritic // the deferred stop is not needed on exit
 	}
 }
 
 func run(ctx context.Context, args []string) error {
 	var includes, plugins list
 	flags := flag.NewFlagSet("protogen", flag.ContinueOnError)
-	flags.Var(&includes, "I", "folder to search for imports (repeatable)")
+	flags.Var(&includes, "I", "directory to search for imports (repeatable)")
 	flags.Var(&plugins, "plugin", "PROGRAM:OUTDIR[:PARAMETER], a protoc plugin to run (repeatable)")
 	if err := flags.Parse(args); errors.Is(err, flag.ErrHelp) {
 		return nil
@@ -55,7 +55,7 @@ func run(ctx context.Context, args []string) error {
 	}
 }
 
-// runPlugins runs the plugins that the command line names.
+// runPlugins runs the plugins given on the command line.
 func runPlugins(ctx context.Context, includes, plugins, files []string) error {
 	request, err := compile.Compile(ctx, includes, files...)
 	if err != nil {

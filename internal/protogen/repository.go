@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
 )
 
-// all generates the code of every target and removes left-overs.
+// all generates the code for every target and removes leftover files.
 func all(ctx context.Context) error {
 	root, err := prepare(ctx)
 	if err != nil {
@@ -33,8 +33,7 @@ func all(ctx context.Context) error {
 	return nil
 }
 
-// verify compares what would be generated with what is there. It writes nothing
-// but build/tools.
+// verify checks that the generated code is up to date. It writes only to build/tools.
 func verify(ctx context.Context) error {
 	root, err := prepare(ctx)
 	if err != nil {
@@ -53,7 +52,7 @@ func verify(ctx context.Context) error {
 		faults = append(faults, found...)
 	}
 	if len(faults) > 0 {
-		return fmt.Errorf("generated code is not what the .proto files say; run make generate\n\t%s", strings.Join(faults, "\n\t"))
+		return fmt.Errorf("generated code is out of date; run make generate\n\t%s", strings.Join(faults, "\n\t"))
 	}
 	return nil
 }
@@ -65,7 +64,7 @@ func prepare(ctx context.Context) (root string, err error) {
 	return root, buildPrograms(ctx, root)
 }
 
-// compare names each file of the target that is stale, missing or left over.
+// compare returns a message for each of the target's files that is stale, missing or left over.
 func (t target) compare(root string, files []compile.File) ([]string, error) {
 	faults, err := compile.Compare(filepath.Join(root, filepath.FromSlash(t.folder)), files)
 	for i, fault := range faults {

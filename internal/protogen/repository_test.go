@@ -51,7 +51,7 @@ func TestCompareNamesEveryFault(t *testing.T) {
 	}
 }
 
-// A service of commands has no clients, so it gets neither gRPC nor HTTP code.
+// A command service has no clients, so it gets neither gRPC nor HTTP code.
 func TestServed(t *testing.T) {
 	folder := t.TempDir()
 	write(t, folder, map[string]string{
@@ -85,7 +85,7 @@ func TestServed(t *testing.T) {
 	}
 }
 
-// Every folder of the repository that has generated code is a target.
+// Every directory with generated code is a target.
 func TestTargetsAreComplete(t *testing.T) {
 	root, err := repository(t.Context())
 	if err != nil {
@@ -121,7 +121,7 @@ func TestTargetsAreComplete(t *testing.T) {
 	}
 }
 
-// Every generated file would be found if its .proto file went away.
+// Every generated file would be detected as a leftover if its .proto file were deleted.
 func TestLeftOversAreFound(t *testing.T) {
 	root, err := repository(t.Context())
 	if err != nil {

@@ -14,14 +14,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
 )
 
-// target is a folder of .proto files, with the code that is made of them
-// beside them.
+// target is a directory of .proto files. Generated code is written next to them.
 type target struct {
 	folder     string
 	generators []string
 }
 
-// targets are all folders with generated code, relative to the repository.
+// targets returns all directories with generated code, relative to the repository root.
 func targets() []target {
 	return []target{
 		{"proto", []string{"go", "go-grpc", "openapiv3"}},
@@ -31,7 +30,7 @@ func targets() []target {
 	}
 }
 
-// programs are the plugins pinned in tools/go.mod.
+// programs returns the import paths of the plugins pinned in tools/go.mod.
 func programs() []string {
 	return []string{
 		"google.golang.org/protobuf/cmd/protoc-gen-go",
@@ -40,7 +39,7 @@ func programs() []string {
 	}
 }
 
-// repository returns the folder of the module that go was started in.
+// repository returns the root directory of the current module.
 func repository(ctx context.Context) (string, error) {
 	out, err := exec.CommandContext(ctx, "go", "env", "GOMOD").Output()
 	if err != nil {
@@ -49,8 +48,7 @@ func repository(ctx context.Context) (string, error) {
 	return filepath.Dir(strings.TrimSpace(string(out))), nil
 }
 
-// buildPrograms builds the plugins into build/tools. Go's cache makes that
-// quick when they are there already.
+// buildPrograms builds the plugins into build/tools. Go's build cache makes repeated calls fast.
 func buildPrograms(ctx context.Context, root string) error {
 	args := append([]string{"build", "-C", filepath.Join(root, "tools"), "-o", filepath.Join(root, "build", "tools") + string(filepath.Separator)},
 		programs()...)
@@ -62,8 +60,8 @@ func buildPrograms(ctx context.Context, root string) error {
 	return nil
 }
 
-// buildOwn builds the plugin of this module. It is built anew for each target,
-// since generating another target may have changed the options that it reads.
+// buildOwn builds protoc-gen-rkcy. It is rebuilt for each target, because generating an earlier
+// target may have changed the options that it reads.
 func buildOwn(ctx context.Context, root string) error {
 	cmd := exec.CommandContext(ctx, "go", "build", "-C", root, "-o", filepath.Join("build", "tools", "protoc-gen-rkcy"), "./cmd/protoc-gen-rkcy")
 	cmd.Stderr = os.Stderr
@@ -73,7 +71,7 @@ func buildOwn(ctx context.Context, root string) error {
 	return nil
 }
 
-// generate returns what belongs into the target's folder.
+// generate returns the target's generated files.
 func (t target) generate(ctx context.Context, root string) ([]compile.File, error) {
 	folder := filepath.Join(root, filepath.FromSlash(t.folder))
 	names, err := compile.Find(folder)
@@ -107,13 +105,13 @@ func runGenerator(ctx context.Context, root, folder, name string, request *plugi
 	case "go":
 		return compile.Program(program, relative)(ctx, request)
 	}
-	// The others are for services that clients call.
+	// The remaining generators apply only to client-facing services.
 	if request = compile.Served(request); request == nil {
 		return nil, nil
 	}
 	if name == "openapiv3" {
-		// It reads options as they were when this program was built: after a change to
-		// rkcy/edge/v1/options.proto, generate twice.
+		// This generator uses the options compiled into this program, so generate twice after
+		// changing rkcy/edge/v1/options.proto.
 		return codegen.OpenAPI(compile.Program(program, ""))(ctx, request)
 	}
 	return compile.Program(program, relative)(ctx, request)

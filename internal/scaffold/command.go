@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/codegen/compile"
 )
 
-// Commands returns new, gen, and those for tables that were there before.
+// Commands returns the rkcy subcommands new, gen, import, guard and eject.
 func Commands() []*cobra.Command {
 	return []*cobra.Command{newNew(), newGen(), newImport(), newGuard(), newEject()}
 }
@@ -38,7 +38,7 @@ func newNew() *cobra.Command {
   make run                 # everything in one process
   make test
 
-NAME is the name of the program and of its platform. The folder must be empty or not
+NAME is the name of the program and of its platform. The directory must be empty or not
 exist. The project uses the same version of rocketcycle as this rkcy. If you built rkcy
 from a checkout, name the checkout with --replace.`,
 		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new ledger --replace ~/rocketcycle",
@@ -57,12 +57,12 @@ from a checkout, name the checkout with --replace.`,
 		},
 	}
 	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the name)")
-	cmd.Flags().StringVar(&dir, "dir", "", "`FOLDER` to create (default: the name)")
+	cmd.Flags().StringVar(&dir, "dir", "", "`DIR` to create (default: the name)")
 	cmd.Flags().StringVar(&replace, "replace", "", "`PATH` of a checkout of rocketcycle to build with, instead of a released version")
 	return cmd
 }
 
-// create writes the project, and generates its code.
+// create writes the project's files and generates its code.
 func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	files, err := p.files()
 	if err != nil {
@@ -81,7 +81,7 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	again := func(err error, how string) error {
 		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run there: %s", err, p.dir, how)
 	}
-	// The tools that generate are chosen first; -e, since their code is missing.
+	// Resolve the generator tools first. Use -e because the generated packages do not exist yet.
 	var told bytes.Buffer
 	if _, err := goCommand(ctx, p.dir, &told, "mod", "tidy", "-e"); err != nil {
 		return again(fmt.Errorf("%w\n%s", err, bytes.TrimSpace(told.Bytes())), "go mod tidy -e && go tool rkcy gen && go mod tidy")
@@ -96,12 +96,12 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 	if _, err := goCommand(ctx, p.dir, stderr, "mod", "tidy"); err != nil {
 		return again(err, "go mod tidy")
 	}
-	_, err = fmt.Fprintf(stdout, "Created %s in the folder %s. Next:\n\n  cd %s\n  make run\n  make test\n", p.Name, p.dir, p.dir)
+	_, err = fmt.Fprintf(stdout, "Created %s in directory %s. Next:\n\n  cd %s\n  make run\n  make test\n", p.Name, p.dir, p.dir)
 	return err
 }
 
-// sums returns the checksums of all that a checkout is built of, which the project
-// is built of, too. What is too much is tidied away.
+// sums returns the combined go.sum entries of the checkout, whose dependencies the project shares.
+// go mod tidy later removes the unused ones.
 func (p *project) sums() (string, error) {
 	var lines []string
 	for _, name := range []string{"go.sum", filepath.Join("tools", "go.sum")} {
@@ -125,10 +125,10 @@ func newGen() *cobra.Command {
 mappings of Concerns, and gRPC, HTTP and OpenAPI for services. The code is written next
 to the .proto files; code whose .proto file is gone is removed. You do not need protoc.
 
-Stored messages may still contain what you remove. So reserve the numbers of removed
-fields and enum values, and name removed commands in option (rkcy.v1.commands).retired.
+Stored messages may still use removed definitions, so reserve the numbers of removed
+fields and enum values, and list removed commands in option (rkcy.v1.commands).retired.
 
-Run it in the folder of go.mod:
+Run it in the directory that contains go.mod:
 
   go tool rkcy gen`,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -139,17 +139,17 @@ Run it in the folder of go.mod:
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error { return gen(cmd, ".", protos, verify) },
 	}
-	cmd.Flags().StringVar(&protos, "proto", "proto", "`FOLDER` of the .proto files")
+	cmd.Flags().StringVar(&protos, "proto", "proto", "`DIR` that contains the .proto files")
 	cmd.Flags().BoolVar(&verify, "verify", false, "write nothing; fail if generated code is out of date")
 	return cmd
 }
 
 func gen(cmd *cobra.Command, dir, protos string, verify bool) error {
 	if _, err := os.Stat(filepath.Join(dir, "go.mod")); err != nil {
-		return usage(errors.New("there is no go.mod here; run this command in the folder of the project"))
+		return usage(errors.New("go.mod not found; run this command in the project's root directory"))
 	}
 	if info, err := os.Stat(filepath.Join(dir, protos)); err != nil || !info.IsDir() {
-		return usage(fmt.Errorf("--proto: there is no folder %s here", protos))
+		return usage(fmt.Errorf("--proto: directory %s not found", protos))
 	}
 	files, err := generate(cmd.Context(), dir, protos, cmd.ErrOrStderr())
 	if err != nil {

@@ -1,3 +1,3 @@
-// Package scaffold has the commands of rkcy that make projects: new, which writes
-// one that builds, runs and tests, and gen, which generates the code of one.
+// Package scaffold implements the rkcy commands that work on projects: new creates one, gen
+// generates its code, and import, guard and eject manage existing tables.
 package scaffold

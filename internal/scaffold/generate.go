@@ -21,15 +21,16 @@ import (
 // relative puts generated files beside their .proto files.
 const relative = "paths=source_relative"
 
-// servedTools generate code for services that clients call. They are tools of the
-// project's go.mod.
+// servedTools returns the generators for client-facing services. The project's go.mod declares them
+// as tools.
 func servedTools() []tool {
 	return []tool{{"protoc-gen-go-grpc", relative}, {"protoc-gen-openapiv3", ""}}
 }
 
 type tool struct{ name, parameter string }
 
-// generate returns what the .proto files below a folder of a project become.
+// generate returns the code generated from the .proto files under protos, which is relative to the
+// project directory dir.
 func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]compile.File, error) {
 	folder := filepath.Join(dir, protos)
 	names, err := compile.Find(folder)
@@ -37,7 +38,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 		return nil, err
 	}
 	if len(names) == 0 {
-		return nil, fmt.Errorf("there is no .proto file below %s", folder)
+		return nil, fmt.Errorf("no .proto files found in %s", folder)
 	}
 	request, err := compile.Compile(ctx, []string{folder}, names...)
 	if err != nil {
@@ -71,7 +72,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 	return files, nil
 }
 
-// generateGo is protoc-gen-go.
+// generateGo runs protoc-gen-go in-process.
 func generateGo(plugin *protogen.Plugin) error {
 	plugin.SupportedFeatures = internal_gengo.SupportedFeatures
 	plugin.SupportedEditionsMinimum, plugin.SupportedEditionsMaximum = internal_gengo.SupportedEditionsMinimum, internal_gengo.SupportedEditionsMaximum
@@ -83,11 +84,11 @@ func generateGo(plugin *protogen.Plugin) error {
 	return nil
 }
 
-// run runs a tool of the project, which go builds if need be.
+// run runs one of the project's tools, building it if necessary.
 func (t tool) run(ctx context.Context, dir string, request *pluginpb.CodeGeneratorRequest, stderr io.Writer) ([]compile.File, error) {
 	path, err := goCommand(ctx, dir, stderr, "tool", "-n", t.name)
 	if err != nil {
-		return nil, fmt.Errorf("%w; it has to be a tool in go.mod: go get -tool …/%s", err, t.name)
+		return nil, fmt.Errorf("%w; add it to go.mod as a tool: go get -tool …/%s", err, t.name)
 	}
 	program := compile.Program(strings.TrimSpace(path), t.parameter)
 	if t.name == "protoc-gen-openapiv3" {
@@ -96,8 +97,8 @@ func (t tool) run(ctx context.Context, dir string, request *pluginpb.CodeGenerat
 	return program(ctx, request)
 }
 
-// goCommand runs go in a folder, lets it complete go.mod, and returns what it
-// writes.
+// goCommand runs the go command in dir and returns its standard output. The command may update
+// go.mod.
 func goCommand(ctx context.Context, dir string, stderr io.Writer, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "go", args...)
 	cmd.Dir, cmd.Stderr = dir, stderr

@@ -19,25 +19,25 @@ import (
 )
 
 const (
-	// modulePath of the platform.
+	// modulePath is the platform's module path.
 	modulePath = "github.com/rocketcycle/rocketcycle"
-	// goVersion is the least that the platform needs.
+	// goVersion is the minimum Go version that the platform requires.
 	goVersion = "1.26.0"
-	// gatewayVersion and goGRPCVersion are those of the generators that
-	// tools/go.mod pins; a test compares them.
+	// gatewayVersion and goGRPCVersion must match the generator versions pinned in tools/go.mod. A
+	// test checks this.
 	gatewayVersion = "v2.33.0"
 	goGRPCVersion  = "v1.6.2"
 )
 
-// project is what the templates of a new project are filled with.
+// project is the data for the templates of a new project.
 type project struct {
-	// Name of the program and of the platform, Module its path.
+	// Name names both the program and its platform. Module is the Go module path.
 	Name, Module string
-	// ProtoPackage, GoPackage and Service are made of the name.
+	// ProtoPackage, GoPackage and Service are derived from Name.
 	ProtoPackage, GoPackage, Service string
-	// Version of the platform, and the checkout that replaces it.
+	// Version is the platform version to require. Replace, if set, is the checkout to use instead.
 	Version, Replace string
-	// Versions of what generates.
+	// Go, Gateway and GoGRPC are the versions of Go and of the code generators.
 	Go, Gateway, GoGRPC string
 
 	dir string
@@ -45,20 +45,20 @@ type project struct {
 
 var validName = regexp.MustCompile(`^[a-z][a-z0-9]*(-[a-z0-9]+)*$`)
 
-// maxName leaves room in the names of topics.
+// maxName limits the length of a project name, which becomes part of topic names.
 const maxName = 30
 
-// newProject checks what the user wants. It touches nothing.
+// newProject validates the user's arguments. It does not write any files.
 func newProject(ctx context.Context, name, modulePath, dir, replace string) (*project, error) {
 	var faults []error
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
 	switch {
 	case !utf8.ValidString(name) || !validName.MatchString(name):
-		fault("the name %q is not allowed; it is made of lower-case letters, digits and single hyphens, a letter first, e.g. ticket-shop", name)
+		fault("the name %q is not allowed; use lowercase letters, digits and single hyphens, starting with a letter, e.g. ticket-shop", name)
 	case len(name) > maxName:
 		fault("the name %q has %d characters; at most %d are allowed", name, len(name), maxName)
 	case name == "rkcy" || name == "main" || name == "internal" || name == "vendor" || name == "google":
-		fault("the name %q has a meaning of its own; choose another", name)
+		fault("the name %q is reserved; choose another", name)
 	}
 	p := &project{
 		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"), GoPackage: strings.ReplaceAll(name, "-", "") + "v1",
@@ -77,11 +77,11 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 		if err := module.CheckImportPath(p.Module); err != nil {
 			fault("--module: %w", err)
 		} else if p.Module == "std" || p.Module == "cmd" || strings.HasPrefix(p.Module, "cmd/") {
-			fault("--module: %q belongs to Go", p.Module)
+			fault("--module: %q is reserved by Go", p.Module)
 		} else if taken, err := standard(ctx, p.Module); err != nil {
 			faults = append(faults, err)
 		} else if taken {
-			fault("--module: %q is a package of Go itself; take another path, e.g. --module example.com/%s", p.Module, name)
+			fault("--module: %q is a standard library package; choose another path, e.g. --module example.com/%s", p.Module, name)
 		}
 	}
 	if p.dir == "" {
@@ -96,7 +96,7 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 	return p, errors.Join(faults...)
 }
 
-// standard reports whether Go itself has a package with an import path.
+// standard reports whether path is the import path of a standard library package.
 func standard(ctx context.Context, path string) (bool, error) {
 	if first, _, _ := strings.Cut(path, "/"); strings.Contains(first, ".") {
 		return false, nil
@@ -112,10 +112,10 @@ func standard(ctx context.Context, path string) (bool, error) {
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasSuffix(e.Name(), ".go") }), err
 }
 
-// Replacement is the checkout as go.mod has it.
+// Replacement returns the checkout path, quoted for go.mod if necessary.
 func (p *project) Replacement() string { return modfile.AutoQuote(p.Replace) }
 
-// checkEmpty refuses a folder that has something in it.
+// checkEmpty returns an error unless dir is an empty directory or does not exist.
 func checkEmpty(dir string) error {
 	entries, err := os.ReadDir(dir)
 	switch {
@@ -123,16 +123,16 @@ func checkEmpty(dir string) error {
 		return nil
 	case err != nil:
 		if info, statErr := os.Stat(dir); statErr == nil && !info.IsDir() {
-			return fmt.Errorf("%s exists, and is no folder; name another with --dir", dir)
+			return fmt.Errorf("%s exists and is not a directory; choose another with --dir", dir)
 		}
-		return fmt.Errorf("the folder of the project: %w", err)
+		return fmt.Errorf("read the project directory: %w", err)
 	case len(entries) > 0:
-		return fmt.Errorf("the folder %s exists, and is not empty: it has %s; name another with --dir", dir, entries[0].Name())
+		return fmt.Errorf("directory %s is not empty (it contains %s); choose another with --dir", dir, entries[0].Name())
 	}
 	return nil
 }
 
-// findPlatform says where the project gets the platform from.
+// findPlatform sets the version or checkout of the platform that the project depends on.
 func (p *project) findPlatform(replace string) error {
 	if replace != "" {
 		at, err := filepath.Abs(replace)
@@ -161,9 +161,9 @@ func (p *project) findPlatform(replace string) error {
 	return fmt.Errorf("this rkcy was built from a checkout, and not from a version that go can fetch; build the project with the checkout: --replace %s", at)
 }
 
-// released returns the version of the platform that a program was built from, "" if it
-// cannot be fetched. What go builds in a checkout has a version, too, made of the commit;
-// what it has fetched has a checksum.
+// released returns the platform version that a program was built with, or "" if that version cannot
+// be downloaded. A build from a checkout also has a version, derived from the commit, but only
+// downloaded modules have a checksum.
 func released(info *debug.BuildInfo) string {
 	for _, m := range append([]*debug.Module{&info.Main}, info.Deps...) {
 		if m.Path == modulePath && m.Sum != "" && m.Replace == nil {
@@ -173,7 +173,7 @@ func released(info *debug.BuildInfo) string {
 	return ""
 }
 
-// checkout returns the folder that this program was built in, "" if it is not there.
+// checkout returns the checkout that this program was built from, or "" if it cannot be found.
 func checkout() string {
 	_, file, _, ok := runtime.Caller(0)
 	if !ok {
@@ -186,8 +186,8 @@ func checkout() string {
 	return dir
 }
 
-// isCheckout reports whether a folder has the platform's source.
+// isCheckout reports whether dir contains the platform's source.
 func isCheckout(dir string) bool {
-	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the user's own folder
+	raw, err := os.ReadFile(filepath.Join(dir, "go.mod")) //nolint:gosec // the user's own directory
 	return err == nil && strings.HasPrefix(string(raw), "module "+modulePath+"\n")
 }

@@ -61,14 +61,14 @@ func TestRefusals(t *testing.T) {
 		"hyphen at the end":  {"a-", "", filepath.Join(dir, "a"), checkout, []string{`"a-"`}},
 		"not UTF-8":          {"a\xff", "", filepath.Join(dir, "a"), checkout, []string{`\xff`}},
 		"too long":           {strings.Repeat("a", maxName+1), "", filepath.Join(dir, "a"), checkout, []string{"30"}},
-		"taken":              {"google", "", filepath.Join(dir, "a"), checkout, []string{"meaning of its own"}},
+		"taken":              {"google", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
 		"no module":          {"a", "example.com/ shop", filepath.Join(dir, "a"), checkout, []string{"--module", "example.com/ shop"}},
-		"of Go":              {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "belongs to Go"}},
-		"name of a package":  {"log", "", filepath.Join(dir, "a"), checkout, []string{"--module", `"log" is a package of Go`, "example.com/log"}},
-		"a package":          {"a", "encoding/json", filepath.Join(dir, "a"), checkout, []string{"--module", `"encoding/json" is a package of Go`}},
+		"of Go":              {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "is reserved by Go"}},
+		"name of a package":  {"log", "", filepath.Join(dir, "a"), checkout, []string{"--module", `"log" is a standard library package`, "example.com/log"}},
+		"a package":          {"a", "encoding/json", filepath.Join(dir, "a"), checkout, []string{"--module", `"encoding/json" is a standard library package`}},
 		"not quite one":      {"log", "example.com/log", filepath.Join(dir, "new"), checkout, nil},
 		"not empty":          {"a", "", full, checkout, []string{"not empty", "something"}},
-		"a file":             {"a", "", file, checkout, []string{"no folder"}},
+		"a file":             {"a", "", file, checkout, []string{"not a directory"}},
 		"another module":     {"a", "", filepath.Join(dir, "a"), other, []string{"--replace", "no", "checkout"}},
 		"nowhere":            {"a", "", filepath.Join(dir, "a"), filepath.Join(dir, "nowhere"), []string{"--replace", "nowhere"}},
 		"no version":         {"a", "", filepath.Join(dir, "a"), "", []string{"--replace " + checkout}},
@@ -98,7 +98,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// A path may have what go.mod takes for the end of it.
+// A path may contain characters that go.mod treats as delimiters.
 func TestReplaceIsQuoted(t *testing.T) {
 	checkout := filepath.Join(t.TempDir(), "my code", "(rc)")
 	if err := os.MkdirAll(checkout, 0o755); err != nil {
@@ -125,7 +125,7 @@ func TestReplaceIsQuoted(t *testing.T) {
 	}
 }
 
-// What go says is shown where it fails.
+// If the go command fails, its output is shown.
 func TestNewTellsWhatGoSaid(t *testing.T) {
 	t.Setenv("GOFLAGS", "-nonsense")
 	err := execute(t, []string{"new", "shop"}, []string{"--dir", filepath.Join(t.TempDir(), "shop"), "--replace", root(t)})
@@ -134,7 +134,7 @@ func TestNewTellsWhatGoSaid(t *testing.T) {
 	}
 }
 
-// What go builds in a checkout has a version, which nobody can fetch.
+// A build from a checkout has a version, but that version cannot be downloaded.
 func TestReleased(t *testing.T) {
 	module := func(path, version, sum string) debug.Module {
 		return debug.Module{Path: path, Version: version, Sum: sum}
@@ -195,7 +195,7 @@ func TestGenRefusals(t *testing.T) {
 		}
 	}
 	must(os.WriteFile("go.mod", []byte("module example.com/a\n"), 0o600))
-	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitUsage, "no folder proto")
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitUsage, "directory proto not found")
 	must(os.Mkdir("proto", 0o755))
 	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "no .proto file")
 	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; option go_package = "example.com/a/proto"; message A { strin id = 1; }`), 0o600))
@@ -212,7 +212,7 @@ func TestGenRefusals(t *testing.T) {
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
 		t.Error("a left-over is there still")
 	}
-	// What is stored already has its fields.
+	// Stored data may still contain a removed field.
 	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
 		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
 	before, err := os.ReadFile("proto/a.pb.go")
@@ -225,7 +225,7 @@ func TestGenRefusals(t *testing.T) {
 	}
 }
 
-// The generators of a new project are those that the repository uses.
+// A new project uses the same generator versions as the repository.
 func TestVersions(t *testing.T) {
 	versions := map[string]string{}
 	for _, name := range []string{"go.mod", "tools/go.mod"} {
@@ -266,10 +266,10 @@ func inProject(t *testing.T, dir string, env []string, program string, args ...s
 	return string(out)
 }
 
-// A new project builds, tests and runs at once.
+// A new project builds, passes its tests and runs without changes.
 func TestNew(t *testing.T) {
 	dir := t.TempDir()
-	// PostgreSQL runs as another user, who has to come by.
+	// PostgreSQL runs as another user, which must be able to reach the directory.
 	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil {
 			t.Fatal(err)
@@ -285,7 +285,7 @@ func TestNew(t *testing.T) {
 	}
 	inProject(t, dir, env, "go", "vet", "./...")
 	inProject(t, dir, env, "make", "verify")
-	// Its own tables go first in a project of somebody.
+	// A real project replaces the template's tables first.
 	example, aside := filepath.Join(dir, "db", "migrations", "00001_account.sql"), filepath.Join(dir, "account.sql")
 	if err := os.Rename(example, aside); err != nil {
 		t.Fatal(err)
@@ -303,7 +303,7 @@ func TestNew(t *testing.T) {
 	}
 	inProject(t, dir, env, "make", "build")
 
-	// What "make run" runs, on free ports.
+	// Run the same command as "make run", on free ports.
 	ready := filepath.Join(dir, "ready.json")
 	cmd := exec.Command("build/ticket-shop", "run", "--embedded", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
 	var out bytes.Buffer

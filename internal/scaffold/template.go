@@ -16,8 +16,8 @@ import (
 //go:embed template
 var templates embed.FS
 
-// files returns what a new project has before code is generated. The templates
-// have [[ and ]], since Go has {{.
+// files renders the templates of a new project. They use [[ and ]] as delimiters, because {{ occurs
+// in Go code.
 func (p *project) files() ([]compile.File, error) {
 	var out []compile.File
 	err := fs.WalkDir(templates, "template", func(name string, entry fs.DirEntry, err error) error {
@@ -37,7 +37,7 @@ func (p *project) files() ([]compile.File, error) {
 			return err
 		}
 		content := text.Bytes()
-		if strings.HasSuffix(name, ".go.tmpl") { // long names want other lines
+		if strings.HasSuffix(name, ".go.tmpl") { // formatting depends on the substituted names
 			if content, err = format.Source(content); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
@@ -51,7 +51,7 @@ func (p *project) files() ([]compile.File, error) {
 	return out, nil
 }
 
-// place returns where a template goes.
+// place returns the project-relative output path for a template.
 func (p *project) place(name string) string {
 	name = strings.TrimSuffix(strings.TrimPrefix(name, "template/"), ".tmpl")
 	switch {

@@ -1,9 +1,8 @@
-// Package compile turns .proto files into generated files without protoc: the
-// compiler is a library, and a generator is a program that speaks the plugin
-// protocol or a function of this process.
+// Package compile compiles .proto files and runs code generators without protoc. A generator is
+// either a program that implements the protoc plugin protocol or an in-process function.
 //
 //	request, err := compile.Compile(ctx, []string{"proto"}, "shop/v1/model.proto")
-//	files, err := compile.Program("build/tools/protoc-gen-go")(ctx, request)
+//	files, err := compile.Program("build/tools/protoc-gen-go", "")(ctx, request)
 //	err = compile.Write("proto", files)
 package compile
 
@@ -30,13 +29,12 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Compile reads files, named relative to one of the folders, with all that they
-// import. What no folder has is looked for among the files that are linked into
-// this program: google/protobuf, google/api, google/rpc/status, rkcy/v1
-// and rkcy/edge/v1.
+// Compile compiles files and their imports. File names are relative to one of the given
+// directories. Imports not found there are resolved against the descriptors linked into this
+// program: google/protobuf, google/api, google/rpc/status, rkcy/v1 and rkcy/edge/v1.
 func Compile(ctx context.Context, folders []string, files ...string) (*pluginpb.CodeGeneratorRequest, error) {
 	if len(files) == 0 {
-		return nil, errors.New("compile: no .proto file named")
+		return nil, errors.New("compile: no .proto files given")
 	}
 	compiler := protocompile.Compiler{
 		Resolver: protocompile.CompositeResolver{
@@ -64,7 +62,7 @@ func linked(path string) (protocompile.SearchResult, error) {
 	return protocompile.SearchResult{Desc: desc}, err
 }
 
-// add puts a file behind those that it imports.
+// add appends a file to the request, after its imports.
 func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protoreflect.FileDescriptor) error {
 	if seen[fd.Path()] {
 		return nil
@@ -75,7 +73,7 @@ func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protor
 			return err
 		}
 	}
-	// A round trip through the wire gives the options the types of this program
+	// Marshal and unmarshal the file so that its options have this program's generated types
 	// instead of the compiler's dynamic ones.
 	raw, err := proto.Marshal(protodesc.ToFileDescriptorProto(fd))
 	if err != nil {
@@ -89,7 +87,7 @@ func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protor
 	return nil
 }
 
-// Find returns the .proto files below a folder, relative to it and sorted.
+// Find returns the sorted, relative names of the .proto files in a directory tree.
 func Find(folder string) ([]string, error) {
 	var files []string
 	err := filepath.WalkDir(folder, func(path string, entry fs.DirEntry, err error) error {
@@ -107,8 +105,8 @@ func Find(folder string) ([]string, error) {
 	return files, nil
 }
 
-// Served narrows a request to the files with a service for clients, which is
-// one that is not the commands of a Concern. It returns nil if there is none.
+// Served restricts a request to the files that declare a client-facing service, meaning any service
+// that does not define a Concern's commands. It returns nil if there are no such files.
 func Served(request *pluginpb.CodeGeneratorRequest) *pluginpb.CodeGeneratorRequest {
 	narrow := &pluginpb.CodeGeneratorRequest{ProtoFile: request.GetProtoFile(), CompilerVersion: request.GetCompilerVersion()}
 	for _, file := range request.GetProtoFile() {

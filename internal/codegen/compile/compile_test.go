@@ -65,7 +65,7 @@ func TestProgramTellsWhatItSaid(t *testing.T) {
 	}
 }
 
-// What is written already keeps its time, so that nothing is built again.
+// Unchanged files keep their modification time, so they trigger no rebuild.
 func TestWriteLeavesEqualFilesAlone(t *testing.T) {
 	folder := t.TempDir()
 	files := []compile.File{{Name: "a/b.go", Content: "one"}, {Name: "c.go", Content: "two"}}
@@ -93,7 +93,7 @@ func TestWriteLeavesEqualFilesAlone(t *testing.T) {
 	}
 }
 
-// Only what our generators made is removed.
+// Only the output of our generators is removed.
 func TestReplaceLeavesOthersAlone(t *testing.T) {
 	const openapi = "{\n  \"openapi\": \"3.1.0\",\n  \"info\": {\n    \"title\": \"%s\",\n"
 	folder := t.TempDir()

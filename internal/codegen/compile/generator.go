@@ -14,17 +14,16 @@ import (
 	"google.golang.org/protobuf/types/pluginpb"
 )
 
-// File is a generated file. Its name has slashes and is relative to the output
-// folder.
+// File is a generated file. Name is slash-separated and relative to the output directory.
 type File struct {
 	Name    string
 	Content string
 }
 
-// Generator makes files of a request, which it does not change.
+// A Generator produces files from a request. It must not modify the request.
 type Generator func(context.Context, *pluginpb.CodeGeneratorRequest) ([]File, error)
 
-// Program is a protoc plugin, run with a parameter.
+// Program returns a Generator that runs the protoc plugin at path with the given parameter.
 func Program(path, parameter string) Generator {
 	return func(ctx context.Context, request *pluginpb.CodeGeneratorRequest) ([]File, error) {
 		input, err := proto.Marshal(withParameter(request, parameter))
@@ -40,13 +39,13 @@ func Program(path, parameter string) Generator {
 		}
 		response := &pluginpb.CodeGeneratorResponse{}
 		if err := proto.Unmarshal(output, response); err != nil {
-			return nil, fmt.Errorf("%s: its answer: %w", filepath.Base(path), err)
+			return nil, fmt.Errorf("%s: decode response: %w", filepath.Base(path), err)
 		}
 		return content(response)
 	}
 }
 
-// Function is a plugin that is part of this program.
+// Function returns a Generator that runs a plugin in-process.
 func Function(parameter string, generate func(*protogen.Plugin) error) Generator {
 	return func(_ context.Context, request *pluginpb.CodeGeneratorRequest) ([]File, error) {
 		plugin, err := protogen.Options{}.New(withParameter(request, parameter))
@@ -75,15 +74,15 @@ func content(response *pluginpb.CodeGeneratorResponse) ([]File, error) {
 	var files []File
 	for _, f := range response.GetFile() {
 		if !filepath.IsLocal(filepath.FromSlash(f.GetName())) {
-			return nil, fmt.Errorf("a generator wants to write %q, outside of its folder", f.GetName())
+			return nil, fmt.Errorf("generated file %q is outside the output directory", f.GetName())
 		}
 		files = append(files, File{Name: f.GetName(), Content: f.GetContent()})
 	}
 	return files, nil
 }
 
-// Write writes files into a folder. Those that have the content already are
-// left alone, so that what depends on them is not built again.
+// Write writes files to a directory. It skips files whose content is unchanged, to avoid triggering
+// rebuilds.
 func Write(folder string, files []File) error {
 	var faults []error
 	for _, f := range files {
@@ -91,7 +90,7 @@ func Write(folder string, files []File) error {
 		if old, err := os.ReadFile(path); err == nil && string(old) == f.Content {
 			continue
 		}
-		err := os.MkdirAll(filepath.Dir(path), 0o755) //nolint:gosec // source folders
+		err := os.MkdirAll(filepath.Dir(path), 0o755) //nolint:gosec // source directories
 		if err == nil {
 			err = os.WriteFile(path, []byte(f.Content), 0o644) //nolint:gosec // source files
 		}

@@ -1,4 +1,4 @@
-// Package random fills messages for tests that must hold for any of them.
+// Package random fills protobuf messages with random values for property tests.
 package random
 
 import (
@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// text is made of what JSON has to escape and what looks like a mark of the
-// column codec.
+// text returns a random string built from characters that JSON must escape and from fragments that
+// resemble the column codec's wire-format wrapper.
 func text(r *rand.Rand) string {
 	parts := []string{"", "a", `"`, `\`, "\n", "\x1f", "ü", "𝛼", "\u2028", "</", `{"@wire":"AA=="}`, "@wire", `\u0000`, "null", " "}
 	var b strings.Builder
@@ -24,9 +24,8 @@ func text(r *rand.Rand) string {
 	return b.String()
 }
 
-// Message sets about half of the fields of a message, to extremes more often
-// than not. Strings within messages, lists and maps may contain NUL, those that
-// are columns of their own do not.
+// Message sets about half of the fields of m, favoring extreme values. Strings inside messages,
+// lists and maps may contain NUL. Top-level strings, which map to text columns, do not.
 func Message(r *rand.Rand, m proto.Message) { fill(r, m.ProtoReflect(), 0) }
 
 func fill(r *rand.Rand, m protoreflect.Message, depth int) {
@@ -78,7 +77,7 @@ func packed(r *rand.Rand, any *anypb.Any) {
 	switch r.IntN(3) {
 	case 0:
 		any.TypeUrl = "type.example.com/not.Known"
-	case 1: // a field that the program does not know
+	case 1: // add an unknown field
 		any.Value = protowire.AppendVarint(protowire.AppendTag(any.GetValue(), 99, protowire.VarintType), 7)
 	}
 }
@@ -91,9 +90,9 @@ func scalar(r *rand.Rand, fd protoreflect.FieldDescriptor, nul bool) protoreflec
 	switch fd.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(n%2 == 0)
-	case protoreflect.EnumKind: // numbers that have no name too
+	case protoreflect.EnumKind: // includes undeclared numbers
 		if fd.Enum().FullName() == "google.protobuf.NullValue" {
-			return protoreflect.ValueOfEnum(0) // in JSON, any number of it is null
+			return protoreflect.ValueOfEnum(0) // JSON encodes every NullValue as null
 		}
 		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(int32(n)))
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:

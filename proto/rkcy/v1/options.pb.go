@@ -27,29 +27,30 @@ const (
 // ConcernOptions marks a message as the instance of a Concern.
 type ConcernOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Lower-case name used in topics and tables. Default: the message name in
-	// snake case.
+	// Lowercase name used in topic and table names. Defaults to the message name in snake case.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Table of the default PostgreSQL mapping. Default: the Concern's name.
+	// Table used by the default PostgreSQL mapping. Defaults to the Concern's name.
 	Table string `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	// A config Concern: a small set, read-only to handlers, replaced as a whole
-	// and known to every processor. It has no commands and no table, and of the
-	// options of its fields only key.
+	// Marks a config Concern: a small set of instances that is replaced as a whole and that handlers
+	// on every processor can read. It has no commands and no table, and key is the only field option
+	// allowed.
 	Config bool `protobuf:"varint,3,opt,name=config,proto3" json:"config,omitempty"`
-	// The table was there before the platform and stays as it is: versions and times of its
-	// rows are in the table rkcy_instance. rkcy import writes it.
+	// The table predates the platform and keeps its definition. Row versions and timestamps are
+	// stored separately, in rkcy_instance. Set by rkcy import.
 	Existing bool `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
-	// Schema of the table. Default: what the search path of the database finds.
+	// Schema of the table. By default, the table is found through the database's search path.
 	Schema string `protobuf:"bytes,5,opt,name=schema,proto3" json:"schema,omitempty"`
-	// CHECK constraints of the table, which every instance is held to before the commit.
+	// CHECK constraints of the table, enforced on every instance before commit.
 	Check []*Check `protobuf:"bytes,6,rep,name=check,proto3" json:"check,omitempty"`
-	// UNIQUE constraints of the table that the key and option unique of a field do not cover.
+	// UNIQUE constraints of the table, other than the key and fields with the unique option.
 	Unique []*Unique `protobuf:"bytes,7,rep,name=unique,proto3" json:"unique,omitempty"`
-	// FOREIGN KEY constraints: an instance that refers to another is refused without that.
+	// FOREIGN KEY constraints of the table. An instance that refers to a missing instance is
+	// rejected.
 	Reference []*Reference `protobuf:"bytes,8,rep,name=reference,proto3" json:"reference,omitempty"`
-	// Lists that are asked for often: the fields that filters compare with =, and then the order, as in
-	// "player_id, currency.gold desc". Each makes an index. The texts in one have 2,700 bytes at most;
-	// a row with more is refused by the database, and parked.
+	// Frequent list queries, each of which gets an index. Name the fields that the filter compares
+	// with =, followed by the sort order, as in "player_id, currency.gold desc". The text in an index
+	// entry is limited to 2,700 bytes; the database rejects a row that exceeds the limit, and the
+	// platform records it as a rejected row.
 	List          []string `protobuf:"bytes,9,rep,name=list,proto3" json:"list,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -152,8 +153,9 @@ func (x *ConcernOptions) GetList() []string {
 type Check struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As pg_get_expr writes it: (total >= (0)::numeric). Comparisons, lists, arithmetic, length,
-	// coalesce and simple regular expressions are known. Names are those of columns.
+	// The expression as printed by pg_get_expr, such as (total >= (0)::numeric). Comparisons, lists,
+	// arithmetic, length, coalesce and simple regular expressions are supported. Names refer to
+	// columns, not fields.
 	Expression    string `protobuf:"bytes,2,opt,name=expression,proto3" json:"expression,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -203,24 +205,25 @@ func (x *Check) GetExpression() string {
 	return ""
 }
 
-// Column describes a column that the default mapping would make in another way.
+// Column describes a column that differs from the default mapping.
 type Column struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Default: the name of the field.
+	// Defaults to the field name.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// As PostgreSQL writes it: uuid, numeric(10,2), timestamp with time zone. Types outside of
-	// pg_catalog with their schema. A string field takes the text of any of them.
+	// The type as PostgreSQL prints it: uuid, numeric(10,2), timestamp with time zone. Qualify types
+	// outside pg_catalog with their schema. A string field can hold the text form of any supported
+	// type.
 	Type string `protobuf:"bytes,2,opt,name=type,proto3" json:"type,omitempty"`
 	// The labels of an enum type.
 	Labels []string `protobuf:"bytes,3,rep,name=labels,proto3" json:"labels,omitempty"`
-	// For fields that know whether they are set: an instance without a value is refused.
+	// For fields with explicit presence: reject instances in which the field is not set.
 	NotNull bool `protobuf:"varint,4,opt,name=not_null,json=notNull,proto3" json:"not_null,omitempty"`
-	// What an instance gets that has no value; of a string field, an empty one. now is the
-	// effective time of its transaction.
+	// The value to use if a string field is empty. For an unset Timestamp field, "now" selects the
+	// transaction's effective time.
 	Default string `protobuf:"bytes,5,opt,name=default,proto3" json:"default,omitempty"`
-	// Another program owns the column: the platform reads it, and hears of changes within a second.
-	// A command that would change it is refused; what create gives it is its first value. Where that
-	// holds for all columns but the key, the rows are up to the other program, too.
+	// Another program owns the column. The platform reads it and picks up changes within a second. A
+	// command that changes it is rejected, although create sets its initial value. If every column
+	// except the key is read-only, only the other program may insert and delete rows.
 	ReadOnly      bool `protobuf:"varint,6,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -298,14 +301,15 @@ func (x *Column) GetReadOnly() bool {
 	return false
 }
 
-// Unique is a UNIQUE constraint. As in PostgreSQL a row with NULL in one of the columns is not
-// held to it. The values that are taken are in a Concern and a table, as those of a unique field.
+// Unique is a UNIQUE constraint. As in PostgreSQL, it does not apply to rows with NULL in any of
+// its columns. Values are reserved in a separate Concern and table, as for a unique field.
 type Unique struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Of the Concern and the table. Default: the name of the Concern and those of the columns.
+	// Name of the Concern and table that reserve the values. Defaults to the Concern name and the
+	// column names, joined by underscores.
 	Name   string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Column []string `protobuf:"bytes,2,rep,name=column,proto3" json:"column,omitempty"`
-	// Of a partial index: the expression that the rows in it fulfil.
+	// The predicate of a partial index.
 	Where         string `protobuf:"bytes,3,opt,name=where,proto3" json:"where,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -366,7 +370,7 @@ func (x *Unique) GetWhere() string {
 type Reference struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Column []string               `protobuf:"bytes,1,rep,name=column,proto3" json:"column,omitempty"`
-	// Name of the Concern message in the same file whose key the columns have.
+	// Name of the referenced Concern message, in the same file. The columns hold its key.
 	Concern       string `protobuf:"bytes,2,opt,name=concern,proto3" json:"concern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -419,40 +423,36 @@ func (x *Reference) GetConcern() string {
 // FieldOptions describes a field of a Concern message.
 type FieldOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The field that is the key. Exactly one, of type string.
+	// Marks the key. Exactly one field must be the key, and it must be a string.
 	Key bool `protobuf:"varint,1,opt,name=key,proto3" json:"key,omitempty"`
-	// Searched for, so it gets an index.
+	// Creates an index on the column.
 	Index bool `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	// No column in the default mapping is created for this field.
+	// Omits the field from the default mapping, so that it has no column.
 	Transient bool `protobuf:"varint,3,opt,name=transient,proto3" json:"transient,omitempty"`
-	// No two instances have the same value (the empty one excepted). Of type
-	// string; a value has the rules of a key. Checked inside the transaction: the
-	// values that are taken are instances of a Concern of their own,
-	// <concern>_<field>, which transactions that change one visit. The table of
-	// that name belongs into a migration; topics are made with those of the
-	// Concern. A value that is taken is answered with ALREADY_EXISTS, and
-	// "constraint" in its details.
+	// No two instances may have the same non-empty value. The field must be a string, and its values
+	// must be valid keys. Uniqueness is enforced within the transaction: each reserved value is an
+	// instance of a separate Concern, <concern>_<field>, which the transaction visits when it changes
+	// the field. Create the table of that name in a migration; its topics are created along with the
+	// Concern's. A duplicate value fails with ALREADY_EXISTS and a "constraint" detail.
 	Unique bool `protobuf:"varint,4,opt,name=unique,proto3" json:"unique,omitempty"`
-	// Name of the Concern message in the same file, the parent, whose key this is.
-	// Of type string. Handlers of the parent can list their children, and its
-	// table has a column for them. A parent that does not exist learns of none:
-	// a transaction that creates a child has to visit the parent first.
+	// Declares that this string field holds the key of a parent, and names the parent's Concern
+	// message, which must be in the same file. The parent's handlers can list its children, which are
+	// stored in a column of its table. A parent that does not exist records no children, so a
+	// transaction that creates a child must visit the parent first.
 	RefersTo string `protobuf:"bytes,5,opt,name=refers_to,json=refersTo,proto3" json:"refers_to,omitempty"`
-	// With refers_to: the fields of this message that the parent's handlers see,
-	// besides the key. The parent is told of each change of one of them.
+	// With refers_to: the fields of this message, besides the key, that the parent's handlers can
+	// read. Every change to one of them is sent to the parent.
 	Copy []string `protobuf:"bytes,6,rep,name=copy,proto3" json:"copy,omitempty"`
-	// The value is kept from logs, traces, watch, portal and whatever else shows
-	// messages to operators; those who call a service see it. Neither a key nor
-	// unique, since keys are shown everywhere. Protobuf's own debug_redact does the
-	// same.
+	// Redacts the value in logs, traces, watch, the portal and other operator tools. Service callers
+	// still see it. A sensitive field cannot be the key or unique, because keys are shown everywhere.
+	// Protobuf's debug_redact option has the same effect.
 	Sensitive bool `protobuf:"varint,7,opt,name=sensitive,proto3" json:"sensitive,omitempty"`
-	// With unique: values that differ only in case, in spaces around or between words, or
-	// in how Unicode writes the same text, count as one. What is stored stays as it was
-	// given. Set it before there are instances: values that are taken already are known
-	// as they were compared then.
+	// With unique: treat values as equal if they differ only in case, in whitespace around or between
+	// words, or in Unicode normalization. The stored value is unchanged. Set this option before
+	// creating instances, because existing reservations are not normalized retroactively.
 	Normalize bool `protobuf:"varint,8,opt,name=normalize,proto3" json:"normalize,omitempty"`
-	// What the column is, where the kind of the field does not say it. A key may have several:
-	// its value is made of theirs, as txn.JoinKey writes it.
+	// Overrides the default column for the field. A key may have several columns, whose values are
+	// combined by txn.JoinKey.
 	Column        []*Column `protobuf:"bytes,9,rep,name=column,proto3" json:"column,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -556,8 +556,8 @@ type CommandsOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the Concern message, which is in the same file.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
-	// Names of commands that there were. No new one may have them: a transaction that
-	// was delayed for long may still be in the log with the old one, and is refused.
+	// Names of removed commands, which new commands may not reuse. A long-delayed transaction in the
+	// log may still name a removed command, and is then rejected.
 	Retired       []string `protobuf:"bytes,2,rep,name=retired,proto3" json:"retired,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -610,16 +610,16 @@ func (x *CommandsOptions) GetRetired() []string {
 // CommandOptions describes one command.
 type CommandOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The handler does not change the instance: it takes a shared hold.
+	// The handler does not modify the instance, so the command takes a shared lock.
 	ReadOnly bool `protobuf:"varint,1,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// Name of the command that undoes this one in a saga. Its payload is of the
-	// type of this command's payload and gets the same value, or of the type of
-	// its result and gets that.
+	// Name of the command that undoes this one in a saga. Its payload type must match this command's
+	// payload or result type, and it receives the corresponding value.
 	Compensation string `protobuf:"bytes,2,opt,name=compensation,proto3" json:"compensation,omitempty"`
-	// Nothing has to be undone in a saga.
+	// The command needs no compensation in a saga.
 	NoCompensation bool `protobuf:"varint,3,opt,name=no_compensation,json=noCompensation,proto3" json:"no_compensation,omitempty"`
-	// The command calls other services. Its handler may block and fail, and is called again; it reads the
-	// instance and does not change it. Only sagas have such steps. {} takes the defaults.
+	// The command makes external calls. Its handler may block, and is retried if it fails. It can
+	// read the instance but not modify it. Only sagas can contain such steps. Use {} for the
+	// defaults.
 	Outside       *Outside `protobuf:"bytes,4,opt,name=outside,proto3" json:"outside,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -683,14 +683,15 @@ func (x *CommandOptions) GetOutside() *Outside {
 	return nil
 }
 
-// Outside says how a command calls other services. Times are written as in Go: 90s, 10m.
+// Outside configures a command's external calls. Durations use Go syntax: 90s, 10m.
 type Outside struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// How long the step is tried. Default 10m. The deadline of its transaction is as much later.
+	// Total time allowed for the step, including retries. The transaction's deadline is extended by
+	// this amount. Defaults to 10m.
 	Within string `protobuf:"bytes,1,opt,name=within,proto3" json:"within,omitempty"`
-	// How long one call may take. Default 10s.
+	// Timeout for a single call. Defaults to 10s.
 	Timeout string `protobuf:"bytes,2,opt,name=timeout,proto3" json:"timeout,omitempty"`
-	// How many calls a process makes at a time. Default 20.
+	// Maximum number of concurrent calls per process. Defaults to 20.
 	Parallel      uint32 `protobuf:"varint,3,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -750,7 +751,7 @@ func (x *Outside) GetParallel() uint32 {
 // EventOptions marks a message that handlers can publish to other programs.
 type EventOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An ordinary Kafka topic, made with those of the platform.
+	// The destination: an ordinary Kafka topic, created along with the platform's topics.
 	Topic         string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -18,47 +18,47 @@ import (
 // PlayerConcern is the name of the Concern whose instances are of type Player.
 const PlayerConcern = "player"
 
-// PlayerCreate is the step that creates in, and returns it.
+// PlayerCreate returns a step that creates in. Its result is the new instance.
 func PlayerCreate(in *Player) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) })
 }
 
-// PlayerRead is the step that returns the Player with the given id.
+// PlayerRead returns a step that reads the Player with the given id.
 func PlayerRead(id string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Player { return new(Player) })
 }
 
-// PlayerUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Player is then. Without paths it is refused.
+// PlayerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Player.
 func PlayerUpdate(in *Player, paths ...string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Player { return new(Player) })
 }
 
-// PlayerDelete is the step that deletes the Player with the given id, and returns what it was.
+// PlayerDelete returns a step that deletes the Player with the given id. Its result is the deleted instance.
 func PlayerDelete(id string) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Player { return new(Player) })
 }
 
-// PlayerShow is the step that runs Show on the Player with the given id.
+// PlayerShow returns a step that runs Show on the Player with the given id.
 //
 // Returns the player with its characters.
 func PlayerShow(id string, in *emptypb.Empty) txn.TypedStep[*PlayerView] {
 	return txn.NewStep(PlayerConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *PlayerView { return new(PlayerView) })
 }
 
-// PlayerAddCharacter is the step that runs AddCharacter on the Player with the given id.
+// PlayerAddCharacter returns a step that runs AddCharacter on the Player with the given id.
 //
-// Checks that the player may have another character. The same transaction creates the character
-// or moves it. This command is not read-only: with two new characters at the same time, the
-// second check must see the first character.
+// Checks that the player may have another character, which the same transaction creates or moves.
+// This command is not read-only, because it needs an exclusive lock: if two characters are added
+// concurrently, the second check must see the first character.
 func PlayerAddCharacter(id string, in *CharacterRef) txn.TypedStep[*Player] {
 	return txn.NewStep(PlayerConcern, id, "AddCharacter", v1.Access_ACCESS_WRITE, in, func() *Player { return new(Player) }).WithoutCompensation()
 }
 
-// PlayerHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// PlayerHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Player) error
 //	ValidateUpdate(ctx concern.Context, before, after *Player) error
@@ -66,16 +66,16 @@ func PlayerAddCharacter(id string, in *CharacterRef) txn.TypedStep[*Player] {
 type PlayerHandler interface {
 	// Returns the player with its characters.
 	//
-	// Read-only: what it changes of the instance is dropped.
+	// Read-only: changes to the instance are discarded.
 	Show(ctx concern.Context, p *Player, in *emptypb.Empty) (*PlayerView, error)
-	// Checks that the player may have another character. The same transaction creates the character
-	// or moves it. This command is not read-only: with two new characters at the same time, the
-	// second check must see the first character.
+	// Checks that the player may have another character, which the same transaction creates or moves.
+	// This command is not read-only, because it needs an exclusive lock: if two characters are added
+	// concurrently, the second check must see the first character.
 	AddCharacter(ctx concern.Context, p *Player, in *CharacterRef) (*Player, error)
 }
 
-// NewPlayer makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewPlayer returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewPlayer(h PlayerHandler) concern.Definition {
 	if h == nil {
 		panic("NewPlayer: the handler is nil")
@@ -135,13 +135,13 @@ func NewPlayer(h PlayerHandler) concern.Definition {
 	return d
 }
 
-// PlayerCharacters returns every Character that refers to the Player whose handler got ctx, in order of key. Of
-// each it has id, fullname and active.
+// PlayerCharacters returns every Character that refers to the Player being handled, sorted by key.
+// Populated fields: id, fullname and active.
 func PlayerCharacters(ctx concern.Context) ([]*Character, error) {
 	return concern.Related(ctx, CharacterConcern, func() *Character { return new(Character) })
 }
 
-// PlayerMapping says how each Player becomes a row of table player.
+// PlayerMapping returns the storage mapping between Player and table player.
 func PlayerMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Player) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
@@ -166,7 +166,7 @@ func PlayerMapping() storage.Mapping {
 // Limits restrict what players may have.
 const LimitsConcern = "limits"
 
-// NewLimitsConfig makes the definition of the config Concern. validate, where it is not nil, may refuse
+// NewLimitsConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
 func NewLimitsConfig(validate func(*Limits) error) concern.ConfigDefinition {
 	d := concern.ConfigDefinition{
@@ -180,8 +180,8 @@ func NewLimitsConfig(validate func(*Limits) error) concern.ConfigDefinition {
 	return d
 }
 
-// LimitsOf returns the Limits with the given id, as published when the batch of the handler that
-// got ctx began; ok is false if there is none.
+// LimitsOf returns the Limits with the given id, as published when the current batch began.
+// ok is false if there is no such instance.
 func LimitsOf(ctx concern.Context, id string) (found *Limits, ok bool) {
 	return concern.ConfigOf[*Limits](ctx, LimitsConcern, id)
 }
@@ -189,52 +189,52 @@ func LimitsOf(ctx concern.Context, id string) (found *Limits, ok bool) {
 // CharacterConcern is the name of the Concern whose instances are of type Character.
 const CharacterConcern = "character"
 
-// CharacterCreate is the step that creates in, and returns it.
+// CharacterCreate returns a step that creates in. Its result is the new instance.
 func CharacterCreate(in *Character) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) })
 }
 
-// CharacterRead is the step that returns the Character with the given id.
+// CharacterRead returns a step that reads the Character with the given id.
 func CharacterRead(id string) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Character { return new(Character) })
 }
 
-// CharacterUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Character is then. Without paths it is refused.
+// CharacterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Character.
 func CharacterUpdate(in *Character, paths ...string) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Character { return new(Character) })
 }
 
-// CharacterDelete is the step that deletes the Character with the given id, and returns what it was.
+// CharacterDelete returns a step that deletes the Character with the given id. Its result is the deleted instance.
 func CharacterDelete(id string) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Character { return new(Character) })
 }
 
-// CharacterFund is the step that runs Fund on the Character with the given id.
+// CharacterFund returns a step that runs Fund on the Character with the given id.
 //
 // Adds money and items.
 func CharacterFund(id string, in *Funds) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, id, "Fund", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
 }
 
-// CharacterDebitFunds is the step that runs DebitFunds on the Character with the given id.
+// CharacterDebitFunds returns a step that runs DebitFunds on the Character with the given id.
 //
-// Takes money and items, and returns them.
+// Removes money and items, and returns the removed funds.
 func CharacterDebitFunds(id string, in *Funds) txn.TypedStep[*Funds] {
 	return txn.NewStep(CharacterConcern, id, "DebitFunds", v1.Access_ACCESS_WRITE, in, func() *Funds { return new(Funds) }).CompensatedBy("CreditFunds")
 }
 
-// CharacterCreditFunds is the step that runs CreditFunds on the Character with the given id.
+// CharacterCreditFunds returns a step that runs CreditFunds on the Character with the given id.
 //
-// Adds money and items of another character.
+// Adds money and items received from another character.
 func CharacterCreditFunds(id string, in *Funds) txn.TypedStep[*Character] {
 	return txn.NewStep(CharacterConcern, id, "CreditFunds", v1.Access_ACCESS_WRITE, in, func() *Character { return new(Character) }).CompensatedBy("DebitFunds")
 }
 
-// CharacterHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// CharacterHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Character) error
 //	ValidateUpdate(ctx concern.Context, before, after *Character) error
@@ -242,14 +242,14 @@ func CharacterCreditFunds(id string, in *Funds) txn.TypedStep[*Character] {
 type CharacterHandler interface {
 	// Adds money and items.
 	Fund(ctx concern.Context, c *Character, in *Funds) (*Character, error)
-	// Takes money and items, and returns them.
+	// Removes money and items, and returns the removed funds.
 	DebitFunds(ctx concern.Context, c *Character, in *Funds) (*Funds, error)
-	// Adds money and items of another character.
+	// Adds money and items received from another character.
 	CreditFunds(ctx concern.Context, c *Character, in *Funds) (*Character, error)
 }
 
-// NewCharacter makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewCharacter returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewCharacter(h CharacterHandler) concern.Definition {
 	if h == nil {
 		panic("NewCharacter: the handler is nil")
@@ -318,7 +318,7 @@ func NewCharacter(h CharacterHandler) concern.Definition {
 	return d
 }
 
-// CharacterMapping says how each Character becomes a row of table character.
+// CharacterMapping returns the storage mapping between Character and table character.
 func CharacterMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Character) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)

@@ -15,61 +15,61 @@ import (
 
 // ProductConcern is the name of the Concern whose instances are of type Product.
 //
-// Product is what the shop sells.
+// Product is an article that the shop sells.
 const ProductConcern = "product"
 
-// ProductCreate is the step that creates in, and returns it.
+// ProductCreate returns a step that creates in. Its result is the new instance.
 func ProductCreate(in *Product) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) })
 }
 
-// ProductRead is the step that returns the Product with the given id.
+// ProductRead returns a step that reads the Product with the given id.
 func ProductRead(id string) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Product { return new(Product) })
 }
 
-// ProductUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Product is then. Without paths it is refused.
+// ProductUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Product.
 func ProductUpdate(in *Product, paths ...string) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Product { return new(Product) })
 }
 
-// ProductDelete is the step that deletes the Product with the given id, and returns what it was.
+// ProductDelete returns a step that deletes the Product with the given id. Its result is the deleted instance.
 func ProductDelete(id string) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Product { return new(Product) })
 }
 
-// ProductReserve is the step that runs Reserve on the Product with the given id.
+// ProductReserve returns a step that runs Reserve on the Product with the given id.
 //
-// Takes what an order needs out of stock. It is refused if the price has changed since.
+// Removes an ordered item from stock. Fails if the price has changed.
 func ProductReserve(id string, in *Item) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) }).CompensatedBy("Restock")
 }
 
-// ProductRestock is the step that runs Restock on the Product with the given id.
+// ProductRestock returns a step that runs Restock on the Product with the given id.
 //
-// Puts goods into stock: a delivery, or what an order did not get after all.
+// Adds units to stock, after a delivery or a failed order.
 func ProductRestock(id string, in *Item) txn.TypedStep[*Product] {
 	return txn.NewStep(ProductConcern, id, "Restock", v1.Access_ACCESS_WRITE, in, func() *Product { return new(Product) }).WithoutCompensation()
 }
 
-// ProductHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// ProductHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Product) error
 //	ValidateUpdate(ctx concern.Context, before, after *Product) error
 //	ValidateDelete(ctx concern.Context, before *Product) error
 type ProductHandler interface {
-	// Takes what an order needs out of stock. It is refused if the price has changed since.
+	// Removes an ordered item from stock. Fails if the price has changed.
 	Reserve(ctx concern.Context, p *Product, in *Item) (*Product, error)
-	// Puts goods into stock: a delivery, or what an order did not get after all.
+	// Adds units to stock, after a delivery or a failed order.
 	Restock(ctx concern.Context, p *Product, in *Item) (*Product, error)
 }
 
-// NewProduct makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewProduct returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewProduct(h ProductHandler) concern.Definition {
 	if h == nil {
 		panic("NewProduct: the handler is nil")
@@ -121,7 +121,7 @@ func NewProduct(h ProductHandler) concern.Definition {
 	return d
 }
 
-// ProductMapping says how each Product becomes a row of table product.
+// ProductMapping returns the storage mapping between Product and table product.
 func ProductMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Product) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
@@ -145,52 +145,52 @@ func ProductMapping() storage.Mapping {
 
 // CartConcern is the name of the Concern whose instances are of type Cart.
 //
-// Cart is what a customer wants to buy.
+// Cart holds the items that a customer intends to buy.
 const CartConcern = "cart"
 
-// CartCreate is the step that creates in, and returns it.
+// CartCreate returns a step that creates in. Its result is the new instance.
 func CartCreate(in *Cart) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) })
 }
 
-// CartRead is the step that returns the Cart with the given id.
+// CartRead returns a step that reads the Cart with the given id.
 func CartRead(id string) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Cart { return new(Cart) })
 }
 
-// CartUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Cart is then. Without paths it is refused.
+// CartUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Cart.
 func CartUpdate(in *Cart, paths ...string) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Cart { return new(Cart) })
 }
 
-// CartDelete is the step that deletes the Cart with the given id, and returns what it was.
+// CartDelete returns a step that deletes the Cart with the given id. Its result is the deleted instance.
 func CartDelete(id string) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Cart { return new(Cart) })
 }
 
-// CartPut is the step that runs Put on the Cart with the given id.
+// CartPut returns a step that runs Put on the Cart with the given id.
 //
-// Sets how many of a product are in the cart. None removes it.
+// Sets the quantity of a product in the cart. Zero removes the product.
 func CartPut(id string, in *Item) txn.TypedStep[*Cart] {
 	return txn.NewStep(CartConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Cart { return new(Cart) }).WithoutCompensation()
 }
 
-// CartHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// CartHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Cart) error
 //	ValidateUpdate(ctx concern.Context, before, after *Cart) error
 //	ValidateDelete(ctx concern.Context, before *Cart) error
 type CartHandler interface {
-	// Sets how many of a product are in the cart. None removes it.
+	// Sets the quantity of a product in the cart. Zero removes the product.
 	Put(ctx concern.Context, c *Cart, in *Item) (*Cart, error)
 }
 
-// NewCart makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewCart returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewCart(h CartHandler) concern.Definition {
 	if h == nil {
 		panic("NewCart: the handler is nil")
@@ -234,7 +234,7 @@ func NewCart(h CartHandler) concern.Definition {
 	return d
 }
 
-// CartMapping says how each Cart becomes a row of table cart.
+// CartMapping returns the storage mapping between Cart and table cart.
 func CartMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Cart) }
 	codec := column.NewCodec(newMessage, 1, 2)
@@ -253,74 +253,76 @@ func CartMapping() storage.Mapping {
 
 // OrderConcern is the name of the Concern whose instances are of type Order.
 //
-// Order is what a customer has bought. One that cannot be paid is deleted.
+// Order is a customer's purchase. It is deleted if payment fails.
 const OrderConcern = "order"
 
-// OrderCreate is the step that creates in, and returns it.
+// OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
-// OrderRead is the step that returns the Order with the given id.
+// OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
-// OrderUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Order is then. Without paths it is refused.
+// OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
-// OrderDelete is the step that deletes the Order with the given id, and returns what it was.
+// OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
-// OrderPay is the step that runs Pay on the Order with the given id.
+// OrderPay returns a step that runs Pay on the Order with the given id.
 //
-// Asks the payment provider for the total. It is asked again until it answers, for ten minutes.
+// Charges the order total. The call is retried for up to ten minutes, until the provider
+// responds.
 func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
 	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").Outside(txn.DefaultWithin)
 }
 
-// OrderRefund is the step that runs Refund on the Order with the given id.
+// OrderRefund returns a step that runs Refund on the Order with the given id.
 //
-// Gives back what was paid, if anything was.
+// Refunds the payment, if there was one.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
 	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().Outside(txn.DefaultWithin)
 }
 
-// OrderConfirm is the step that runs Confirm on the Order with the given id.
+// OrderConfirm returns a step that runs Confirm on the Order with the given id.
 //
 // Marks the order as paid.
 func OrderConfirm(id string, in *Payment) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, "Confirm", v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) }).WithoutCompensation()
 }
 
-// OrderHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// OrderHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Order) error
 //	ValidateUpdate(ctx concern.Context, before, after *Order) error
 //	ValidateDelete(ctx concern.Context, before *Order) error
 type OrderHandler interface {
-	// Asks the payment provider for the total. It is asked again until it answers, for ten minutes.
+	// Charges the order total. The call is retried for up to ten minutes, until the provider
+	// responds.
 	//
-	// Calls other services: it may block, and is called again if it fails. What it changes of the instance is dropped.
+	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
 	Pay(ctx concern.Call, o *Order, in *Card) (*Payment, error)
-	// Gives back what was paid, if anything was.
+	// Refunds the payment, if there was one.
 	//
-	// Calls other services: it may block, and is called again if it fails. What it changes of the instance is dropped.
+	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
 	Refund(ctx concern.Call, o *Order, in *Card) (*Payment, error)
 	// Marks the order as paid.
 	Confirm(ctx concern.Context, o *Order, in *Payment) (*Order, error)
 }
 
-// NewOrder makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewOrder returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewOrder(h OrderHandler) concern.Definition {
 	if h == nil {
 		panic("NewOrder: the handler is nil")
@@ -384,7 +386,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 	return d
 }
 
-// OrderMapping says how each Order becomes a row of table orders.
+// OrderMapping returns the storage mapping between Order and table orders.
 func OrderMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6)
@@ -410,31 +412,31 @@ func OrderMapping() storage.Mapping {
 
 // ReportConcern is the name of the Concern whose instances are of type Report.
 //
-// Report sums up all orders that were paid until it was made.
+// Report summarizes all orders paid before it was created.
 const ReportConcern = "report"
 
-// ReportCreate is the step that creates in, and returns it.
+// ReportCreate returns a step that creates in. Its result is the new instance.
 func ReportCreate(in *Report) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Report { return new(Report) })
 }
 
-// ReportRead is the step that returns the Report with the given id.
+// ReportRead returns a step that reads the Report with the given id.
 func ReportRead(id string) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Report { return new(Report) })
 }
 
-// ReportUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Report is then. Without paths it is refused.
+// ReportUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Report.
 func ReportUpdate(in *Report, paths ...string) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Report { return new(Report) })
 }
 
-// ReportDelete is the step that deletes the Report with the given id, and returns what it was.
+// ReportDelete returns a step that deletes the Report with the given id. Its result is the deleted instance.
 func ReportDelete(id string) txn.TypedStep[*Report] {
 	return txn.NewStep(ReportConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Report { return new(Report) })
 }
 
-// ReportHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// ReportHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Report) error
 //	ValidateUpdate(ctx concern.Context, before, after *Report) error
@@ -442,8 +444,8 @@ func ReportDelete(id string) txn.TypedStep[*Report] {
 type ReportHandler interface {
 }
 
-// NewReport makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewReport returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewReport(h ReportHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  ReportConcern,
@@ -474,7 +476,7 @@ func NewReport(h ReportHandler) concern.Definition {
 	return d
 }
 
-// ReportMapping says how each Report becomes a row of table report.
+// ReportMapping returns the storage mapping between Report and table report.
 func ReportMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Report) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)

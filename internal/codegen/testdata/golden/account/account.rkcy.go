@@ -16,41 +16,41 @@ import (
 // AccountConcern is the name of the Concern whose instances are of type Account.
 const AccountConcern = "account"
 
-// AccountCreate is the step that creates in, and returns it.
+// AccountCreate returns a step that creates in. Its result is the new instance.
 func AccountCreate(in *Account) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
-// AccountRead is the step that returns the Account with the given id.
+// AccountRead returns a step that reads the Account with the given id.
 func AccountRead(id string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
-// AccountUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Account is then. Without paths it is refused.
+// AccountUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Account.
 func AccountUpdate(in *Account, paths ...string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Account { return new(Account) })
 }
 
-// AccountDelete is the step that deletes the Account with the given id, and returns what it was.
+// AccountDelete returns a step that deletes the Account with the given id. Its result is the deleted instance.
 func AccountDelete(id string) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Account { return new(Account) })
 }
 
-// AccountCredit is the step that runs Credit on the Account with the given id.
+// AccountCredit returns a step that runs Credit on the Account with the given id.
 func AccountCredit(id string, in *Amount) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, "Credit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) })
 }
 
-// AccountDebit is the step that runs Debit on the Account with the given id.
+// AccountDebit returns a step that runs Debit on the Account with the given id.
 func AccountDebit(id string, in *Amount) txn.TypedStep[*Account] {
 	return txn.NewStep(AccountConcern, id, "Debit", v1.Access_ACCESS_WRITE, in, func() *Account { return new(Account) }).CompensatedBy("Credit")
 }
 
-// AccountHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// AccountHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Account) error
 //	ValidateUpdate(ctx concern.Context, before, after *Account) error
@@ -60,8 +60,8 @@ type AccountHandler interface {
 	Debit(ctx concern.Context, a *Account, in *Amount) (*Account, error)
 }
 
-// NewAccount makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewAccount returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewAccount(h AccountHandler) concern.Definition {
 	if h == nil {
 		panic("NewAccount: the handler is nil")
@@ -113,7 +113,7 @@ func NewAccount(h AccountHandler) concern.Definition {
 	return d
 }
 
-// AccountMapping says how each Account becomes a row of table account.
+// AccountMapping returns the storage mapping between Account and table account.
 func AccountMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Account) }
 	codec := column.NewCodec(newMessage, 1, 2)

@@ -18,28 +18,28 @@ import (
 // Place has fields whose names are the JSON names of others.
 const PlaceConcern = "place"
 
-// PlaceCreate is the step that creates in, and returns it.
+// PlaceCreate returns a step that creates in. Its result is the new instance.
 func PlaceCreate(in *Place) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Place { return new(Place) })
 }
 
-// PlaceRead is the step that returns the Place with the given id.
+// PlaceRead returns a step that reads the Place with the given id.
 func PlaceRead(id string) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Place { return new(Place) })
 }
 
-// PlaceUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Place is then. Without paths it is refused.
+// PlaceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Place.
 func PlaceUpdate(in *Place, paths ...string) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Place { return new(Place) })
 }
 
-// PlaceDelete is the step that deletes the Place with the given id, and returns what it was.
+// PlaceDelete returns a step that deletes the Place with the given id. Its result is the deleted instance.
 func PlaceDelete(id string) txn.TypedStep[*Place] {
 	return txn.NewStep(PlaceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Place { return new(Place) })
 }
 
-// PlaceHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// PlaceHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Place) error
 //	ValidateUpdate(ctx concern.Context, before, after *Place) error
@@ -47,8 +47,8 @@ func PlaceDelete(id string) txn.TypedStep[*Place] {
 type PlaceHandler interface {
 }
 
-// NewPlace makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewPlace returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewPlace(h PlaceHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  PlaceConcern,
@@ -79,7 +79,7 @@ func NewPlace(h PlaceHandler) concern.Definition {
 	return d
 }
 
-// PlaceMapping says how each Place becomes a row of table place.
+// PlaceMapping returns the storage mapping between Place and table place.
 func PlaceMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Place) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9)

@@ -13,7 +13,7 @@ import (
 // Fee is what a transfer costs.
 const FeeConcern = "fee"
 
-// NewFeeConfig makes the definition of the config Concern. validate, where it is not nil, may refuse
+// NewFeeConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
 func NewFeeConfig(validate func(*Fee) error) concern.ConfigDefinition {
 	d := concern.ConfigDefinition{
@@ -27,8 +27,8 @@ func NewFeeConfig(validate func(*Fee) error) concern.ConfigDefinition {
 	return d
 }
 
-// FeeOf returns the Fee with the given country, as published when the batch of the handler that
-// got ctx began; ok is false if there is none.
+// FeeOf returns the Fee with the given country, as published when the current batch began.
+// ok is false if there is no such instance.
 func FeeOf(ctx concern.Context, id string) (found *Fee, ok bool) {
 	return concern.ConfigOf[*Fee](ctx, FeeConcern, id)
 }

@@ -16,53 +16,53 @@ import (
 // BillConcern is the name of the Concern whose instances are of type Bill.
 const BillConcern = "bill"
 
-// BillCreate is the step that creates in, and returns it.
+// BillCreate returns a step that creates in. Its result is the new instance.
 func BillCreate(in *Bill) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
 }
 
-// BillRead is the step that returns the Bill with the given id.
+// BillRead returns a step that reads the Bill with the given id.
 func BillRead(id string) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Bill { return new(Bill) })
 }
 
-// BillUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Bill is then. Without paths it is refused.
+// BillUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Bill.
 func BillUpdate(in *Bill, paths ...string) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Bill { return new(Bill) })
 }
 
-// BillDelete is the step that deletes the Bill with the given id, and returns what it was.
+// BillDelete returns a step that deletes the Bill with the given id. Its result is the deleted instance.
 func BillDelete(id string) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Bill { return new(Bill) })
 }
 
-// BillPay is the step that runs Pay on the Bill with the given id.
+// BillPay returns a step that runs Pay on the Bill with the given id.
 func BillPay(id string, in *Payment) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Bill { return new(Bill) })
 }
 
-// BillShow is the step that runs Show on the Bill with the given id.
+// BillShow returns a step that runs Show on the Bill with the given id.
 func BillShow(id string, in *Payment) txn.TypedStep[*Bill] {
 	return txn.NewStep(BillConcern, id, "Show", v1.Access_ACCESS_READ, in, func() *Bill { return new(Bill) })
 }
 
-// BillHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// BillHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Bill) error
 //	ValidateUpdate(ctx concern.Context, before, after *Bill) error
 //	ValidateDelete(ctx concern.Context, before *Bill) error
 type BillHandler interface {
 	Pay(ctx concern.Context, b *Bill, in *Payment) (*Bill, error)
-	// Read-only: what it changes of the instance is dropped.
+	// Read-only: changes to the instance are discarded.
 	Show(ctx concern.Context, b *Bill, in *Payment) (*Bill, error)
 }
 
-// NewBill makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewBill returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewBill(h BillHandler) concern.Definition {
 	if h == nil {
 		panic("NewBill: the handler is nil")
@@ -115,7 +115,7 @@ func NewBill(h BillHandler) concern.Definition {
 	return d
 }
 
-// BillMapping says how each Bill becomes a row of table bill.
+// BillMapping returns the storage mapping between Bill and table bill.
 func BillMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Bill) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)

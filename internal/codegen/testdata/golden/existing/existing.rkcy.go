@@ -18,28 +18,28 @@ import (
 // An Order has a column of each kind.
 const OrderConcern = "order"
 
-// OrderCreate is the step that creates in, and returns it.
+// OrderCreate returns a step that creates in. Its result is the new instance.
 func OrderCreate(in *Order) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Order { return new(Order) })
 }
 
-// OrderRead is the step that returns the Order with the given id.
+// OrderRead returns a step that reads the Order with the given id.
 func OrderRead(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
-// OrderUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Order is then. Without paths it is refused.
+// OrderUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Order.
 func OrderUpdate(in *Order, paths ...string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Order { return new(Order) })
 }
 
-// OrderDelete is the step that deletes the Order with the given id, and returns what it was.
+// OrderDelete returns a step that deletes the Order with the given id. Its result is the deleted instance.
 func OrderDelete(id string) txn.TypedStep[*Order] {
 	return txn.NewStep(OrderConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Order { return new(Order) })
 }
 
-// OrderHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// OrderHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Order) error
 //	ValidateUpdate(ctx concern.Context, before, after *Order) error
@@ -47,8 +47,8 @@ func OrderDelete(id string) txn.TypedStep[*Order] {
 type OrderHandler interface {
 }
 
-// NewOrder makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewOrder returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewOrder(h OrderHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  OrderConcern,
@@ -90,7 +90,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 	return d
 }
 
-// OrderMapping says how each Order becomes a row of table Orders.
+// OrderMapping returns the storage mapping between Order and table Orders.
 func OrderMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Order) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16)
@@ -128,28 +128,28 @@ func OrderMapping() storage.Mapping {
 // A Customer is one that orders refer to.
 const CustomerConcern = "customer"
 
-// CustomerCreate is the step that creates in, and returns it.
+// CustomerCreate returns a step that creates in. Its result is the new instance.
 func CustomerCreate(in *Customer) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Customer { return new(Customer) })
 }
 
-// CustomerRead is the step that returns the Customer with the given email.
+// CustomerRead returns a step that reads the Customer with the given email.
 func CustomerRead(id string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
-// CustomerUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Customer is then. Without paths it is refused.
+// CustomerUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Customer.
 func CustomerUpdate(in *Customer, paths ...string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, in.GetEmail(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Customer { return new(Customer) })
 }
 
-// CustomerDelete is the step that deletes the Customer with the given email, and returns what it was.
+// CustomerDelete returns a step that deletes the Customer with the given email. Its result is the deleted instance.
 func CustomerDelete(id string) txn.TypedStep[*Customer] {
 	return txn.NewStep(CustomerConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Customer { return new(Customer) })
 }
 
-// CustomerHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// CustomerHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Customer) error
 //	ValidateUpdate(ctx concern.Context, before, after *Customer) error
@@ -157,8 +157,8 @@ func CustomerDelete(id string) txn.TypedStep[*Customer] {
 type CustomerHandler interface {
 }
 
-// NewCustomer makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewCustomer returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewCustomer(h CustomerHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  CustomerConcern,
@@ -189,7 +189,7 @@ func NewCustomer(h CustomerHandler) concern.Definition {
 	return d
 }
 
-// CustomerMapping says how each Customer becomes a row of table customer.
+// CustomerMapping returns the storage mapping between Customer and table customer.
 func CustomerMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Customer) }
 	codec := column.NewCodec(newMessage, 1)
@@ -210,28 +210,28 @@ func CustomerMapping() storage.Mapping {
 // A Seat has a key of several columns.
 const SeatConcern = "seat"
 
-// SeatCreate is the step that creates in, and returns it.
+// SeatCreate returns a step that creates in. Its result is the new instance.
 func SeatCreate(in *Seat) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Seat { return new(Seat) })
 }
 
-// SeatRead is the step that returns the Seat with the given id.
+// SeatRead returns a step that reads the Seat with the given id.
 func SeatRead(id string) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
-// SeatUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Seat is then. Without paths it is refused.
+// SeatUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Seat.
 func SeatUpdate(in *Seat, paths ...string) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Seat { return new(Seat) })
 }
 
-// SeatDelete is the step that deletes the Seat with the given id, and returns what it was.
+// SeatDelete returns a step that deletes the Seat with the given id. Its result is the deleted instance.
 func SeatDelete(id string) txn.TypedStep[*Seat] {
 	return txn.NewStep(SeatConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Seat { return new(Seat) })
 }
 
-// SeatHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// SeatHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Seat) error
 //	ValidateUpdate(ctx concern.Context, before, after *Seat) error
@@ -239,8 +239,8 @@ func SeatDelete(id string) txn.TypedStep[*Seat] {
 type SeatHandler interface {
 }
 
-// NewSeat makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewSeat returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewSeat(h SeatHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  SeatConcern,
@@ -272,7 +272,7 @@ func NewSeat(h SeatHandler) concern.Definition {
 	return d
 }
 
-// SeatMapping says how each Seat becomes a row of table seat.
+// SeatMapping returns the storage mapping between Seat and table seat.
 func SeatMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Seat) }
 	codec := column.NewCodec(newMessage, 1, 2)
@@ -299,28 +299,28 @@ func SeatMapping() storage.Mapping {
 // A Price is in a new table that has types of its own.
 const PriceConcern = "price"
 
-// PriceCreate is the step that creates in, and returns it.
+// PriceCreate returns a step that creates in. Its result is the new instance.
 func PriceCreate(in *Price) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Price { return new(Price) })
 }
 
-// PriceRead is the step that returns the Price with the given id.
+// PriceRead returns a step that reads the Price with the given id.
 func PriceRead(id string) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Price { return new(Price) })
 }
 
-// PriceUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Price is then. Without paths it is refused.
+// PriceUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Price.
 func PriceUpdate(in *Price, paths ...string) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Price { return new(Price) })
 }
 
-// PriceDelete is the step that deletes the Price with the given id, and returns what it was.
+// PriceDelete returns a step that deletes the Price with the given id. Its result is the deleted instance.
 func PriceDelete(id string) txn.TypedStep[*Price] {
 	return txn.NewStep(PriceConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Price { return new(Price) })
 }
 
-// PriceHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// PriceHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Price) error
 //	ValidateUpdate(ctx concern.Context, before, after *Price) error
@@ -328,8 +328,8 @@ func PriceDelete(id string) txn.TypedStep[*Price] {
 type PriceHandler interface {
 }
 
-// NewPrice makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewPrice returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewPrice(h PriceHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  PriceConcern,
@@ -361,7 +361,7 @@ func NewPrice(h PriceHandler) concern.Definition {
 	return d
 }
 
-// PriceMapping says how each Price becomes a row of table price.
+// PriceMapping returns the storage mapping between Price and table price.
 func PriceMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Price) }
 	codec := column.NewCodec(newMessage, 1, 2)

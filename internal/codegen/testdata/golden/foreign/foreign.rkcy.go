@@ -19,41 +19,41 @@ import (
 // CounterConcern is the name of the Concern whose instances are of type Counter.
 const CounterConcern = "counter"
 
-// CounterCreate is the step that creates in, and returns it.
+// CounterCreate returns a step that creates in. Its result is the new instance.
 func CounterCreate(in *Counter) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Counter { return new(Counter) })
 }
 
-// CounterRead is the step that returns the Counter with the given id.
+// CounterRead returns a step that reads the Counter with the given id.
 func CounterRead(id string) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Counter { return new(Counter) })
 }
 
-// CounterUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Counter is then. Without paths it is refused.
+// CounterUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Counter.
 func CounterUpdate(in *Counter, paths ...string) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Counter { return new(Counter) })
 }
 
-// CounterDelete is the step that deletes the Counter with the given id, and returns what it was.
+// CounterDelete returns a step that deletes the Counter with the given id. Its result is the deleted instance.
 func CounterDelete(id string) txn.TypedStep[*Counter] {
 	return txn.NewStep(CounterConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Counter { return new(Counter) })
 }
 
-// CounterAdd is the step that runs Add on the Counter with the given id.
+// CounterAdd returns a step that runs Add on the Counter with the given id.
 func CounterAdd(id string, in *payload.In) txn.TypedStep[*payload.Out] {
 	return txn.NewStep(CounterConcern, id, "Add", v1.Access_ACCESS_WRITE, in, func() *payload.Out { return new(payload.Out) })
 }
 
-// CounterReset is the step that runs Reset on the Counter with the given id.
+// CounterReset returns a step that runs Reset on the Counter with the given id.
 func CounterReset(id string, in *emptypb.Empty) txn.TypedStep[*wrapperspb.Int64Value] {
 	return txn.NewStep(CounterConcern, id, "Reset", v1.Access_ACCESS_WRITE, in, func() *wrapperspb.Int64Value { return new(wrapperspb.Int64Value) })
 }
 
-// CounterHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// CounterHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Counter) error
 //	ValidateUpdate(ctx concern.Context, before, after *Counter) error
@@ -63,8 +63,8 @@ type CounterHandler interface {
 	Reset(ctx concern.Context, c *Counter, in *emptypb.Empty) (*wrapperspb.Int64Value, error)
 }
 
-// NewCounter makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewCounter returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewCounter(h CounterHandler) concern.Definition {
 	if h == nil {
 		panic("NewCounter: the handler is nil")
@@ -116,7 +116,7 @@ func NewCounter(h CounterHandler) concern.Definition {
 	return d
 }
 
-// CounterMapping says how each Counter becomes a row of table counter.
+// CounterMapping returns the storage mapping between Counter and table counter.
 func CounterMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Counter) }
 	codec := column.NewCodec(newMessage, 1, 2)

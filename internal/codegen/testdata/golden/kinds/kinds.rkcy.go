@@ -18,28 +18,28 @@ import (
 // Every kind of scalar, plain, optional, and repeated.
 const EverythingConcern = "everything"
 
-// EverythingCreate is the step that creates in, and returns it.
+// EverythingCreate returns a step that creates in. Its result is the new instance.
 func EverythingCreate(in *Everything) txn.TypedStep[*Everything] {
 	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Everything { return new(Everything) })
 }
 
-// EverythingRead is the step that returns the Everything with the given id.
+// EverythingRead returns a step that reads the Everything with the given id.
 func EverythingRead(id string) txn.TypedStep[*Everything] {
 	return txn.NewStep(EverythingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Everything { return new(Everything) })
 }
 
-// EverythingUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Everything is then. Without paths it is refused.
+// EverythingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Everything.
 func EverythingUpdate(in *Everything, paths ...string) txn.TypedStep[*Everything] {
 	return txn.NewStep(EverythingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Everything { return new(Everything) })
 }
 
-// EverythingDelete is the step that deletes the Everything with the given id, and returns what it was.
+// EverythingDelete returns a step that deletes the Everything with the given id. Its result is the deleted instance.
 func EverythingDelete(id string) txn.TypedStep[*Everything] {
 	return txn.NewStep(EverythingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Everything { return new(Everything) })
 }
 
-// EverythingHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// EverythingHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Everything) error
 //	ValidateUpdate(ctx concern.Context, before, after *Everything) error
@@ -47,8 +47,8 @@ func EverythingDelete(id string) txn.TypedStep[*Everything] {
 type EverythingHandler interface {
 }
 
-// NewEverything makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewEverything returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewEverything(h EverythingHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  EverythingConcern,
@@ -79,7 +79,7 @@ func NewEverything(h EverythingHandler) concern.Definition {
 	return d
 }
 
-// EverythingMapping says how each Everything becomes a row of table everything.
+// EverythingMapping returns the storage mapping between Everything and table everything.
 func EverythingMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Everything) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 22, 23, 26, 28, 31, 33, 34, 35, 36, 37, 42, 43, 51, 54, 55, 56, 57)
@@ -133,28 +133,28 @@ func EverythingMapping() storage.Mapping {
 // One index of each kind.
 const IndexedConcern = "indexed"
 
-// IndexedCreate is the step that creates in, and returns it.
+// IndexedCreate returns a step that creates in. Its result is the new instance.
 func IndexedCreate(in *Indexed) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Indexed { return new(Indexed) })
 }
 
-// IndexedRead is the step that returns the Indexed with the given id.
+// IndexedRead returns a step that reads the Indexed with the given id.
 func IndexedRead(id string) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Indexed { return new(Indexed) })
 }
 
-// IndexedUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Indexed is then. Without paths it is refused.
+// IndexedUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Indexed.
 func IndexedUpdate(in *Indexed, paths ...string) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Indexed { return new(Indexed) })
 }
 
-// IndexedDelete is the step that deletes the Indexed with the given id, and returns what it was.
+// IndexedDelete returns a step that deletes the Indexed with the given id. Its result is the deleted instance.
 func IndexedDelete(id string) txn.TypedStep[*Indexed] {
 	return txn.NewStep(IndexedConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Indexed { return new(Indexed) })
 }
 
-// IndexedHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// IndexedHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Indexed) error
 //	ValidateUpdate(ctx concern.Context, before, after *Indexed) error
@@ -162,8 +162,8 @@ func IndexedDelete(id string) txn.TypedStep[*Indexed] {
 type IndexedHandler interface {
 }
 
-// NewIndexed makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewIndexed returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewIndexed(h IndexedHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  IndexedConcern,
@@ -194,7 +194,7 @@ func NewIndexed(h IndexedHandler) concern.Definition {
 	return d
 }
 
-// IndexedMapping says how each Indexed becomes a row of table indexed.
+// IndexedMapping returns the storage mapping between Indexed and table indexed.
 func IndexedMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Indexed) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5)

@@ -18,28 +18,28 @@ import (
 // Messages within messages, oneofs and maps.
 const TreeConcern = "tree"
 
-// TreeCreate is the step that creates in, and returns it.
+// TreeCreate returns a step that creates in. Its result is the new instance.
 func TreeCreate(in *Tree) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Tree { return new(Tree) })
 }
 
-// TreeRead is the step that returns the Tree with the given id.
+// TreeRead returns a step that reads the Tree with the given id.
 func TreeRead(id string) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Tree { return new(Tree) })
 }
 
-// TreeUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Tree is then. Without paths it is refused.
+// TreeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Tree.
 func TreeUpdate(in *Tree, paths ...string) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Tree { return new(Tree) })
 }
 
-// TreeDelete is the step that deletes the Tree with the given id, and returns what it was.
+// TreeDelete returns a step that deletes the Tree with the given id. Its result is the deleted instance.
 func TreeDelete(id string) txn.TypedStep[*Tree] {
 	return txn.NewStep(TreeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Tree { return new(Tree) })
 }
 
-// TreeHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// TreeHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Tree) error
 //	ValidateUpdate(ctx concern.Context, before, after *Tree) error
@@ -47,8 +47,8 @@ func TreeDelete(id string) txn.TypedStep[*Tree] {
 type TreeHandler interface {
 }
 
-// NewTree makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewTree returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewTree(h TreeHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  TreeConcern,
@@ -79,7 +79,7 @@ func NewTree(h TreeHandler) concern.Definition {
 	return d
 }
 
-// TreeMapping says how each Tree becomes a row of table tree.
+// TreeMapping returns the storage mapping between Tree and table tree.
 func TreeMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Tree) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17)

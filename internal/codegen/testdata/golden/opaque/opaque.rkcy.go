@@ -17,28 +17,28 @@ import (
 // ViolinConcern is the name of the Concern whose instances are of type Violin.
 const ViolinConcern = "violin"
 
-// ViolinCreate is the step that creates in, and returns it.
+// ViolinCreate returns a step that creates in. Its result is the new instance.
 func ViolinCreate(in *Violin) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Violin { return new(Violin) })
 }
 
-// ViolinRead is the step that returns the Violin with the given string.
+// ViolinRead returns a step that reads the Violin with the given string.
 func ViolinRead(id string) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Violin { return new(Violin) })
 }
 
-// ViolinUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Violin is then. Without paths it is refused.
+// ViolinUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Violin.
 func ViolinUpdate(in *Violin, paths ...string) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, in.GetString(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Violin { return new(Violin) })
 }
 
-// ViolinDelete is the step that deletes the Violin with the given string, and returns what it was.
+// ViolinDelete returns a step that deletes the Violin with the given string. Its result is the deleted instance.
 func ViolinDelete(id string) txn.TypedStep[*Violin] {
 	return txn.NewStep(ViolinConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Violin { return new(Violin) })
 }
 
-// ViolinHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// ViolinHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Violin) error
 //	ValidateUpdate(ctx concern.Context, before, after *Violin) error
@@ -46,8 +46,8 @@ func ViolinDelete(id string) txn.TypedStep[*Violin] {
 type ViolinHandler interface {
 }
 
-// NewViolin makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewViolin returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewViolin(h ViolinHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  ViolinConcern,
@@ -94,13 +94,13 @@ func NewViolin(h ViolinHandler) concern.Definition {
 	return d
 }
 
-// ViolinViolins returns every Violin that refers to the Violin whose handler got ctx, in order of key. Of
-// each it has string and marshal.
+// ViolinViolins returns every Violin that refers to the Violin being handled, sorted by key.
+// Populated fields: string and marshal.
 func ViolinViolins(ctx concern.Context) ([]*Violin, error) {
 	return concern.Related(ctx, ViolinConcern, func() *Violin { return new(Violin) })
 }
 
-// ViolinMapping says how each Violin becomes a row of table violin.
+// ViolinMapping returns the storage mapping between Violin and table violin.
 func ViolinMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Violin) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4)
@@ -123,7 +123,7 @@ func ViolinMapping() storage.Mapping {
 // TuningConcern is the name of the Concern whose instances are of type Tuning.
 const TuningConcern = "tuning"
 
-// NewTuningConfig makes the definition of the config Concern. validate, where it is not nil, may refuse
+// NewTuningConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
 func NewTuningConfig(validate func(*Tuning) error) concern.ConfigDefinition {
 	d := concern.ConfigDefinition{
@@ -137,8 +137,8 @@ func NewTuningConfig(validate func(*Tuning) error) concern.ConfigDefinition {
 	return d
 }
 
-// TuningOf returns the Tuning with the given string, as published when the batch of the handler that
-// got ctx began; ok is false if there is none.
+// TuningOf returns the Tuning with the given string, as published when the current batch began.
+// ok is false if there is no such instance.
 func TuningOf(ctx concern.Context, id string) (found *Tuning, ok bool) {
 	return concern.ConfigOf[*Tuning](ctx, TuningConcern, id)
 }

@@ -20,56 +20,56 @@ import (
 // It belongs to somebody.
 const WalletConcern = "wallet"
 
-// WalletCreate is the step that creates in, and returns it.
+// WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
-// WalletRead is the step that returns the Wallet with the given wallet_id.
+// WalletRead returns a step that reads the Wallet with the given wallet_id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
-// WalletUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Wallet is then. Without paths it is refused.
+// WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetWalletId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
-// WalletDelete is the step that deletes the Wallet with the given wallet_id, and returns what it was.
+// WalletDelete returns a step that deletes the Wallet with the given wallet_id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
-// WalletDeposit is the step that runs Deposit on the Wallet with the given wallet_id.
+// WalletDeposit returns a step that runs Deposit on the Wallet with the given wallet_id.
 //
-// Pays money in.
+// Deposits money into an account.
 //
 // Never refused.
 func WalletDeposit(id string, in *Amount) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, "Deposit", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
-// WalletTakeOut is the step that runs TakeOut on the Wallet with the given wallet_id.
+// WalletTakeOut returns a step that runs TakeOut on the Wallet with the given wallet_id.
 func WalletTakeOut(id string, in *Amount) txn.TypedStep[*Amount] {
 	return txn.NewStep(WalletConcern, id, "take_out", v1.Access_ACCESS_WRITE, in, func() *Amount { return new(Amount) })
 }
 
-// WalletClose is the step that runs Close on the Wallet with the given wallet_id.
+// WalletClose returns a step that runs Close on the Wallet with the given wallet_id.
 func WalletClose(id string, in *Amount) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, "Close", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
-// WalletHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// WalletHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Wallet) error
 //	ValidateUpdate(ctx concern.Context, before, after *Wallet) error
 //	ValidateDelete(ctx concern.Context, before *Wallet) error
 type WalletHandler interface {
-	// Pays money in.
+	// Deposits money into an account.
 	//
 	// Never refused.
 	Deposit(ctx concern.Context, w *Wallet, in *Amount) (*Wallet, error)
@@ -77,8 +77,8 @@ type WalletHandler interface {
 	Close(ctx concern.Context, w *Wallet, in *Amount) (*Wallet, error)
 }
 
-// NewWallet makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewWallet returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewWallet(h WalletHandler) concern.Definition {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
@@ -138,7 +138,7 @@ func NewWallet(h WalletHandler) concern.Definition {
 	return d
 }
 
-// WalletMapping says how each Wallet becomes a row of table wallet.
+// WalletMapping returns the storage mapping between Wallet and table wallet.
 func WalletMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 3, 1, 2)
@@ -164,28 +164,28 @@ func WalletMapping() storage.Mapping {
 // Has no commands of its own.
 const HTTPLog2EntryConcern = "http_log2_entry"
 
-// HTTPLog2EntryCreate is the step that creates in, and returns it.
+// HTTPLog2EntryCreate returns a step that creates in. Its result is the new instance.
 func HTTPLog2EntryCreate(in *HTTPLog2Entry) txn.TypedStep[*HTTPLog2Entry] {
 	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
-// HTTPLog2EntryRead is the step that returns the HTTPLog2Entry with the given id.
+// HTTPLog2EntryRead returns a step that reads the HTTPLog2Entry with the given id.
 func HTTPLog2EntryRead(id string) txn.TypedStep[*HTTPLog2Entry] {
 	return txn.NewStep(HTTPLog2EntryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
-// HTTPLog2EntryUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the HTTPLog2Entry is then. Without paths it is refused.
+// HTTPLog2EntryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated HTTPLog2Entry.
 func HTTPLog2EntryUpdate(in *HTTPLog2Entry, paths ...string) txn.TypedStep[*HTTPLog2Entry] {
 	return txn.NewStep(HTTPLog2EntryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
-// HTTPLog2EntryDelete is the step that deletes the HTTPLog2Entry with the given id, and returns what it was.
+// HTTPLog2EntryDelete returns a step that deletes the HTTPLog2Entry with the given id. Its result is the deleted instance.
 func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
 	return txn.NewStep(HTTPLog2EntryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *HTTPLog2Entry { return new(HTTPLog2Entry) })
 }
 
-// HTTPLog2EntryHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// HTTPLog2EntryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *HTTPLog2Entry) error
 //	ValidateUpdate(ctx concern.Context, before, after *HTTPLog2Entry) error
@@ -193,8 +193,8 @@ func HTTPLog2EntryDelete(id string) txn.TypedStep[*HTTPLog2Entry] {
 type HTTPLog2EntryHandler interface {
 }
 
-// NewHTTPLog2Entry makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewHTTPLog2Entry returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewHTTPLog2Entry(h HTTPLog2EntryHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  HTTPLog2EntryConcern,
@@ -225,7 +225,7 @@ func NewHTTPLog2Entry(h HTTPLog2EntryHandler) concern.Definition {
 	return d
 }
 
-// HTTPLog2EntryMapping says how each HTTPLog2Entry becomes a row of table http_log2_entry.
+// HTTPLog2EntryMapping returns the storage mapping between HTTPLog2Entry and table http_log2_entry.
 func HTTPLog2EntryMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(HTTPLog2Entry) }
 	codec := column.NewCodec(newMessage, 1)

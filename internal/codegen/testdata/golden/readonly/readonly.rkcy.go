@@ -16,48 +16,48 @@ import (
 // ShelfConcern is the name of the Concern whose instances are of type Shelf.
 const ShelfConcern = "shelf"
 
-// ShelfCreate is the step that creates in, and returns it.
+// ShelfCreate returns a step that creates in. Its result is the new instance.
 func ShelfCreate(in *Shelf) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
 }
 
-// ShelfRead is the step that returns the Shelf with the given id.
+// ShelfRead returns a step that reads the Shelf with the given id.
 func ShelfRead(id string) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Shelf { return new(Shelf) })
 }
 
-// ShelfUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Shelf is then. Without paths it is refused.
+// ShelfUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Shelf.
 func ShelfUpdate(in *Shelf, paths ...string) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Shelf { return new(Shelf) })
 }
 
-// ShelfDelete is the step that deletes the Shelf with the given id, and returns what it was.
+// ShelfDelete returns a step that deletes the Shelf with the given id. Its result is the deleted instance.
 func ShelfDelete(id string) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Shelf { return new(Shelf) })
 }
 
-// ShelfHas is the step that runs Has on the Shelf with the given id.
+// ShelfHas returns a step that runs Has on the Shelf with the given id.
 //
 // Asks whether a book is there.
 func ShelfHas(id string, in *Question) txn.TypedStep[*Answer] {
 	return txn.NewStep(ShelfConcern, id, "Has", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
 }
 
-// ShelfIsEmpty is the step that runs IsEmpty on the Shelf with the given id.
+// ShelfIsEmpty returns a step that runs IsEmpty on the Shelf with the given id.
 func ShelfIsEmpty(id string, in *Question) txn.TypedStep[*Answer] {
 	return txn.NewStep(ShelfConcern, id, "IsEmpty", v1.Access_ACCESS_READ, in, func() *Answer { return new(Answer) })
 }
 
-// ShelfPut is the step that runs Put on the Shelf with the given id.
+// ShelfPut returns a step that runs Put on the Shelf with the given id.
 func ShelfPut(id string, in *Question) txn.TypedStep[*Shelf] {
 	return txn.NewStep(ShelfConcern, id, "Put", v1.Access_ACCESS_WRITE, in, func() *Shelf { return new(Shelf) })
 }
 
-// ShelfHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// ShelfHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Shelf) error
 //	ValidateUpdate(ctx concern.Context, before, after *Shelf) error
@@ -65,15 +65,15 @@ func ShelfPut(id string, in *Question) txn.TypedStep[*Shelf] {
 type ShelfHandler interface {
 	// Asks whether a book is there.
 	//
-	// Read-only: what it changes of the instance is dropped.
+	// Read-only: changes to the instance are discarded.
 	Has(ctx concern.Context, s *Shelf, in *Question) (*Answer, error)
-	// Read-only: what it changes of the instance is dropped.
+	// Read-only: changes to the instance are discarded.
 	IsEmpty(ctx concern.Context, s *Shelf, in *Question) (*Answer, error)
 	Put(ctx concern.Context, s *Shelf, in *Question) (*Shelf, error)
 }
 
-// NewShelf makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewShelf returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewShelf(h ShelfHandler) concern.Definition {
 	if h == nil {
 		panic("NewShelf: the handler is nil")
@@ -135,7 +135,7 @@ func NewShelf(h ShelfHandler) concern.Definition {
 	return d
 }
 
-// ShelfMapping says how each Shelf becomes a row of table shelf.
+// ShelfMapping returns the storage mapping between Shelf and table shelf.
 func ShelfMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Shelf) }
 	codec := column.NewCodec(newMessage, 1, 2)

@@ -17,28 +17,28 @@ import (
 // CompanyConcern is the name of the Concern whose instances are of type Company.
 const CompanyConcern = "firm"
 
-// CompanyCreate is the step that creates in, and returns it.
+// CompanyCreate returns a step that creates in. Its result is the new instance.
 func CompanyCreate(in *Company) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Company { return new(Company) })
 }
 
-// CompanyRead is the step that returns the Company with the given id.
+// CompanyRead returns a step that reads the Company with the given id.
 func CompanyRead(id string) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Company { return new(Company) })
 }
 
-// CompanyUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Company is then. Without paths it is refused.
+// CompanyUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Company.
 func CompanyUpdate(in *Company, paths ...string) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Company { return new(Company) })
 }
 
-// CompanyDelete is the step that deletes the Company with the given id, and returns what it was.
+// CompanyDelete returns a step that deletes the Company with the given id. Its result is the deleted instance.
 func CompanyDelete(id string) txn.TypedStep[*Company] {
 	return txn.NewStep(CompanyConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Company { return new(Company) })
 }
 
-// CompanyHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// CompanyHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Company) error
 //	ValidateUpdate(ctx concern.Context, before, after *Company) error
@@ -46,8 +46,8 @@ func CompanyDelete(id string) txn.TypedStep[*Company] {
 type CompanyHandler interface {
 }
 
-// NewCompany makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewCompany returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewCompany(h CompanyHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  CompanyConcern,
@@ -90,19 +90,19 @@ func NewCompany(h CompanyHandler) concern.Definition {
 	return d
 }
 
-// CompanyEmployees returns every Employee that refers to the Company whose handler got ctx, in order of key. Of
-// each it has id, name, nickname, address, desks and phone.
+// CompanyEmployees returns every Employee that refers to the Company being handled, sorted by key.
+// Populated fields: id, name, nickname, address, desks and phone.
 func CompanyEmployees(ctx concern.Context) ([]*Employee, error) {
 	return concern.Related(ctx, EmployeeConcern, func() *Employee { return new(Employee) })
 }
 
-// CompanySubsidiaries returns every Subsidiary that refers to the Company whose handler got ctx, in order of key. Of
-// each it has id only.
+// CompanySubsidiaries returns every Subsidiary that refers to the Company being handled, sorted by key.
+// Populated fields: id only.
 func CompanySubsidiaries(ctx concern.Context) ([]*Subsidiary, error) {
 	return concern.Related(ctx, SubsidiaryConcern, func() *Subsidiary { return new(Subsidiary) })
 }
 
-// CompanyMapping says how each Company becomes a row of table firms.
+// CompanyMapping returns the storage mapping between Company and table firms.
 func CompanyMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Company) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
@@ -126,28 +126,28 @@ func CompanyMapping() storage.Mapping {
 // Employee refers to two parents, one of which is of its own kind.
 const EmployeeConcern = "employee"
 
-// EmployeeCreate is the step that creates in, and returns it.
+// EmployeeCreate returns a step that creates in. Its result is the new instance.
 func EmployeeCreate(in *Employee) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Employee { return new(Employee) })
 }
 
-// EmployeeRead is the step that returns the Employee with the given id.
+// EmployeeRead returns a step that reads the Employee with the given id.
 func EmployeeRead(id string) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Employee { return new(Employee) })
 }
 
-// EmployeeUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Employee is then. Without paths it is refused.
+// EmployeeUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Employee.
 func EmployeeUpdate(in *Employee, paths ...string) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Employee { return new(Employee) })
 }
 
-// EmployeeDelete is the step that deletes the Employee with the given id, and returns what it was.
+// EmployeeDelete returns a step that deletes the Employee with the given id. Its result is the deleted instance.
 func EmployeeDelete(id string) txn.TypedStep[*Employee] {
 	return txn.NewStep(EmployeeConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Employee { return new(Employee) })
 }
 
-// EmployeeHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// EmployeeHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Employee) error
 //	ValidateUpdate(ctx concern.Context, before, after *Employee) error
@@ -155,8 +155,8 @@ func EmployeeDelete(id string) txn.TypedStep[*Employee] {
 type EmployeeHandler interface {
 }
 
-// NewEmployee makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewEmployee returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewEmployee(h EmployeeHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  EmployeeConcern,
@@ -203,13 +203,13 @@ func NewEmployee(h EmployeeHandler) concern.Definition {
 	return d
 }
 
-// EmployeeEmployees returns every Employee that refers to the Employee whose handler got ctx, in order of key. Of
-// each it has id only.
+// EmployeeEmployees returns every Employee that refers to the Employee being handled, sorted by key.
+// Populated fields: id only.
 func EmployeeEmployees(ctx concern.Context) ([]*Employee, error) {
 	return concern.Related(ctx, EmployeeConcern, func() *Employee { return new(Employee) })
 }
 
-// EmployeeMapping says how each Employee becomes a row of table employee.
+// EmployeeMapping returns the storage mapping between Employee and table employee.
 func EmployeeMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Employee) }
 	codec := column.NewCodec(newMessage, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
@@ -240,28 +240,28 @@ func EmployeeMapping() storage.Mapping {
 // Subsidiary is one to one with what it refers to by its key.
 const SubsidiaryConcern = "subsidiary"
 
-// SubsidiaryCreate is the step that creates in, and returns it.
+// SubsidiaryCreate returns a step that creates in. Its result is the new instance.
 func SubsidiaryCreate(in *Subsidiary) txn.TypedStep[*Subsidiary] {
 	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Subsidiary { return new(Subsidiary) })
 }
 
-// SubsidiaryRead is the step that returns the Subsidiary with the given id.
+// SubsidiaryRead returns a step that reads the Subsidiary with the given id.
 func SubsidiaryRead(id string) txn.TypedStep[*Subsidiary] {
 	return txn.NewStep(SubsidiaryConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
 }
 
-// SubsidiaryUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Subsidiary is then. Without paths it is refused.
+// SubsidiaryUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Subsidiary.
 func SubsidiaryUpdate(in *Subsidiary, paths ...string) txn.TypedStep[*Subsidiary] {
 	return txn.NewStep(SubsidiaryConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Subsidiary { return new(Subsidiary) })
 }
 
-// SubsidiaryDelete is the step that deletes the Subsidiary with the given id, and returns what it was.
+// SubsidiaryDelete returns a step that deletes the Subsidiary with the given id. Its result is the deleted instance.
 func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
 	return txn.NewStep(SubsidiaryConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Subsidiary { return new(Subsidiary) })
 }
 
-// SubsidiaryHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// SubsidiaryHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Subsidiary) error
 //	ValidateUpdate(ctx concern.Context, before, after *Subsidiary) error
@@ -269,8 +269,8 @@ func SubsidiaryDelete(id string) txn.TypedStep[*Subsidiary] {
 type SubsidiaryHandler interface {
 }
 
-// NewSubsidiary makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewSubsidiary returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  SubsidiaryConcern,
@@ -310,7 +310,7 @@ func NewSubsidiary(h SubsidiaryHandler) concern.Definition {
 	return d
 }
 
-// SubsidiaryMapping says how each Subsidiary becomes a row of table subsidiary.
+// SubsidiaryMapping returns the storage mapping between Subsidiary and table subsidiary.
 func SubsidiaryMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Subsidiary) }
 	codec := column.NewCodec(newMessage, 1)
@@ -331,7 +331,7 @@ func SubsidiaryMapping() storage.Mapping {
 // Wages are what may be paid.
 const WagesConcern = "wages"
 
-// NewWagesConfig makes the definition of the config Concern. validate, where it is not nil, may refuse
+// NewWagesConfig returns the config Concern's definition. If validate is not nil, it can reject
 // an instance before it is published.
 func NewWagesConfig(validate func(*Wages) error) concern.ConfigDefinition {
 	d := concern.ConfigDefinition{
@@ -345,8 +345,8 @@ func NewWagesConfig(validate func(*Wages) error) concern.ConfigDefinition {
 	return d
 }
 
-// WagesOf returns the Wages with the given grade, as published when the batch of the handler that
-// got ctx began; ok is false if there is none.
+// WagesOf returns the Wages with the given grade, as published when the current batch began.
+// ok is false if there is no such instance.
 func WagesOf(ctx concern.Context, id string) (found *Wages, ok bool) {
 	return concern.ConfigOf[*Wages](ctx, WagesConcern, id)
 }

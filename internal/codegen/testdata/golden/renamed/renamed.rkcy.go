@@ -16,28 +16,28 @@ import (
 // UserConcern is the name of the Concern whose instances are of type User.
 const UserConcern = "user"
 
-// UserCreate is the step that creates in, and returns it.
+// UserCreate returns a step that creates in. Its result is the new instance.
 func UserCreate(in *User) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *User { return new(User) })
 }
 
-// UserRead is the step that returns the User with the given order.
+// UserRead returns a step that reads the User with the given order.
 func UserRead(id string) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *User { return new(User) })
 }
 
-// UserUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the User is then. Without paths it is refused.
+// UserUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated User.
 func UserUpdate(in *User, paths ...string) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, in.GetOrder(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *User { return new(User) })
 }
 
-// UserDelete is the step that deletes the User with the given order, and returns what it was.
+// UserDelete returns a step that deletes the User with the given order. Its result is the deleted instance.
 func UserDelete(id string) txn.TypedStep[*User] {
 	return txn.NewStep(UserConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *User { return new(User) })
 }
 
-// UserHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// UserHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *User) error
 //	ValidateUpdate(ctx concern.Context, before, after *User) error
@@ -45,8 +45,8 @@ func UserDelete(id string) txn.TypedStep[*User] {
 type UserHandler interface {
 }
 
-// NewUser makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewUser returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewUser(h UserHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  UserConcern,
@@ -77,7 +77,7 @@ func NewUser(h UserHandler) concern.Definition {
 	return d
 }
 
-// UserMapping says how each User becomes a row of table user.
+// UserMapping returns the storage mapping between User and table user.
 func UserMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(User) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
@@ -98,28 +98,28 @@ func UserMapping() storage.Mapping {
 // ThingConcern is the name of the Concern whose instances are of type Thing.
 const ThingConcern = "object"
 
-// ThingCreate is the step that creates in, and returns it.
+// ThingCreate returns a step that creates in. Its result is the new instance.
 func ThingCreate(in *Thing) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Thing { return new(Thing) })
 }
 
-// ThingRead is the step that returns the Thing with the given id.
+// ThingRead returns a step that reads the Thing with the given id.
 func ThingRead(id string) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Thing { return new(Thing) })
 }
 
-// ThingUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Thing is then. Without paths it is refused.
+// ThingUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Thing.
 func ThingUpdate(in *Thing, paths ...string) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Thing { return new(Thing) })
 }
 
-// ThingDelete is the step that deletes the Thing with the given id, and returns what it was.
+// ThingDelete returns a step that deletes the Thing with the given id. Its result is the deleted instance.
 func ThingDelete(id string) txn.TypedStep[*Thing] {
 	return txn.NewStep(ThingConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Thing { return new(Thing) })
 }
 
-// ThingHandler is any type, or nil: the Concern has no commands of its own. Rules that are found on it:
+// ThingHandler may be any value or nil, because the Concern has no custom commands. Its optional methods are:
 //
 //	ValidateCreate(ctx concern.Context, in *Thing) error
 //	ValidateUpdate(ctx concern.Context, before, after *Thing) error
@@ -127,8 +127,8 @@ func ThingDelete(id string) txn.TypedStep[*Thing] {
 type ThingHandler interface {
 }
 
-// NewThing makes the definition of the Concern, with the commands and rules of h.
-// It panics if a rule of h has another signature.
+// NewThing returns the Concern's definition, using the commands and validation methods of h.
+// It panics if a validation method has the wrong signature.
 func NewThing(h ThingHandler) concern.Definition {
 	d := concern.Definition{
 		Name:  ThingConcern,
@@ -159,7 +159,7 @@ func NewThing(h ThingHandler) concern.Definition {
 	return d
 }
 
-// ThingMapping says how each Thing becomes a row of table group.
+// ThingMapping returns the storage mapping between Thing and table group.
 func ThingMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Thing) }
 	codec := column.NewCodec(newMessage, 1)

@@ -17,72 +17,72 @@ import (
 // StockConcern is the name of the Concern whose instances are of type Stock.
 const StockConcern = "stock"
 
-// StockCreate is the step that creates in, and returns it.
+// StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
-// StockRead is the step that returns the Stock with the given id.
+// StockRead returns a step that reads the Stock with the given id.
 func StockRead(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
-// StockUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Stock is then. Without paths it is refused.
+// StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
-// StockDelete is the step that deletes the Stock with the given id, and returns what it was.
+// StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
-// StockTake is the step that runs Take on the Stock with the given id.
+// StockTake returns a step that runs Take on the Stock with the given id.
 //
 // Undone with the same payload.
 func StockTake(id string, in *Order) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).CompensatedBy("Return")
 }
 
-// StockReturn is the step that runs Return on the Stock with the given id.
+// StockReturn returns a step that runs Return on the Stock with the given id.
 func StockReturn(id string, in *Order) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, "Return", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
-// StockReserve is the step that runs Reserve on the Stock with the given id.
+// StockReserve returns a step that runs Reserve on the Stock with the given id.
 //
 // Undone with its result.
 func StockReserve(id string, in *Order) txn.TypedStep[*Reservation] {
 	return txn.NewStep(StockConcern, id, "Reserve", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedByResult("Cancel")
 }
 
-// StockCancel is the step that runs Cancel on the Stock with the given id.
+// StockCancel returns a step that runs Cancel on the Stock with the given id.
 func StockCancel(id string, in *Reservation) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, "Cancel", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
-// StockCount is the step that runs Count on the Stock with the given id.
+// StockCount returns a step that runs Count on the Stock with the given id.
 func StockCount(id string, in *Order) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, "Count", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) }).WithoutCompensation()
 }
 
-// StockBuy is the step that runs Buy on the Stock with the given id.
+// StockBuy returns a step that runs Buy on the Stock with the given id.
 //
 // Asks the supplier for more.
 func StockBuy(id string, in *Order) txn.TypedStep[*Reservation] {
 	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").Outside(90 * time.Second)
 }
 
-// StockSendBack is the step that runs SendBack on the Stock with the given id.
+// StockSendBack returns a step that runs SendBack on the Stock with the given id.
 func StockSendBack(id string, in *Order) txn.TypedStep[*Reservation] {
 	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().Outside(txn.DefaultWithin)
 }
 
-// StockHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// StockHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Stock) error
 //	ValidateUpdate(ctx concern.Context, before, after *Stock) error
@@ -97,14 +97,14 @@ type StockHandler interface {
 	Count(ctx concern.Context, s *Stock, in *Order) (*Stock, error)
 	// Asks the supplier for more.
 	//
-	// Calls other services: it may block, and is called again if it fails. What it changes of the instance is dropped.
+	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
 	Buy(ctx concern.Call, s *Stock, in *Order) (*Reservation, error)
-	// Calls other services: it may block, and is called again if it fails. What it changes of the instance is dropped.
+	// Makes external calls: it may block, and is retried if it fails. Changes to the instance are discarded.
 	SendBack(ctx concern.Call, s *Stock, in *Order) (*Reservation, error)
 }
 
-// NewStock makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewStock returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewStock(h StockHandler) concern.Definition {
 	if h == nil {
 		panic("NewStock: the handler is nil")
@@ -203,7 +203,7 @@ func NewStock(h StockHandler) concern.Definition {
 	return d
 }
 
-// StockMapping says how each Stock becomes a row of table stock.
+// StockMapping returns the storage mapping between Stock and table stock.
 func StockMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2)

@@ -18,36 +18,36 @@ import (
 // Stock is a row of table stock.
 const StockConcern = "shop_stock"
 
-// StockCreate is the step that creates in, and returns it.
+// StockCreate returns a step that creates in. Its result is the new instance.
 func StockCreate(in *Stock) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
-// StockRead is the step that returns the Stock with the given id.
+// StockRead returns a step that reads the Stock with the given id.
 func StockRead(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
-// StockUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Stock is then. Without paths it is refused.
+// StockUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Stock.
 func StockUpdate(in *Stock, paths ...string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Stock { return new(Stock) })
 }
 
-// StockDelete is the step that deletes the Stock with the given id, and returns what it was.
+// StockDelete returns a step that deletes the Stock with the given id. Its result is the deleted instance.
 func StockDelete(id string) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Stock { return new(Stock) })
 }
 
-// StockTake is the step that runs Take on the Stock with the given id.
+// StockTake returns a step that runs Take on the Stock with the given id.
 func StockTake(id string, in *Order) txn.TypedStep[*Stock] {
 	return txn.NewStep(StockConcern, id, "Take", v1.Access_ACCESS_WRITE, in, func() *Stock { return new(Stock) })
 }
 
-// StockHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// StockHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Stock) error
 //	ValidateUpdate(ctx concern.Context, before, after *Stock) error
@@ -56,8 +56,8 @@ type StockHandler interface {
 	Take(ctx concern.Context, s *Stock, in *Order) (*Stock, error)
 }
 
-// NewStock makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewStock returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewStock(h StockHandler) concern.Definition {
 	if h == nil {
 		panic("NewStock: the handler is nil")
@@ -103,7 +103,7 @@ func NewStock(h StockHandler) concern.Definition {
 	return d
 }
 
-// StockMapping says how each Stock becomes a row of table stock.
+// StockMapping returns the storage mapping between Stock and table stock.
 func StockMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Stock) }
 	codec := column.NewCodec(newMessage, 1, 2, 3)
@@ -128,36 +128,36 @@ func StockMapping() storage.Mapping {
 // Wallet is a row of table wallet.
 const WalletConcern = "shop_wallet"
 
-// WalletCreate is the step that creates in, and returns it.
+// WalletCreate returns a step that creates in. Its result is the new instance.
 func WalletCreate(in *Wallet) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandCreate, v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
-// WalletRead is the step that returns the Wallet with the given id.
+// WalletRead returns a step that reads the Wallet with the given id.
 func WalletRead(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandRead, v1.Access_ACCESS_READ, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
-// WalletUpdate is the step that sets the fields that paths name to what in has, every field with
-// txn.AllFields, and returns what the Wallet is then. Without paths it is refused.
+// WalletUpdate returns a step that copies the fields named by paths from in. At least one path is required;
+// txn.AllFields selects every field. The step's result is the updated Wallet.
 func WalletUpdate(in *Wallet, paths ...string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, in.GetId(), txn.CommandUpdate, v1.Access_ACCESS_WRITE, txn.UpdatePayload(in, paths...), func() *Wallet { return new(Wallet) })
 }
 
-// WalletDelete is the step that deletes the Wallet with the given id, and returns what it was.
+// WalletDelete returns a step that deletes the Wallet with the given id. Its result is the deleted instance.
 func WalletDelete(id string) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, txn.CommandDelete, v1.Access_ACCESS_WRITE, &v1.Empty{}, func() *Wallet { return new(Wallet) })
 }
 
-// WalletPay is the step that runs Pay on the Wallet with the given id.
+// WalletPay returns a step that runs Pay on the Wallet with the given id.
 func WalletPay(id string, in *Order) txn.TypedStep[*Wallet] {
 	return txn.NewStep(WalletConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Wallet { return new(Wallet) })
 }
 
-// WalletHandler runs the commands of the Concern. Its methods are called concurrently, for different
-// instances. They may change the instance that they are given; one that returns an error changes nothing.
+// WalletHandler implements the Concern's commands. Its methods are called concurrently for different
+// instances. A method may modify its instance; if it returns an error, the changes are discarded.
 //
-// A handler may also have these rules, which are asked before a provided command takes effect:
+// A handler may also implement these methods, which run before a built-in command takes effect:
 //
 //	ValidateCreate(ctx concern.Context, in *Wallet) error
 //	ValidateUpdate(ctx concern.Context, before, after *Wallet) error
@@ -166,8 +166,8 @@ type WalletHandler interface {
 	Pay(ctx concern.Context, w *Wallet, in *Order) (*Wallet, error)
 }
 
-// NewWallet makes the definition of the Concern, with the commands and rules of h.
-// It panics if h is nil, or if a rule of h has another signature.
+// NewWallet returns the Concern's definition, using the commands and validation methods of h.
+// It panics if h is nil, or if a validation method has the wrong signature.
 func NewWallet(h WalletHandler) concern.Definition {
 	if h == nil {
 		panic("NewWallet: the handler is nil")
@@ -212,7 +212,7 @@ func NewWallet(h WalletHandler) concern.Definition {
 	return d
 }
 
-// WalletMapping says how each Wallet becomes a row of table wallet.
+// WalletMapping returns the storage mapping between Wallet and table wallet.
 func WalletMapping() storage.Mapping {
 	newMessage := func() proto.Message { return new(Wallet) }
 	codec := column.NewCodec(newMessage, 1, 2)
