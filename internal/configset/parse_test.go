@@ -92,17 +92,17 @@ func TestParseReportsEveryError(t *testing.T) {
 - {id: d}
 - 17
 `, []string{
-			`limits.yaml:2: [0].max_charakters: there is no such field (did you mean "max_characters"?); allowed are id, max_characters`,
+			`limits.yaml:2: [0].max_charakters: unknown field (did you mean "max_characters"?); valid fields are id, max_characters`,
 			`limits.yaml:3: [0].mode: "MODE_SOFT" is not known; allowed are MODE_`,
 			`limits.yaml:4: [0].strict: "yes" is not true or false`,
 			`limits.yaml:6: [1].max_characters: "many" is not a whole number`,
 			`limits.yaml:8: [1].gold.low: 1.5 is not a whole number`,
-			`limits.yaml:9: [1].gold.hihg: there is no such field (did you mean "high"?)`,
+			`limits.yaml:9: [1].gold.hihg: unknown field (did you mean "high"?)`,
 			`limits.yaml:10: [1].tiers[0].low: "x" is not a whole number`,
 			`limits.yaml:11: [2]: the key is empty`,
 			`limits.yaml:12: [3]: max_characters is 101; at most 100 make sense`,
 			`limits.yaml:15: [5]: duplicate key "d", first used on line 14`,
-			`limits.yaml:16: [6]: a number stands where the fields id, max_characters`,
+			`limits.yaml:16: [6]: found a number, expected the fields id, max_characters`,
 		}},
 		"a number that a double changes": {"l.yaml", "- {id: a, factor: 9007199254740993}\n", []string{
 			`l.yaml:1: [0].factor: field "factor": 9007199254740993 would be rounded to 9007199254740992`,
@@ -117,13 +117,13 @@ func TestParseReportsEveryError(t *testing.T) {
 - {id: t, gold: 3}
 - {id: s, max_characters: 3000000000}
 `, []string{
-			"l.yaml:1: [0].id: ", "l.yaml:2: [1].tags: text stands where a list", "l.yaml:3: [2].by_name: a list stands where a set of names",
-			`l.yaml:4: [3].by_name.n: "x" is not a whole number`, "l.yaml:5: [4].other: it takes the place of one", "l.yaml:6: [5].since: ",
-			"l.yaml:7: [6].id: a set of fields stands where text is wanted", "l.yaml:8: [7].gold: a number stands where the fields low, high",
+			"l.yaml:1: [0].id: ", "l.yaml:2: [1].tags: found text, expected a list", "l.yaml:3: [2].by_name: found a list, expected a mapping",
+			`l.yaml:4: [3].by_name.n: "x" is not a whole number`, "l.yaml:5: [4].other: conflicts with one", "l.yaml:6: [5].since: ",
+			"l.yaml:7: [6].id: found a mapping, expected text", "l.yaml:8: [7].gold: found a number, expected the fields low, high",
 			"l.yaml:9: [8].max_characters: 3000000000 is not a whole number of type int32",
 		}},
 		"empty":        {"l.yaml", "# nothing\n", []string{"l.yaml: the file is empty"}},
-		"no list":      {"l.yaml", "id: a\n", []string{"l.yaml:1: a set of fields stands where the list of all instances"}},
+		"no list":      {"l.yaml", "id: a\n", []string{"l.yaml:1: found a mapping, expected a list of all instances"}},
 		"two":          {"l.yaml", "- id: a\n---\n- id: b\n", []string{"second document"}},
 		"twice":        {"l.yaml", "- id: a\n  id: b\n", []string{"l.yaml:2: "}},
 		"syntax":       {"l.yaml", "- id: a\n  max_characters: [1\n", []string{"l.yaml:2: "}},
@@ -131,7 +131,7 @@ func TestParseReportsEveryError(t *testing.T) {
 		"yaml in json": {"l.json", "- id: a", []string{"not valid JSON"}},
 		"alias":        {"l.yaml", "- id: *nothing\n", []string{"no anchor"}},
 		"circle":       {"l.yaml", "- &a\n  id: x\n  gold: *a\n", []string{"l.yaml:2: ", "l.yaml:3: "}},
-		"circle again": {"l.yaml", "- {id: x, since: &a [*a, *a]}\n", []string{"[0].since: nested too deep"}},
+		"circle again": {"l.yaml", "- {id: x, since: &a [*a, *a]}\n", []string{"[0].since: nested too deeply"}},
 		"laughs":       {"l.yaml", laughs(8), []string{"too large", "[0].since: "}},
 		"not UTF-8":    {"l.yaml", "- id: \"\xff\"\n", []string{"UTF-8"}},
 		"long key":     {"l.yaml", "- id: " + strings.Repeat("k", txnplan.MaxKeyBytes+1), []string{"l.yaml:1: [0]: the key has"}},

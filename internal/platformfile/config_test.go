@@ -148,12 +148,12 @@ processor: 7
 	}
 	for _, want := range []string{
 		`dir/platform.yaml:1: name: "RPG" is not allowed; it has 1 to 30 lower-case letters, digits and hyphens, a letter first`,
-		`:2: enviroment: there is no such field (did you mean "environment"?); allowed are name, environment, replication_factor,`,
+		`:2: enviroment: unknown field (did you mean "environment"?); valid fields are name, environment, replication_factor,`,
 		`:3: environment: "5" is not allowed`,
 		`:5: min_insync_replicas: 3 is more than replication_factor 2`,
 		`:7: kafka.bootstrap: "nowhere" is not an address`,
 		`:9: kafka.extra.acks: is set by the platform`,
-		`:10: kafka.extra.list: a list stands where text is wanted`,
+		`:10: kafka.extra.list: found a list, expected text`,
 		`:13: concerns[0].partitions: "many" is not a whole number`,
 		`:14: concerns[1].name: "player" is the name of concerns[0] already`,
 		`:15: concerns[1].partitions: 5000 is out of range; allowed are 1 to 4096`,
@@ -186,7 +186,7 @@ processor: 7
 		`:44: edge.callers[1].share: 101 is out of range; allowed are 1 to 100`,
 		`:45: edge.callers[2].burst: is nothing without a rate`,
 		`:46: edge.callers[3].caller: "address:2001:db8::/64" has an entry already`,
-		`:47: processor: a number stands where the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes are wanted`,
+		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes`,
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not reported: %s", want)
@@ -216,8 +216,8 @@ func TestTwiceBesideOthers(t *testing.T) {
 		t.Fatalf("%d faults: %v", len(faults), err)
 	}
 	for _, want := range []string{
-		"x.yaml:3: partitions: stands there twice, first in line 3", `x.yaml:3: concerns[0].nope: there is no such field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not allowed`,
-		"x.yaml:5: name: stands there twice, first in line 1",
+		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not allowed`,
+		"x.yaml:5: name: duplicate key, first defined on line 1",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not reported: %s\n%v", want, err)
@@ -239,8 +239,8 @@ func TestUnreadableFiles(t *testing.T) {
 		"twice":         {"x.yaml", "name: x\nname: y\n", "x.yaml:2:"},
 		"assignment":    {"x.yaml", "name: x\nconcerns: [{name: a}]\nprocessor:\n  assignment: sticky\n", `x.yaml:4: processor.assignment: "sticky" is not known; allowed are eager, cooperative`},
 		"two documents": {"x.yaml", "name: x\nconcerns: [{name: a}]\n---\nname: y\n", "a second document starts here"},
-		"a list":        {"x.yaml", "- a\n", "a list stands where the fields name, environment"},
-		"text":          {"x.yaml", "hello\n", "text stands where the fields name, environment"},
+		"a list":        {"x.yaml", "- a\n", "found a list, expected the fields name, environment"},
+		"text":          {"x.yaml", "hello\n", "found text, expected the fields name, environment"},
 		"lone alias":    {"x.yaml", "name: *x\n", "alias *x has no anchor"},
 		"json comma":    {"x.json", "{\n \"name\": \"x\",\n}", "x.json:3: not valid JSON"},
 		"yaml as json":  {"x.json", "name: x\nconcerns: [{name: y}]\n", "x.json:1: not valid JSON"},

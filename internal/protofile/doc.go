@@ -1,12 +1,12 @@
-// Package protofile reads files that people write, in YAML or JSON, into protobuf messages. The
-// platform file and the instances of config Concerns are such files.
+// Package protofile reads hand-written YAML or JSON files into protobuf messages. It is used for
+// the platform file and for the instances of config Concerns.
 //
 //	file := protofile.Parse(data, "platform.yaml")
 //	file.Message(&platform)
 //	err := file.Faults.Err()
 //
-// It reports every fault at once, with its line, and what would be allowed. protojson stops at
-// the first one and knows no lines, so it gets one value after the other.
+// It reports all errors at once, each with its line number and the allowed values. protojson stops
+// at the first error and cannot report YAML line numbers, so values are passed to it one at a time.
 //
-// The package must not know what the messages mean.
+// This package must not depend on specific message types.
 package protofile

@@ -16,21 +16,21 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// File is a file with one document. It is used by one goroutine.
+// File is a parsed file that contains one document. It is not safe for concurrent use.
 type File struct {
-	// Faults is what was wrong so far.
+	// Faults holds the errors found so far.
 	Faults Faults
 
 	name    string
 	root    ast.Node
 	anchors map[string]ast.Node
-	lines   map[string]int // by path
+	lines   map[string]int // line numbers by field path
 	depth   int
-	looks   int // how often a node was looked at
+	looks   int // number of nodes resolved so far
 }
 
-// Parse looks at the syntax. name is used in messages; one that ends in .json makes the syntax
-// JSON's.
+// Parse parses data as YAML, or as JSON if name ends in .json. name is also used in error messages.
+// Syntax errors are recorded in Faults.
 func Parse(data []byte, name string) *File {
 	f := &File{name: name, anchors: map[string]ast.Node{}, lines: map[string]int{}}
 	if !utf8.Valid(data) {
@@ -47,7 +47,7 @@ func Parse(data []byte, name string) *File {
 			return f
 		}
 	}
-	tree, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey()) // they are reported with the other faults
+	tree, err := parser.ParseBytes(data, 0, parser.AllowDuplicateMapKey()) // duplicates are reported below, along with other errors
 	if err != nil {
 		line, message := 0, err.Error()
 		if y, ok := errors.AsType[yaml.Error](err); ok {
@@ -63,7 +63,7 @@ func Parse(data []byte, name string) *File {
 		switch {
 		case doc.Body == nil || doc.Body.Type() == ast.CommentType:
 		case f.root != nil:
-			f.add(lineOf(doc.Body), "", "a second document starts here; a file has one")
+			f.add(lineOf(doc.Body), "", "a second document starts here; only one is allowed")
 		default:
 			f.root = doc.Body
 		}
@@ -76,40 +76,40 @@ func Parse(data []byte, name string) *File {
 	return f
 }
 
-// Readable reports whether there is something to read a message from.
+// Readable reports whether the file contains a document that could be parsed.
 func (f *File) Readable() bool { return f.root != nil }
 
-// Message fills a message with the fields of the file.
+// Message reads the document into m.
 func (f *File) Message(m proto.Message) {
 	if f.root != nil {
 		f.object(f.root, m.ProtoReflect(), "")
 	}
 }
 
-// List returns the messages of a file that is a list, except those with a fault, and where they
-// stand, as faults without a message. It is nil if there is no list.
+// List reads a document that is a list of messages. It returns the valid messages and the position
+// of each, as a Fault with an empty Message. It returns nil if the document is not a list.
 func (f *File) List(create func() proto.Message) (list []proto.Message, places []Fault) {
 	if f.root == nil {
 		return nil, nil
 	}
 	node, ok := f.resolve(f.root, "").(*ast.SequenceNode)
 	if !ok {
-		f.fault(f.root, "", "%s stands where the list of all instances is wanted", kindOf(f.root))
+		f.fault(f.root, "", "found %s, expected a list of all instances", kindOf(f.root))
 		return nil, nil
 	}
 	list = []proto.Message{}
 	for i, item := range node.Values {
 		m, path, known := create(), fmt.Sprintf("[%d]", i), len(f.Faults)
 		f.object(item, m.ProtoReflect(), path)
-		if len(f.Faults) == known { // else its faults would lead to others
+		if len(f.Faults) == known { // skip invalid items, which would cause follow-on errors
 			list, places = append(list, m), append(places, Fault{File: f.name, Line: lineOf(item), Path: path})
 		}
 	}
 	return list, places
 }
 
-// At returns the fault of a field without a message. A field that is missing has the line of
-// what it is missing in. A nil File knows no lines.
+// At returns the position of a field, as a Fault with an empty Message. A missing field has the
+// line of its nearest ancestor. If f is nil, only Path is set.
 func (f *File) At(path string) Fault {
 	if f == nil {
 		return Fault{Path: path}
@@ -124,8 +124,8 @@ func (f *File) At(path string) Fault {
 	return Fault{File: f.name, Line: lineOf(f.root), Path: path}
 }
 
-// Replaced says that the value of a field is not that of the file any more, so that faults of it
-// do not name the file.
+// Replaced records that a field's value has been overridden, so that At no longer attributes it to
+// the file.
 func (f *File) Replaced(path string) {
 	if f != nil {
 		f.lines[path] = 0
@@ -140,7 +140,7 @@ func (f *File) fault(n ast.Node, path, format string, args ...any) {
 	f.add(lineOf(n), path, format, args...)
 }
 
-// duplicates reports fields that their mapping has already.
+// duplicates reports duplicate keys in mappings.
 type duplicates struct{ file *File }
 
 // Visit implements ast.Visitor.
@@ -153,7 +153,7 @@ func (d *duplicates) Visit(n ast.Node) ast.Visitor {
 	for _, e := range m.Values {
 		name := e.Key.GetToken().Value
 		if line, known := first[name]; known {
-			d.file.fault(e.Key, name, "stands there twice, first in line %d", line)
+			d.file.fault(e.Key, name, "duplicate key, first defined on line %d", line)
 			continue
 		}
 		first[name] = lineOf(e.Key)
@@ -161,19 +161,19 @@ func (d *duplicates) Visit(n ast.Node) ast.Visitor {
 	return d
 }
 
-// Fault is one thing that is wrong with a file, or with a message that could be one.
+// Fault is one error in a file, or in a message that could have been read from a file.
 type Fault struct {
-	// File is its name, and Line where it is wrong, from 1; both are empty if it was not read
-	// from there.
+	// File is the file name, or "" if the value did not come from a file.
 	File string
+	// Line is the 1-based line number, or 0 if it is unknown.
 	Line int
 	// Path names the field, as in "concerns[1].partitions"; empty for the file as a whole.
 	Path string
-	// Message says what is wrong and what is allowed.
+	// Message describes the error and the allowed values.
 	Message string
 }
 
-// String returns "file:line: path: message", without what is not known.
+// String returns "file:line: path: message", omitting unknown parts.
 func (f Fault) String() string {
 	var b strings.Builder
 	if f.File != "" {
@@ -192,7 +192,7 @@ func (f Fault) String() string {
 	return b.String()
 }
 
-// Faults is an error with everything that is wrong, one fault a line.
+// Faults is a list of errors, printed one per line.
 type Faults []Fault
 
 func (f Faults) Error() string {
@@ -203,7 +203,7 @@ func (f Faults) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Err returns the faults in order of line; nil if there are none.
+// Err sorts f by line and returns it as an error, or returns nil if f is empty.
 func (f Faults) Err() error {
 	if len(f) == 0 {
 		return nil

@@ -18,17 +18,19 @@ import (
 )
 
 const (
-	// maxNesting bounds how deep aliases and nesting may go.
+	// maxNesting limits the nesting depth and the length of alias chains.
 	maxNesting = 64
-	// maxLooks bounds the work: with aliases of aliases a short file can be a huge list.
+	// maxLooks limits the number of nodes resolved, because nested aliases can expand a short file
+	// exponentially.
 	maxLooks = 2_000_000
 )
 
-// resolve follows anchors, aliases and tags to the node that holds a value; nil after a fault.
+// resolve follows anchors, aliases and tags to the node that holds a value. It returns nil on
+// error.
 func (f *File) resolve(n ast.Node, path string) ast.Node {
 	if f.looks++; f.looks >= maxLooks {
 		if f.looks == maxLooks {
-			f.fault(n, path, "with its aliases the file is too large")
+			f.fault(n, path, "the file is too large after expanding aliases")
 		}
 		return nil
 	}
@@ -52,14 +54,14 @@ func (f *File) resolve(n ast.Node, path string) ast.Node {
 			return n
 		}
 	}
-	f.fault(at, path, "aliases go in circles")
+	f.fault(at, path, "aliases form a cycle")
 	return nil
 }
 
-// object fills a message with the fields that a mapping has.
+// object reads a mapping into a message.
 func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 	if f.depth++; f.depth > maxNesting {
-		f.fault(n, path, "nested too deep")
+		f.fault(n, path, "nested too deeply")
 		return
 	}
 	defer func() { f.depth-- }()
@@ -70,7 +72,7 @@ func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 	md := m.Descriptor()
 	entries, ok := entriesOf(node)
 	if !ok {
-		f.fault(n, path, "%s stands where the fields %s are wanted", kindOf(node), fieldNames(md))
+		f.fault(n, path, "found %s, expected the fields %s", kindOf(node), fieldNames(md))
 		return
 	}
 	seen := map[protoreflect.FullName]string{}
@@ -80,7 +82,7 @@ func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 		fd := jsonfield.Of(md, name)
 		if fd == nil {
 			names := fieldNames(md)
-			f.fault(e.Key, at, "there is no such field%s; allowed are %s", suggest.Hint(name, strings.Split(names, ", ")), names)
+			f.fault(e.Key, at, "unknown field%s; valid fields are %s", suggest.Hint(name, strings.Split(names, ", ")), names)
 			continue
 		}
 		slot := fd.FullName()
@@ -88,8 +90,8 @@ func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 			slot = one.FullName()
 		}
 		if other, twice := seen[slot]; twice {
-			if other != name { // else it was told already
-				f.fault(e.Key, at, "it takes the place of %s, which is there already", other)
+			if other != name { // exact duplicates were reported by Parse
+				f.fault(e.Key, at, "conflicts with %s, which is already set", other)
 			}
 			continue
 		}
@@ -103,13 +105,13 @@ func (f *File) object(n ast.Node, m protoreflect.Message, path string) {
 func (f *File) field(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDescriptor, path string) {
 	node := f.resolve(n, path)
 	if node == nil || node.Type() == ast.NullType {
-		return // as if it were not there
+		return // null leaves the field unset
 	}
 	switch {
 	case fd.IsMap():
 		entries, ok := entriesOf(node)
 		if !ok {
-			f.fault(n, path, "%s stands where a set of names and values is wanted", kindOf(node))
+			f.fault(n, path, "found %s, expected a mapping", kindOf(node))
 			return
 		}
 		for _, e := range entries {
@@ -121,7 +123,7 @@ func (f *File) field(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDe
 	case fd.IsList():
 		list, ok := node.(*ast.SequenceNode)
 		if !ok {
-			f.fault(n, path, "%s stands where a list is wanted", kindOf(node))
+			f.fault(n, path, "found %s, expected a list", kindOf(node))
 			return
 		}
 		for i, item := range list.Values {
@@ -142,7 +144,8 @@ func (f *File) field(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDe
 	}
 }
 
-// nested says whether a field is a message that is written as its fields.
+// nested reports whether a field is a message that is written as a mapping of its fields, unlike
+// the well-known types.
 func nested(fd protoreflect.FieldDescriptor) bool {
 	return fd.Message() != nil && !strings.HasPrefix(string(fd.Message().FullName()), "google.protobuf.")
 }
@@ -152,7 +155,8 @@ var (
 	invalidValue    = regexp.MustCompile(`^invalid value for (\w+) field \w+: (.*)$`)
 )
 
-// set adds to a message what protojson makes of one value.
+// set decodes one value with protojson and merges it into m. If err is not nil, set reports it
+// instead.
 func (f *File) set(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDescriptor, value any, err error, path string) {
 	one := m.New().Interface()
 	var raw []byte
@@ -172,7 +176,7 @@ func (f *File) set(n ast.Node, m protoreflect.Message, fd protoreflect.FieldDesc
 	proto.Merge(m.Interface(), one)
 }
 
-// reason says in plain words why protojson does not take a value.
+// reason rewrites a protojson error for the author of the file.
 func reason(err error, fd protoreflect.FieldDescriptor) string {
 	text := protojsonPrefix.ReplaceAllString(err.Error(), "")
 	invalid := invalidValue.FindStringSubmatch(text)
@@ -199,24 +203,24 @@ func reason(err error, fd protoreflect.FieldDescriptor) string {
 	return invalid[2] + " is not " + text
 }
 
-// value returns what protojson takes for one value of a field. Text needs no quotes: a number
-// stays as it is written.
+// value converts a node to protojson input for one value of a field. A string field accepts
+// unquoted numbers and booleans verbatim.
 func (f *File) value(n ast.Node, fd protoreflect.FieldDescriptor) (any, error) {
 	if fd.Kind() == protoreflect.StringKind {
 		switch node := f.resolve(n, "").(type) {
 		case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode:
 			return node.GetToken().Value, nil
 		case *ast.SequenceNode, *ast.MappingNode, *ast.MappingValueNode:
-			return nil, fmt.Errorf("%s stands where text is wanted", kindOf(node))
+			return nil, fmt.Errorf("found %s, expected text", kindOf(node))
 		}
 	}
 	return f.plain(n, 0)
 }
 
-// plain returns the value of a node as encoding/json takes it.
+// plain converts a node to a value that encoding/json can marshal.
 func (f *File) plain(n ast.Node, depth int) (any, error) {
 	if depth > maxNesting {
-		return nil, errors.New("nested too deep")
+		return nil, errors.New("nested too deeply")
 	}
 	switch node := f.resolve(n, "").(type) {
 	case nil:
@@ -252,7 +256,7 @@ func (f *File) plain(n ast.Node, depth int) (any, error) {
 	default:
 		entries, ok := entriesOf(node)
 		if !ok {
-			return nil, fmt.Errorf("%s stands where a value is wanted", kindOf(node))
+			return nil, fmt.Errorf("found %s, expected a value", kindOf(node))
 		}
 		object := map[string]any{}
 		for _, e := range entries {
@@ -266,7 +270,8 @@ func (f *File) plain(n ast.Node, depth int) (any, error) {
 	}
 }
 
-// lineOf returns where a node begins: a mapping does with its first name. 0: not known.
+// lineOf returns the line on which a node starts, or 0 if it is unknown. A block mapping starts at
+// its first key.
 func lineOf(n ast.Node) int {
 	if m, ok := n.(*ast.MappingNode); ok && len(m.Values) > 0 && !m.IsFlowStyle {
 		n = m.Values[0].Key
@@ -294,7 +299,7 @@ func entriesOf(n ast.Node) ([]*ast.MappingValueNode, bool) {
 	return nil, false
 }
 
-// kindOf says in plain words what a node is.
+// kindOf describes a node's type for error messages.
 func kindOf(n ast.Node) string {
 	switch n.(type) {
 	case *ast.StringNode, *ast.LiteralNode:
@@ -308,7 +313,7 @@ func kindOf(n ast.Node) string {
 	case *ast.SequenceNode:
 		return "a list"
 	case *ast.MappingNode, *ast.MappingValueNode:
-		return "a set of fields"
+		return "a mapping"
 	}
 	return "a " + strings.ToLower(n.Type().String())
 }
