@@ -18,23 +18,22 @@ import (
 )
 
 const (
-	// oldest is the oldest major version that works.
+	// oldest is the oldest supported major version.
 	oldest = 15
-	// fetched is the version that is fetched where none is installed.
+	// fetched is the version to download if none is installed.
 	fetched = embedded.V18
-	// EnvBinaries names the folder of the programs to use, before all others;
-	// "fetch" uses fetched ones although some are installed.
+	// EnvBinaries is the environment variable that overrides the directory of the PostgreSQL
+	// binaries. The value "fetch" selects downloaded binaries even if others are installed.
 	EnvBinaries = "RKCY_POSTGRES_BIN"
 )
 
-// binaries is a folder with initdb and postgres.
+// binaries is a directory that contains initdb and postgres.
 type binaries struct {
 	dir   string
 	major int
 }
 
-// findBinaries returns the newest programs that are installed, else fetches
-// some.
+// findBinaries returns the newest installed binaries, or downloads binaries if there are none.
 func findBinaries(ctx context.Context, o *owner, progress func(string)) (binaries, error) {
 	var candidates []string
 	switch want := os.Getenv(EnvBinaries); want {
@@ -42,7 +41,7 @@ func findBinaries(ctx context.Context, o *owner, progress func(string)) (binarie
 		return fetchBinaries(ctx, o, progress)
 	case "":
 		if path, err := exec.LookPath("postgres"); err == nil {
-			// On Debian what is on the path is a link, initdb is behind it.
+			// Follow symlinks, because initdb is next to the real postgres binary.
 			if path, err = filepath.EvalSymlinks(path); err == nil {
 				candidates = append(candidates, filepath.Dir(path))
 			}
@@ -73,17 +72,17 @@ func findBinaries(ctx context.Context, o *owner, progress func(string)) (binarie
 	return fetchBinaries(ctx, o, progress)
 }
 
-// inspect says what the programs in a folder are, or why they cannot be used.
+// inspect checks that the binaries in dir are usable and determines their version.
 func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 	for _, program := range []string{"postgres", "initdb"} {
-		if _, err := os.Stat(filepath.Join(dir, program)); err != nil { //nolint:gosec // where the operator says
+		if _, err := os.Stat(filepath.Join(dir, program)); err != nil { //nolint:gosec // path chosen by the operator
 			return binaries{}, err
 		}
 	}
 	if at := o.blockedAt(dir); at != "" {
-		return binaries{}, fmt.Errorf("the user %s cannot pass through %s", o.name, at)
+		return binaries{}, fmt.Errorf("the user %s cannot traverse %s", o.name, at)
 	}
-	out, err := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version").Output() //nolint:gosec // as found
+	out, err := exec.CommandContext(ctx, filepath.Join(dir, "postgres"), "--version").Output() //nolint:gosec // path from findBinaries
 	if err != nil {
 		return binaries{}, fmt.Errorf("%s/postgres --version: %w", dir, err)
 	}
@@ -97,7 +96,7 @@ func inspect(ctx context.Context, o *owner, dir string) (binaries, error) {
 	return binaries{dir, major}, nil
 }
 
-// majorOf reads "postgres (PostgreSQL) 15.18 (Debian …)".
+// majorOf parses the major version from text such as "postgres (PostgreSQL) 15.18 (Debian …)".
 func majorOf(text string) (int, error) {
 	_, rest, ok := strings.Cut(text, "(PostgreSQL) ")
 	if !ok {
@@ -110,7 +109,7 @@ func majorOf(text string) (int, error) {
 	return strconv.Atoi(rest[:end])
 }
 
-// fetchBinaries returns the programs in the cache, after it has put them there.
+// fetchBinaries returns the cached binaries, downloading them first if necessary.
 func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binaries, error) {
 	cache, err := cacheDir(o)
 	if err != nil {
@@ -123,8 +122,8 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	if err := os.MkdirAll(cache, 0o755); err != nil { //nolint:gosec // the owner reads it
 		return binaries{}, err
 	}
-	// One process fetches, the others wait; a dead one does not hold the lock.
-	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // our own folder
+	// One process downloads while the others wait. The kernel releases the lock if its holder dies.
+	lock, err := os.OpenFile(filepath.Join(cache, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // our own directory
 	if err != nil {
 		return binaries{}, err
 	}
@@ -144,7 +143,7 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	if err := fetch(ctx, unfinished); err != nil {
 		return binaries{}, fmt.Errorf("PostgreSQL is not installed and could not be fetched: %w; install version %d or newer, or name one with --postgres", err, oldest)
 	}
-	if err := os.RemoveAll(home); err != nil { // it was inspected, and is broken
+	if err := os.RemoveAll(home); err != nil { // it failed inspection above
 		return binaries{}, err
 	}
 	if err := os.Rename(filepath.Join(unfinished, "home"), home); err != nil {
@@ -153,18 +152,18 @@ func fetchBinaries(ctx context.Context, o *owner, progress func(string)) (binari
 	return inspect(ctx, o, filepath.Join(home, "bin"))
 }
 
-// cacheDir returns where fetched programs are kept.
+// cacheDir returns the directory for downloaded binaries.
 func cacheDir(o *owner) (string, error) {
 	base, err := os.UserCacheDir()
 	if err != nil {
-		return "", fmt.Errorf("no folder to keep PostgreSQL in: %w", err)
+		return "", fmt.Errorf("no cache directory for PostgreSQL: %w", err)
 	}
 	for dir := base; o != nil; dir = filepath.Dir(dir) {
 		if _, err := os.Stat(dir); err != nil && dir != filepath.Dir(dir) {
-			continue // to be made
+			continue // not created yet; check its parent
 		}
 		if o.blockedAt(dir) != "" {
-			// Root's home is closed to others.
+			// Other users cannot enter root's home directory.
 			base = "/var/cache"
 		}
 		break
@@ -172,10 +171,10 @@ func cacheDir(o *owner) (string, error) {
 	return filepath.Join(base, "rocketcycle"), nil
 }
 
-// fetch puts the programs into dir/home. The library does not offer fetching
-// alone: it goes on to make a database, and is stopped there by a data folder
-// that cannot be one, as all else is our own work (it cannot run as root,
-// among other things).
+// fetch downloads the binaries into dir/home. The embedded-postgres library has no download-only
+// call, so fetch gives it an invalid data directory, which makes it fail right after extraction.
+// This package runs the server itself because, among other things, the library does not work as
+// root.
 func fetch(ctx context.Context, dir string) error {
 	obstacle := filepath.Join(dir, "obstacle")
 	if err := os.WriteFile(obstacle, nil, 0o600); err != nil {
@@ -196,18 +195,18 @@ func fetch(ctx context.Context, dir string) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err == nil { // it found a way around the obstacle
+	if err == nil { // the library started despite the invalid data directory
 		return library.Stop()
 	}
-	// The library's extraction leaves initdb and postgres only when it is done
-	// with the whole archive or has failed.
+	// Extraction succeeded only if the binary exists and the error is about the invalid data
+	// directory.
 	if _, missing := os.Stat(filepath.Join(home, "bin", "postgres")); missing != nil || !strings.Contains(err.Error(), obstacle) {
 		return err
 	}
 	return openUp(home)
 }
 
-// openUp lets every user read what is in a folder.
+// openUp makes a directory tree readable by all users.
 func openUp(dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -231,7 +230,7 @@ func openUp(dir string) error {
 }
 
 func freePort() (uint32, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // no waiting
+	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // does not block
 	if err != nil {
 		return 0, err
 	}

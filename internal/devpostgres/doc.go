@@ -1,20 +1,19 @@
-// Package devpostgres runs a real PostgreSQL for development and tests: the
-// installed binaries where there are any of version 15 or newer, else fetched
-// ones that are kept in the user's cache folder.
+// Package devpostgres runs a real PostgreSQL server for development and tests. It uses installed
+// binaries of version 15 or newer, and otherwise downloads binaries to the user's cache directory.
 //
-// A server listens on the loopback interface only and wants a password, which
-// is made at random and kept beside the data. It ends with the process that
-// started it, on Linux even when that is killed. A data folder that a crash
-// left behind can be started on again; one that is in use is refused.
+// A server listens only on the loopback interface and requires a random password, which is stored
+// next to the data. It stops with the process that started it; on Linux, it does so even if that
+// process is killed. A data directory can be reused after a crash, but not while another server is
+// using it.
 //
 //	DataDir/
-//	  data/       what initdb made; complete or not there
-//	  password    of the superuser, 0600
+//	  data/       created atomically from the output of initdb
+//	  password    superuser password, mode 0600
 //	  lock        held by the process that runs the server
-//	  server.log  of the run under way
+//	  server.log  log of the current run
 //	  server.log.old
-//	  tls/        certificates and pg_hba.conf of a server that speaks TLS only
+//	  tls/        certificates and pg_hba.conf, for a TLS-only server
 //
-// PostgreSQL refuses to run as root. Then it runs as the user postgres, or
-// nobody, who must be able to reach the folder.
+// PostgreSQL refuses to run as root, so a root process runs it as the user "postgres" or "nobody".
+// That user must be able to reach the directory.
 package devpostgres

@@ -9,8 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Root's home is closed to the user that PostgreSQL runs as, and a stranger may
-// well start there.
+// The PostgreSQL user cannot enter root's home, where a new user may well start the server.
 func TestDataOutOfReachIsKeptElsewhere(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root has another user run PostgreSQL; nothing is tested here")
@@ -29,7 +28,7 @@ func TestDataOutOfReachIsKeptElsewhere(t *testing.T) {
 	}
 	told := ""
 	cfg := Config{DataDir: filepath.Join(closed, "postgres"), Progress: func(text string) { told += text }}
-	if _, err := Start(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "cannot pass through") {
+	if _, err := Start(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "cannot traverse") {
 		t.Fatalf("without another folder: %v", err)
 	}
 	cfg.Elsewhere = elsewhere

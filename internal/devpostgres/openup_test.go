@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// What was unpacked for one user can be read and run by every other, and
-// nothing outside the folder changes.
+// Unpacked files become readable and executable by all users, and nothing outside the directory
+// changes.
 func TestOpenUp(t *testing.T) {
 	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "outside")
 	bin := filepath.Join(dir, "home", "bin")

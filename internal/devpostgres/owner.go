@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-// owner is the user that PostgreSQL runs as when this process is root. A nil
-// owner is this process's own user, who needs no help.
+// owner is the user that PostgreSQL runs as when this process is root. A nil *owner represents the
+// current user, and its methods do nothing.
 type owner struct {
 	name     string
 	uid, gid uint32
 }
 
-// unprivileged returns nil unless this process is root.
+// unprivileged returns the user to run PostgreSQL as, or nil if this process is not root.
 func unprivileged() (*owner, error) {
 	if os.Geteuid() != 0 {
-		return nil, nil //nolint:nilnil // as said
+		return nil, nil //nolint:nilnil // no other user is needed
 	}
 	for _, name := range []string{"postgres", "nobody"} {
 		u, err := user.Lookup(name)
@@ -35,10 +35,10 @@ func unprivileged() (*owner, error) {
 		}
 		return &owner{name, uint32(uid), uint32(gid)}, nil
 	}
-	return nil, errors.New("PostgreSQL does not run as root, and there is neither a user postgres nor nobody to run it as; start as another user")
+	return nil, errors.New("PostgreSQL does not run as root, and neither of the users \"postgres\" and \"nobody\" exists; start as another user")
 }
 
-// own gives a file or folder to the owner.
+// own makes o the owner of a file or directory.
 func (o *owner) own(path string) error {
 	if o == nil {
 		return nil
@@ -46,15 +46,15 @@ func (o *owner) own(path string) error {
 	return os.Chown(path, int(o.uid), int(o.gid))
 }
 
-// blockedAt returns the topmost folder on the way to and including path that
-// the owner cannot pass through, "" if there is none.
+// blockedAt returns the topmost directory in path, including path itself, that the owner cannot
+// traverse. It returns "" if the owner can reach path.
 func (o *owner) blockedAt(path string) string {
 	if o == nil {
 		return ""
 	}
 	blocked := ""
 	for dir := path; ; dir = filepath.Dir(dir) {
-		info, err := os.Stat(dir) //nolint:gosec // only looks
+		info, err := os.Stat(dir) //nolint:gosec // only reads metadata
 		if err != nil {
 			return dir
 		}
@@ -82,7 +82,7 @@ func (o *owner) mayPass(info os.FileInfo) bool {
 	return mode&0o001 != 0
 }
 
-// temporaryDir makes a folder of the owner's that the owner can reach.
+// temporaryDir creates a temporary directory that o owns and can reach.
 func temporaryDir(o *owner) (string, error) {
 	parent := os.TempDir()
 	if real, err := filepath.EvalSymlinks(parent); err == nil {
@@ -101,13 +101,13 @@ func temporaryDir(o *owner) (string, error) {
 
 const temporaryPrefix = "rkcy-postgres-"
 
-// sweep removes temporary folders whose process was killed.
+// sweep removes temporary directories left by killed processes.
 func sweep(parent string) {
 	dirs, _ := filepath.Glob(filepath.Join(parent, temporaryPrefix+"*"))
 	for _, dir := range dirs {
 		path := filepath.Join(dir, "lock")
 		if info, err := os.Stat(path); err != nil || time.Since(info.ModTime()) < time.Minute {
-			continue // somebody is about to take it
+			continue // new: its creator may not have locked it yet
 		}
 		lock, err := lockFile(path)
 		if err != nil {
@@ -121,9 +121,10 @@ func sweep(parent string) {
 	}
 }
 
-// lockFile takes a lock that ends with this process at the latest.
+// lockFile acquires an exclusive lock without blocking. The lock is released when the file is
+// closed or the process exits.
 func lockFile(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // our own folder
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // our own directory
 	if err != nil {
 		return nil, err
 	}

@@ -27,17 +27,17 @@ var (
 type process struct {
 	cmd     *exec.Cmd
 	dataDir string
-	done    chan struct{} // closed when the postmaster has ended
-	err     error         // how, once done is closed
+	done    chan struct{} // closed when the postmaster has exited
+	err     error         // exit status; valid once done is closed
 }
 
-// command returns a program of PostgreSQL, run as the owner.
+// command returns a command that runs a PostgreSQL program as the owner.
 func (s *Server) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...) //nolint:gosec // found by us
+	cmd := exec.CommandContext(ctx, filepath.Join(s.binaries.dir, program), args...) //nolint:gosec // path from findBinaries
 	cmd.Dir = s.dir
 	cmd.Env = append(os.Environ(), "LC_ALL=C", "TZ=UTC")
 	attributes := &syscall.SysProcAttr{
-		// Ctrl-C is for this process, which stops the server in its own time.
+		// Keep Ctrl-C from reaching the server, so that this process controls when it stops.
 		Setpgid: true,
 	}
 	if s.owner != nil {
@@ -57,7 +57,7 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	if err := os.Rename(logPath, logPath+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // our own folder
+	logFile, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600) //nolint:gosec // our own directory
 	if err != nil {
 		return nil, err
 	}
@@ -67,14 +67,14 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	}
 	settings := map[string]string{
 		"listen_addresses": host, "port": port,
-		// No socket: nothing to leave behind, no path to be too long.
+		// A Unix socket could be left behind, or exceed the path length limit.
 		"unix_socket_directories": "",
 		"max_connections":         "200",
 		"logging_collector":       "off",
 		"log_timezone":            "UTC", "timezone": "UTC",
 	}
 	if s.temporary {
-		// What is committed survives Kill, though not the loss of the machine.
+		// Commits still survive Kill, but not an operating system crash.
 		settings["fsync"], settings["full_page_writes"] = "off", "off"
 	}
 	if s.cfg.Secure != nil {
@@ -87,7 +87,7 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	for k, v := range settings {
 		args = append(args, "-c", k+"="+v)
 	}
-	// The server outlives the context of its start.
+	// The server must outlive the startup context.
 	cmd := s.command(context.WithoutCancel(ctx), "postgres", args...)
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	endWithParent(cmd.SysProcAttr)
@@ -114,9 +114,9 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	}
 }
 
-// start runs the command on a thread of its own that waits for its end: the
-// kernel signals a child when the thread that made it ends, and threads of a
-// Go program may end before it.
+// start runs the command from a locked OS thread, which lives until the command exits. The kernel
+// sends the parent-death signal when the creating thread exits, and the Go runtime may otherwise
+// end that thread early.
 func (p *process) start() error {
 	started := make(chan error)
 	go func() {
@@ -147,9 +147,9 @@ func startError(logPath string, cause error) error {
 	return fmt.Errorf("postgres did not start: %w; %s says:\n%s", cause, logPath, text)
 }
 
-// postmaster reads what a server says about itself in its data folder.
+// postmaster returns the process ID and status from a data directory's postmaster.pid file.
 func postmaster(dataDir string) (pid int, status string) {
-	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid")) //nolint:gosec // our own folder
+	text, err := os.ReadFile(filepath.Join(dataDir, "postmaster.pid")) //nolint:gosec // our own directory
 	if err != nil {
 		return 0, ""
 	}
@@ -176,12 +176,12 @@ func (p *process) ended() bool {
 	}
 }
 
-// shutdown asks for a fast shutdown, and kills what does not obey.
+// shutdown requests a fast shutdown, and kills the server if it does not exit in time.
 func (p *process) shutdown(patience time.Duration) error {
 	if p.ended() {
 		return nil
 	}
-	_ = p.resume() // a stopped process obeys nobody
+	_ = p.resume() // a paused process cannot handle SIGINT
 	if err := p.cmd.Process.Signal(syscall.SIGINT); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
@@ -193,9 +193,9 @@ func (p *process) shutdown(patience time.Duration) error {
 	}
 }
 
-// kill ends all processes of the server and waits for them.
+// kill kills all server processes and waits for them to exit.
 func (p *process) kill() error {
-	// Stopped, it makes no more children.
+	// Stop the postmaster first, so that it cannot fork more children.
 	_ = p.cmd.Process.Signal(syscall.SIGSTOP)
 	children := childrenOf(p.pid())
 	if err := p.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -209,7 +209,7 @@ func (p *process) kill() error {
 	for _, c := range children {
 		for syscall.Kill(c, 0) == nil && !zombie(c) {
 			if time.Now().After(deadline) {
-				return fmt.Errorf("devpostgres: process %d does not end", c)
+				return fmt.Errorf("devpostgres: process %d did not exit", c)
 			}
 			time.Sleep(time.Millisecond)
 		}
@@ -238,9 +238,8 @@ func (p *process) resume() error {
 	return p.cmd.Process.Signal(syscall.SIGCONT)
 }
 
-// awaitEnd waits until a server that a dead process left on the data folder has
-// ended, and clears up behind it. The lock says that no living process of ours
-// runs it.
+// awaitEnd waits for an orphaned server on the data directory to exit, and removes a stale
+// postmaster.pid. The caller holds the directory lock, so no live process of ours owns that server.
 func awaitEnd(ctx context.Context, dataDir string) error {
 	ready := time.Now().Add(3 * time.Second)
 	for {
@@ -249,19 +248,19 @@ func awaitEnd(ctx context.Context, dataDir string) error {
 			return nil
 		}
 		if syscall.Kill(pid, 0) != nil && !errors.Is(syscall.Kill(pid, 0), syscall.EPERM) || !serves(pid, dataDir) {
-			// A server that was killed. PostgreSQL itself would take any
-			// process with this number for a server.
+			// The server was killed. Remove its PID file, or PostgreSQL would mistake any process
+			// that reuses the PID for a running server.
 			if err := os.Remove(filepath.Join(dataDir, "postmaster.pid")); err != nil && !errors.Is(err, os.ErrNotExist) {
 				return err
 			}
 			return nil
 		}
 		if status == "ready" && time.Now().After(ready) {
-			return fmt.Errorf("a server that runs already (process %d) uses the data in %s; stop it with: kill -INT %d", pid, dataDir, pid)
+			return fmt.Errorf("a running server (process %d) already uses the data in %s; stop it with: kill -INT %d", pid, dataDir, pid)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("an earlier server (process %d) on %s does not end: %w", pid, dataDir, ctx.Err())
+			return fmt.Errorf("an earlier server (process %d) on %s did not exit: %w", pid, dataDir, ctx.Err())
 		case <-time.After(10 * time.Millisecond):
 		}
 	}

@@ -10,12 +10,12 @@ import (
 	"syscall"
 )
 
-// endWithParent makes the kernel ask for a fast shutdown when the thread that
-// starts the process ends.
+// endWithParent makes the kernel request a fast shutdown when the thread that started the process
+// exits.
 func endWithParent(a *syscall.SysProcAttr) { a.Pdeathsig = syscall.SIGINT }
 
-// keepFiles keeps children from inheriting the files of this process. librdkafka leaves
-// its pipes open to them, and with hundreds of those PostgreSQL refuses to start.
+// keepFiles marks this process's file descriptors close-on-exec. librdkafka's pipes are
+// inheritable, and PostgreSQL refuses to start if it inherits hundreds of them.
 func keepFiles() {
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
@@ -48,8 +48,8 @@ func zombie(pid int) bool {
 	return state == 'Z' || state == 0
 }
 
-// childrenOf returns the children of a process. Each server process has a
-// session of its own, so there is no group to signal.
+// childrenOf returns the children of a process. Each server process starts a new session, so they
+// cannot be signaled as a group.
 func childrenOf(pid int) []int {
 	names, _ := filepath.Glob("/proc/[0-9]*/stat")
 	var out []int
@@ -65,15 +65,15 @@ func childrenOf(pid int) []int {
 	return out
 }
 
-// serves says whether the process is a server on the data folder, which is
-// every server's working folder.
+// serves reports whether pid may be a server for dataDir. A server always uses its data directory
+// as its working directory.
 func serves(pid int, dataDir string) bool {
 	if zombie(pid) {
 		return false
 	}
 	cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
 	if err != nil {
-		return true // it may be
+		return true // cannot tell, so assume that it is
 	}
 	return cwd == dataDir
 }

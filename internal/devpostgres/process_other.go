@@ -9,8 +9,8 @@ import (
 	"syscall"
 )
 
-// endWithParent: there is no such thing here; a server whose parent is killed
-// stays until the next start reports it.
+// endWithParent does nothing on this platform. If the parent is killed, the server keeps running,
+// and the next start reports it.
 func endWithParent(*syscall.SysProcAttr) {}
 
 func keepFiles() {}
@@ -18,7 +18,7 @@ func keepFiles() {}
 func zombie(int) bool { return false }
 
 func childrenOf(pid int) []int {
-	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // a number
+	out, err := exec.Command("pgrep", "-P", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // the argument is a PID
 	if err != nil {
 		return nil
 	}
@@ -31,8 +31,8 @@ func childrenOf(pid int) []int {
 	return children
 }
 
-// serves says whether the process may be a server.
+// serves reports whether pid may be a PostgreSQL server.
 func serves(pid int, _ string) bool {
-	out, err := exec.Command("ps", "-o", "comm=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // a number
+	out, err := exec.Command("ps", "-o", "comm=", "-p", strconv.Itoa(pid)).Output() //nolint:gosec,noctx // the argument is a PID
 	return err != nil || strings.Contains(string(out), "postgres")
 }

@@ -8,24 +8,25 @@ import (
 	"strings"
 )
 
-// Secure makes a server that nobody reaches without TLS. Roles have a password
-// (SCRAM), or show a certificate.
+// Secure configures a server that accepts only TLS connections. Roles authenticate with a password
+// (SCRAM) or a client certificate.
 type Secure struct {
-	// Cert and Key are the server's, for the address that it listens on. CA is the
-	// authority of both sides' certificates. All are files, PEM.
+	// Cert and Key are the PEM files of the server's certificate, which must be valid for its
+	// listen address. CA is the PEM file of the authority that signs both server and client
+	// certificates.
 	Cert, Key, CA string
-	// Certificates are the roles that show a certificate, whose common name is the
-	// role; their passwords do not count.
+	// Certificates lists the roles that must authenticate with a certificate instead of a password.
+	// The certificate's common name must be the role name.
 	Certificates []string
 }
 
-// query is the end of an address that trusts the authority only.
+// query returns the DSN query string that verifies the server against CA.
 func (c *Secure) query() string {
 	return url.Values{"sslmode": {"verify-full"}, "sslrootcert": {c.CA}}.Encode()
 }
 
-// prepare puts the server's files where PostgreSQL may read them: it refuses a key
-// that others can read.
+// prepare copies the TLS files into a directory owned by the server's user, because PostgreSQL
+// rejects a key that others can read. It also writes pg_hba.conf.
 func (c *Secure) prepare(s *Server) error {
 	dir := s.tlsDir()
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -24,28 +24,28 @@ const superuser = "rkcy"
 
 // Config configures a server.
 type Config struct {
-	// DataDir keeps the data over restarts. Empty: a temporary folder, removed
-	// by Stop.
+	// DataDir holds the data across restarts. If it is empty, the server uses a temporary
+	// directory, which Stop removes.
 	DataDir string
-	// Elsewhere is a folder in which the data is kept if this process is root and
-	// the user that PostgreSQL runs as cannot reach DataDir. Empty: an error.
+	// Elsewhere is the fallback directory for the data if this process is root and the PostgreSQL
+	// user cannot reach DataDir. If it is empty, Start fails in that case.
 	Elsewhere string
-	// Addr is where to listen, host:port with a loopback address; port 0 picks
-	// a free one. Default 127.0.0.1:0.
+	// Addr is the loopback host:port to listen on. Port 0 picks a free port. The default is
+	// 127.0.0.1:0.
 	Addr string
-	// Database is created if it is missing, and what DSN names. Default
+	// Database is the database that DSN refers to. It is created if necessary. The default is
 	// "postgres".
 	Database string
-	// Settings are of postgresql.conf.
+	// Settings overrides postgresql.conf parameters.
 	Settings map[string]string
-	// Secure, where set, makes the server speak TLS only.
+	// Secure, if set, makes the server accept only TLS connections.
 	Secure *Secure
-	// Progress is told of what takes a while, such as a download. May be nil.
+	// Progress, if not nil, receives messages about slow steps, such as a download.
 	Progress func(string)
 	Logger   *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with defaults applied to unset fields.
 func (c Config) WithDefaults() Config {
 	if c.Addr == "" {
 		c.Addr = "127.0.0.1:0"
@@ -62,7 +62,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	host, _, err := net.SplitHostPort(c.Addr)
@@ -74,24 +74,24 @@ func (c Config) Validate() error {
 	return errors.Join(faults...)
 }
 
-// Server is a running PostgreSQL. Its methods are for one goroutine, except
-// those that only tell.
+// Server is a running PostgreSQL server. Only its accessors, such as Addr and DSN, are safe for
+// concurrent use.
 type Server struct {
 	cfg       Config
 	binaries  binaries
-	owner     *owner // nil: this process's own user
-	dir       string // see the package's comment
+	owner     *owner // nil for the current user
+	dir       string // see the package comment for the layout
 	temporary bool
 	password  string
 	lock      *os.File
-	given     *url.URL // somebody else's server; all others are nil
+	given     *url.URL // set for an external server, which has no process or directory
 
 	mu      sync.Mutex
 	addr    string
 	process *process // nil while stopped
 }
 
-// Start starts a server and returns when it can be used.
+// Start starts a server and waits until it is ready.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -115,7 +115,7 @@ func (s *Server) start(ctx context.Context) (err error) {
 		return err
 	}
 	if s.lock, err = lockFile(filepath.Join(s.dir, "lock")); err != nil {
-		return fmt.Errorf("data folder %s is in use by another process: %w", s.dir, err)
+		return fmt.Errorf("data directory %s is in use by another process: %w", s.dir, err)
 	}
 	if err := s.initialize(ctx); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (s *Server) start(ctx context.Context) (err error) {
 	return s.CreateDatabase(ctx, s.cfg.Database)
 }
 
-// prepare makes the folder that everything is in.
+// prepare creates the server's directory.
 func (s *Server) prepare() error {
 	if s.cfg.DataDir == "" {
 		s.temporary = true
@@ -151,51 +151,51 @@ func (s *Server) prepare() error {
 	}
 	blocked := s.owner.blockedAt(filepath.Dir(dir))
 	if blocked != "" && s.cfg.Elsewhere != "" {
-		// Root's home is closed to others, and so is what is below it.
+		// Other users cannot reach directories under root's home.
 		if dir, err = s.moveOut(dir, blocked); err != nil {
 			return err
 		}
 		blocked = s.owner.blockedAt(filepath.Dir(dir))
 	}
 	s.dir = dir
-	// Somebody's home folder, say, given by mistake, would change hands.
+	// Do not take ownership of an unrelated directory, such as a home directory given by mistake.
 	if entries, err := os.ReadDir(dir); err != nil {
 		return err
 	} else if len(entries) > 0 && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lock" }) {
-		return fmt.Errorf("%s is not empty, and not a data folder of this program; choose another", dir)
+		return fmt.Errorf("%s is not empty, and not a data directory of this program; choose another", dir)
 	}
 	if err := s.owner.own(dir); err != nil {
 		return err
 	}
 	if blocked != "" {
-		return fmt.Errorf("PostgreSQL does not run as root, and the user %s that it runs as cannot pass through %s to the data folder %s; "+
-			"choose a data folder elsewhere, such as /var/lib/rocketcycle, or let others pass with: chmod o+x %s",
+		return fmt.Errorf("PostgreSQL does not run as root, and the user %s that it runs as cannot traverse %s to the data directory %s; "+
+			"choose a data directory elsewhere, such as /var/lib/rocketcycle, or grant access with: chmod o+x %s",
 			s.owner.name, blocked, dir, blocked)
 	}
 	return nil
 }
 
-// moveOut returns the folder that stands for dir, which the owner cannot reach.
+// moveOut creates and returns a substitute for dir, which the owner cannot reach.
 func (s *Server) moveOut(dir, blocked string) (string, error) {
 	sum := sha256.Sum256([]byte(dir))
 	out := filepath.Join(s.cfg.Elsewhere, fmt.Sprintf("%x", sum[:8]))
-	if err := os.MkdirAll(filepath.Dir(out), 0o755); err != nil { //nolint:gosec // what is in it is closed
+	if err := os.MkdirAll(filepath.Dir(out), 0o755); err != nil { //nolint:gosec // its subdirectories are private
 		return "", err
 	}
 	if err := os.MkdirAll(out, 0o700); err != nil {
 		return "", err
 	}
-	s.cfg.Progress(fmt.Sprintf("PostgreSQL does not run as root, and the user %s cannot pass through %s; its data is in %s", s.owner.name, blocked, out))
+	s.cfg.Progress(fmt.Sprintf("PostgreSQL does not run as root, and the user %s cannot traverse %s; its data is in %s", s.owner.name, blocked, out))
 	return out, os.WriteFile(filepath.Join(dir, "moved"), []byte(out+"\n"), 0o600)
 }
 
-// initialize runs initdb, unless an earlier start has.
+// initialize runs initdb, unless the data directory already exists.
 func (s *Server) initialize(ctx context.Context) error {
 	passwordFile := filepath.Join(s.dir, "password")
 	if _, err := os.Stat(s.dataDir()); err == nil {
-		text, err := os.ReadFile(passwordFile) //nolint:gosec // our own folder
+		text, err := os.ReadFile(passwordFile) //nolint:gosec // our own directory
 		if err != nil {
-			return fmt.Errorf("the password of the existing data: %w", err)
+			return fmt.Errorf("read the password of the existing data directory: %w", err)
 		}
 		s.password = strings.TrimSpace(string(text))
 		return s.sameVersion()
@@ -204,7 +204,7 @@ func (s *Server) initialize(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, l := range leftovers { // of a start that was interrupted
+	for _, l := range leftovers { // from an interrupted start
 		if err := os.RemoveAll(l); err != nil {
 			return err
 		}
@@ -233,15 +233,15 @@ func (s *Server) initialize(ctx context.Context) error {
 
 func (s *Server) dataDir() string { return filepath.Join(s.dir, "data") }
 
-// sameVersion refuses data of another major version in words that help.
+// sameVersion returns a helpful error if the data belongs to a different major version.
 func (s *Server) sameVersion() error {
-	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION")) //nolint:gosec // our own folder
+	text, err := os.ReadFile(filepath.Join(s.dataDir(), "PG_VERSION")) //nolint:gosec // our own directory
 	if err != nil {
-		return fmt.Errorf("data folder %s: %w", s.dir, err)
+		return fmt.Errorf("data directory %s: %w", s.dir, err)
 	}
 	if v := strings.TrimSpace(string(text)); v != fmt.Sprint(s.binaries.major) {
-		return fmt.Errorf("the data in %s is of PostgreSQL %s, but the programs in %s are version %d; "+
-			"upgrade the data with pg_upgrade, install that version, or start on an empty folder",
+		return fmt.Errorf("the data in %s is from PostgreSQL %s, but the binaries in %s are version %d; "+
+			"upgrade the data with pg_upgrade, install that version, or start with an empty directory",
 			s.dir, v, s.binaries.dir, s.binaries.major)
 	}
 	return nil
@@ -254,10 +254,10 @@ func (s *Server) Addr() string {
 	return s.addr
 }
 
-// DSN returns how to reach the configured database as superuser.
+// DSN returns the superuser connection string for the configured database.
 func (s *Server) DSN() string { return s.DSNFor(s.cfg.Database) }
 
-// DSNFor returns how to reach another database.
+// DSNFor returns the superuser connection string for the named database.
 func (s *Server) DSNFor(database string) string {
 	if s.given != nil {
 		u := *s.given
@@ -300,8 +300,8 @@ func createDatabase(ctx context.Context, dsn, name string) error {
 	return nil
 }
 
-// Restart starts the server if it is stopped, after Kill too, on the address
-// it had before.
+// Restart starts a server that was shut down or killed, on its previous address. It does nothing if
+// the server is running.
 func (s *Server) Restart(ctx context.Context) error {
 	if s.running() != nil {
 		return nil
@@ -325,9 +325,9 @@ func (s *Server) Restart(ctx context.Context) error {
 		var wait time.Duration
 		switch {
 		case errors.Is(err, errPortTaken) && strings.HasSuffix(s.Addr(), ":0") && attempt < 20:
-			// Another process was faster; the next port is another one.
+			// Another process took the port first. The next attempt picks a new one.
 		case errors.Is(err, errPortTaken) && s.owned() && attempt < 100, errors.Is(err, errMemoryInUse) && attempt < 200:
-			wait = 50 * time.Millisecond // what an earlier server left is ending
+			wait = 50 * time.Millisecond // an earlier server's processes are still exiting
 		default:
 			return err
 		}
@@ -339,7 +339,7 @@ func (s *Server) Restart(ctx context.Context) error {
 	}
 }
 
-// owned says whether the port is one that this server has had before.
+// owned reports whether the server has already been assigned a port, which it must reuse.
 func (s *Server) owned() bool { return s.Addr() != s.cfg.Addr }
 
 func (s *Server) running() *process {
@@ -351,13 +351,13 @@ func (s *Server) running() *process {
 	return s.process
 }
 
-// pick returns the address with a free port where it has port 0.
+// pick replaces port 0 in addr with a free port.
 func pick(addr string) (string, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || port != "0" {
 		return addr, err
 	}
-	l, err := net.Listen("tcp", addr) //nolint:noctx // no waiting
+	l, err := net.Listen("tcp", addr) //nolint:noctx // does not block
 	if err != nil {
 		return "", err
 	}
@@ -365,8 +365,7 @@ func pick(addr string) (string, error) {
 	return net.JoinHostPort(host, port), errors.Join(err, l.Close())
 }
 
-// Shutdown stops the server in order, without waiting for clients. Restart
-// starts it again.
+// Shutdown stops the server cleanly, without waiting for clients. Restart starts it again.
 func (s *Server) Shutdown() error {
 	p := s.running()
 	if p == nil {
@@ -379,7 +378,7 @@ func (s *Server) Shutdown() error {
 	return err
 }
 
-// Stop stops the server for good, and removes its data if that is temporary.
+// Stop stops the server permanently, and removes its data if it is temporary.
 func (s *Server) Stop() error {
 	err := s.Shutdown()
 	if s.temporary && s.dir != "" {
@@ -392,8 +391,7 @@ func (s *Server) Stop() error {
 	return err
 }
 
-// Kill ends the server and all its processes at once, as a crash does. It
-// returns when they are gone.
+// Kill simulates a crash by killing all server processes. It returns when they have exited.
 func (s *Server) Kill() error {
 	p := s.running()
 	if p == nil {
@@ -406,8 +404,8 @@ func (s *Server) Kill() error {
 	return err
 }
 
-// Pause stops all processes of the server in their tracks: connections stay
-// open, nothing answers. Resume lets them go on.
+// Pause suspends all server processes until Resume is called. Connections stay open but get no
+// responses.
 func (s *Server) Pause() error {
 	if p := s.running(); p != nil {
 		return p.pause()
@@ -415,7 +413,7 @@ func (s *Server) Pause() error {
 	return errors.New("devpostgres: the server is not running")
 }
 
-// Resume lets a paused server go on.
+// Resume resumes a paused server.
 func (s *Server) Resume() error {
 	if p := s.running(); p != nil {
 		return p.resume()

@@ -18,8 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// envParent makes the test binary a process that starts a server, says so, and
-// waits to be killed.
+// envParent makes the test binary start a server, report that it is ready, and wait to be killed.
 const envParent = "DEVPOSTGRES_PARENT_OF"
 
 func TestMain(m *testing.M) {
@@ -35,8 +34,8 @@ func TestMain(m *testing.M) {
 	os.Exit(Main(m))
 }
 
-// dataDir returns a folder that the server's user can reach, unlike
-// t.TempDir's when the test runs as root.
+// dataDir returns a directory that the server's user can reach. t.TempDir is unreachable when the
+// test runs as root.
 func dataDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "devpostgres-test-")
@@ -143,12 +142,12 @@ func TestInUse(t *testing.T) {
 	if _, err := query[int](t, s.DSN(), "SELECT 1"); err != nil {
 		t.Errorf("the first server after that: %v", err)
 	}
-	// A server that somebody started by hand: nobody holds the lock.
+	// Simulate a server that was started by hand, without the lock.
 	if err := s.lock.Close(); err != nil {
 		t.Fatal(err)
 	}
 	s.lock = nil
-	if _, err := Start(t.Context(), Config{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "runs already") {
+	if _, err := Start(t.Context(), Config{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "a running server") {
 		t.Errorf("a second server without the lock gave %v", err)
 	}
 	if _, err := query[int](t, s.DSN(), "SELECT 1"); err != nil {
@@ -196,13 +195,13 @@ func TestPause(t *testing.T) {
 	if _, err := query[int](t, s.DSN(), "SELECT 1"); err != nil {
 		t.Error(err)
 	}
-	// Stopping a paused server ends too.
+	// Stop must also work on a paused server.
 	if err := s.Pause(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// parent starts a process that starts a server on the folder.
+// parent starts a process that runs a server in the directory.
 func parent(t *testing.T, dir string) (cmd *exec.Cmd, server int) {
 	t.Helper()
 	cmd = exec.Command(os.Args[0], "-test.run=^$") //nolint:gosec,noctx // ourselves
@@ -231,7 +230,7 @@ func TestParentKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = cmd.Wait()
-		// At once: the old server is still shutting down.
+		// Start immediately, while the old server is still shutting down.
 	}
 	s, err := Start(t.Context(), Config{DataDir: dir})
 	if err != nil {
@@ -248,8 +247,7 @@ func TestParentKilled(t *testing.T) {
 	}
 }
 
-// A machine that loses power leaves a postmaster.pid whose number soon belongs
-// to another process.
+// After a power loss, postmaster.pid may contain a PID that another process has reused.
 func TestStalePidFile(t *testing.T) {
 	dir := dataDir(t)
 	s, err := Start(t.Context(), Config{DataDir: dir})
@@ -266,7 +264,7 @@ func TestStalePidFile(t *testing.T) {
 	}
 	other := exec.Command("sleep", "600")
 	other.SysProcAttr = &syscall.SysProcAttr{}
-	if s.owner != nil { // PostgreSQL looks at processes of its own user only
+	if s.owner != nil { // PostgreSQL only considers processes of the same user
 		other.SysProcAttr.Credential = &syscall.Credential{Uid: s.owner.uid, Gid: s.owner.gid}
 	}
 	if err := other.Start(); err != nil {
@@ -422,8 +420,7 @@ func TestNewDatabase(t *testing.T) {
 	}
 }
 
-// Files that the parent has open, and does not close for its children, leave the server
-// enough of its own.
+// Descriptors that the parent leaves inheritable must not exhaust the server's limit.
 func TestParentWithManyFiles(t *testing.T) {
 	for range 600 {
 		var pipe [2]int

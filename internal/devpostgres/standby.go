@@ -13,15 +13,14 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// Standby makes a server that follows this one, which is restarted for it. Every
-// commit waits for the standby from then on, so that none is lost when it takes over
-// (Promote). Both have the same users and passwords.
+// Standby starts a synchronous standby of s, restarting s in the process. Every later commit waits
+// for the standby, so Promote loses no data. Both servers have the same users and passwords.
 func (s *Server) Standby(ctx context.Context) (*Server, error) {
 	if s.given != nil {
-		return nil, errors.New("devpostgres: a standby of somebody else's server")
+		return nil, errors.New("devpostgres: cannot create a standby of an external server")
 	}
 	if s.cfg.Secure != nil {
-		return nil, errors.New("devpostgres: a standby of a server that speaks TLS only")
+		return nil, errors.New("devpostgres: cannot create a standby of a TLS-only server")
 	}
 	standby, err := s.follow(ctx)
 	if err != nil {
@@ -31,7 +30,7 @@ func (s *Server) Standby(ctx context.Context) (*Server, error) {
 }
 
 func (s *Server) follow(ctx context.Context) (*Server, error) {
-	// A copy of files needs no program that not every set of binaries has.
+	// Copy the files of the stopped server, because not every installation has pg_basebackup.
 	if err := s.Shutdown(); err != nil {
 		return nil, err
 	}
@@ -41,7 +40,7 @@ func (s *Server) follow(ctx context.Context) (*Server, error) {
 	if to.dir, err = temporaryDir(s.owner); err != nil {
 		return nil, err
 	}
-	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // our own folders
+	if out, err := exec.CommandContext(ctx, "cp", "-a", s.dataDir(), to.dataDir()).CombinedOutput(); err != nil { //nolint:gosec // our own directories
 		return nil, fmt.Errorf("copy: %w\n%s", err, out)
 	}
 	if to.lock, err = lockFile(filepath.Join(to.dir, "lock")); err != nil {
@@ -90,9 +89,9 @@ func (s *Server) exec(ctx context.Context, sql string) error {
 	return err
 }
 
-// Promote lets a standby take over. It takes writes when Promote returns.
+// Promote promotes a standby to primary. The server accepts writes when Promote returns.
 func (s *Server) Promote(ctx context.Context) error {
-	// It has nobody of its own to wait for.
+	// The new primary has no standby, so turn off synchronous replication.
 	for _, sql := range []string{"SELECT pg_promote(true, 60)", "ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()"} {
 		if err := s.exec(ctx, sql); err != nil {
 			return fmt.Errorf("devpostgres: promote: %w", err)
@@ -101,7 +100,7 @@ func (s *Server) Promote(ctx context.Context) error {
 	return nil
 }
 
-// DSNOfEither returns how to reach whichever of two servers takes writes.
+// DSNOfEither returns a connection string that lists both servers, for failover between them.
 func DSNOfEither(a, b *Server) (string, error) {
 	u, err := url.Parse(a.DSN())
 	if err != nil {

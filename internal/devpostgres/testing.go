@@ -14,11 +14,11 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// EnvPostgres names a running server, as the URL of an account that may create
-// databases, that tests use instead of one of their own.
+// EnvPostgres is the environment variable that makes tests use an existing server instead of
+// starting one. Its value is the URL of an account that can create databases.
 const EnvPostgres = "RKCY_TEST_POSTGRES"
 
-// shared is the one server of a test process.
+// shared is the server shared by all tests in the process.
 var shared struct {
 	once   sync.Once
 	server *Server
@@ -29,8 +29,8 @@ var shared struct {
 //
 //	func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 //
-// Without it the server ends with the process on Linux, and its folder is
-// removed by the next temporary server.
+// Without Main, the server still stops with the process on Linux, and the next temporary server
+// removes its directory.
 func Main(m *testing.M) int {
 	code := m.Run()
 	if shared.server != nil {
@@ -42,8 +42,8 @@ func Main(m *testing.M) int {
 	return code
 }
 
-// Test returns the server that the tests of this process share. It must not be
-// stopped by them. The test fails if there is no server to be had.
+// Test returns the server shared by all tests in the process. Tests must not stop it. Test fails t
+// if the server cannot be started.
 func Test(t testing.TB) *Server {
 	t.Helper()
 	shared.once.Do(func() {
@@ -59,13 +59,13 @@ func Test(t testing.TB) *Server {
 	return shared.server
 }
 
-// Own returns a server of the test's own, to be stopped, killed and paused.
+// Own returns a dedicated server, which the test may stop, kill or pause.
 func Own(t testing.TB) *Server {
 	t.Helper()
 	return own(t, Config{})
 }
 
-// OwnSecure returns a server of the test's own that speaks TLS only.
+// OwnSecure returns a dedicated server that accepts only TLS connections.
 func OwnSecure(t testing.TB, s Secure) *Server {
 	t.Helper()
 	return own(t, Config{Secure: &s})
@@ -85,11 +85,11 @@ func own(t testing.TB, cfg Config) *Server {
 	return s
 }
 
-// given returns a server that somebody else runs.
+// given returns a Server that represents an external server.
 func given(dsn string) (*Server, error) {
 	u, err := url.Parse(dsn)
 	if err != nil || u.Scheme == "" || u.Host == "" {
-		return nil, fmt.Errorf("%s is not postgres://user:password@host:port/name", EnvPostgres)
+		return nil, fmt.Errorf("%s must have the form postgres://user:password@host:port/name", EnvPostgres)
 	}
 	return &Server{given: u, addr: u.Host}, nil
 }

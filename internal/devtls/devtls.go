@@ -1,5 +1,4 @@
-// Package devtls makes certificates for tests. It imports nothing of the
-// project.
+// Package devtls creates certificates for tests. It must not import other project packages.
 package devtls
 
 import (
@@ -17,19 +16,19 @@ import (
 	"time"
 )
 
-// Authority signs certificates. What it makes is good for a day.
+// Authority is a certificate authority (CA). Its certificates are valid for one day.
 type Authority struct {
-	// Dir has all files, CertFile is the authority's own certificate.
+	// Dir holds all generated files. CertFile is the path of the CA certificate.
 	Dir, CertFile string
 
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// Files are a certificate and its private key (PKCS #8), as PEM.
+// Files holds the paths of a PEM certificate and its PKCS #8 private key.
 type Files struct{ Cert, Key string }
 
-// New makes an authority whose files are in a folder.
+// New creates an authority that writes its files to dir.
 func New(dir string) (*Authority, error) {
 	a := &Authority{Dir: dir}
 	files, err := a.sign("authority", &x509.Certificate{IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
@@ -37,29 +36,29 @@ func New(dir string) (*Authority, error) {
 	return a, err
 }
 
-// Server makes a certificate for servers on this machine. One of the same name is
-// replaced.
+// Server issues a certificate for localhost and 127.0.0.1, replacing any certificate with the same
+// name.
 func (a *Authority) Server(name string) (Files, error) {
 	return a.both(name, &x509.Certificate{DNSNames: []string{"localhost"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}})
 }
 
-// Node makes a certificate for servers and clients of a DNS name.
+// Node issues a server and client certificate for a DNS name.
 func (a *Authority) Node(name, dns string) (Files, error) {
 	return a.both(name, &x509.Certificate{DNSNames: []string{dns}})
 }
 
-// both signs what serves and calls.
+// both signs a certificate that is valid for both server and client authentication.
 func (a *Authority) both(name string, template *x509.Certificate) (Files, error) {
 	template.KeyUsage, template.ExtKeyUsage = x509.KeyUsageDigitalSignature, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	return a.sign(name, template)
 }
 
-// Client makes a certificate for a client, whose common name is the given one.
+// Client issues a client certificate with the given common name.
 func (a *Authority) Client(name string) (Files, error) {
 	return a.sign(name, &x509.Certificate{KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 }
 
-// Pool is what somebody has who trusts the authority.
+// Pool returns a certificate pool containing the CA.
 func (a *Authority) Pool() *x509.CertPool {
 	pool := x509.NewCertPool()
 	pool.AddCert(a.cert)
@@ -99,7 +98,7 @@ func (a *Authority) sign(name string, template *x509.Certificate) (Files, error)
 	return files, errors.Join(Put(files.Key, "PRIVATE KEY", private), Put(files.Cert, "CERTIFICATE", raw))
 }
 
-// Put puts a PEM file in place at once, as whoever renews certificates does.
+// Put atomically replaces a PEM file, as certificate renewal tools do.
 func Put(path, kind string, content []byte) error {
 	if err := os.WriteFile(path+".new", pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: content}), 0o600); err != nil {
 		return err
