@@ -137,9 +137,9 @@ func TestGrants(t *testing.T) {
 		want []string
 	}{
 		"plain":     {url.Values{"sslmode": {"disable"}}, []string{"not encrypted", "sslmode=verify-full"}},
-		"distrust":  {url.Values{"sslrootcert": {other.CertFile}}, []string{"another authority", "sslrootcert"}},
+		"distrust":  {url.Values{"sslrootcert": {other.CertFile}}, []string{"untrusted authority", "sslrootcert"}},
 		"wrong":     {url.Values{"password_file": {file}}, []string{"right password", "password_file"}},
-		"anonymous": {url.Values{"user": {"game_storage"}}, []string{"no certificate was shown", "sslcert"}},
+		"anonymous": {url.Values{"user": {"game_storage"}}, []string{"no client certificate was sent", "sslcert"}},
 	} {
 		at("read", c.more)
 		as("read")

@@ -13,12 +13,12 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// passwordFile is what an address may have beside all that libpq knows: the file with
-// the password, and nothing else in it.
+// passwordFile is a DSN parameter, in addition to libpq's, that names a file containing only the
+// password.
 const passwordFile = "password_file"
 
-// parse reads an address. Its files are read again for each connection, so that
-// passwords, certificates and authorities can be replaced under way.
+// parse parses a DSN. The files that it names are reread for each new connection, so passwords,
+// certificates and CAs can be rotated without a restart.
 func parse(dsn string) (*pgxpool.Config, error) {
 	if dsn == "" {
 		return nil, errors.New("DSN is empty; want postgres://user:password@host:port/name")
@@ -32,8 +32,8 @@ func parse(dsn string) (*pgxpool.Config, error) {
 	}
 	cfg.ConnConfig.BuildFrontend = newFrontend
 	if cfg.ConnConfig.ValidateConnect == nil {
-		// A standby, such as the former primary once it is back after a fail-over, has
-		// old rows.
+		// Reject standbys, whose rows may be stale. After a failover, the former primary may return
+		// as one.
 		cfg.ConnConfig.ValidateConnect = pgconn.ValidateConnectTargetSessionAttrsPrimary
 	}
 	cfg.BeforeConnect = func(_ context.Context, c *pgx.ConnConfig) error {
@@ -44,33 +44,32 @@ func parse(dsn string) (*pgxpool.Config, error) {
 		if err := readPassword(now); err != nil {
 			return err
 		}
-		// TLS goes with the host that it is for.
+		// Each TLS configuration belongs to a host, so replace them together.
 		c.Host, c.Port, c.TLSConfig, c.Fallbacks, c.Password = now.Host, now.Port, now.TLSConfig, now.Fallbacks, now.Password
 		return nil
 	}
 	return cfg, nil
 }
 
-// readPassword takes the password from the file that the address names, if it names
-// one. What is in the file counts before any other password.
+// readPassword reads the password from the DSN's password_file, if there is one. It takes
+// precedence over any other password.
 func readPassword(c *pgx.ConnConfig) error {
 	path, named := c.RuntimeParams[passwordFile]
 	if !named {
 		return nil
 	}
-	delete(c.RuntimeParams, passwordFile) // the server does not know it
+	delete(c.RuntimeParams, passwordFile) // not a server parameter
 	raw, err := os.ReadFile(path)
 	if err != nil {
 		return fmt.Errorf("%s: %w", passwordFile, err)
 	}
 	if c.Password = strings.TrimRight(string(raw), "\r\n"); c.Password == "" {
-		return fmt.Errorf("%s: %s is empty; it has the password", passwordFile, path)
+		return fmt.Errorf("%s: %s is empty; it must contain the password", passwordFile, path)
 	}
 	return nil
 }
 
-// reason returns why a DSN could not be parsed, without the DSN itself, which
-// the driver repeats in front.
+// reason returns the innermost error message, without the copy of the DSN that the driver prepends.
 func reason(err error) string {
 	text := err.Error()
 	for inner := errors.Unwrap(err); inner != nil; inner = errors.Unwrap(inner) {
@@ -85,7 +84,7 @@ var (
 	passwordWords = regexp.MustCompile(`(?i)((?:ssl)?password\s*=\s*)('(?:[^'\\]|\\.)*'?|(?:[^\s'\\]|\\.)+)`)
 )
 
-// Redact returns a DSN with its passwords hidden. It may be malformed.
+// Redact returns dsn with its passwords hidden. It also works on malformed DSNs.
 func Redact(dsn string) string {
 	dsn = passwordURL.ReplaceAllString(dsn, "${1}***@")
 	dsn = passwordWords.ReplaceAllString(dsn, "${1}***")

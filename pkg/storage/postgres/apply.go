@@ -25,17 +25,18 @@ import (
 
 const (
 	watermarkTable = "rkcy_watermark"
-	// endedTable has ended transactions; internal/history writes it.
+	// endedTable stores finished transactions. Package internal/history writes it.
 	endedTable = "rkcy_ended"
 
-	// opening is the number of statements before those that move watermarks:
-	// BEGIN, and one that makes the server end a transaction whose client is
-	// frozen, has died or is out of reach. Else its locks would keep every other
-	// writer from taking over. The first time-out is for clients that are silent
-	// between statements, those of TCP and of the transaction, which servers have
-	// since PostgreSQL 17, for those that are in the middle of one. They are no
-	// parameters of the connection, since poolers refuse some of these.
-	opening      = 2
+	// opening is the number of statements that precede the watermark updates: BEGIN and
+	// endWhenQuiet.
+	opening = 2
+	// endWhenQuiet makes the server abort the transaction if the client freezes, dies or becomes
+	// unreachable. Otherwise its locks would prevent other writers from taking over. The idle
+	// timeout covers clients that stall between statements. The TCP settings and
+	// transaction_timeout (PostgreSQL 17 and later) cover clients that stall during a statement.
+	// They are set per transaction, because connection poolers reject some of them as connection
+	// parameters.
 	endWhenQuiet = `SELECT set_config('` + guardSetting + `', 'on', true), set_config('idle_in_transaction_session_timeout', '5s', true),
 set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interval', '1', true), set_config('tcp_keepalives_count', '5', true),
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
@@ -51,12 +52,12 @@ WHERE concern = $1 AND generation = $2 AND partition = $3 AND next_offset = $6 A
 FROM unnest($1::text[], $2::bigint[], $3::integer[]) AS u(concern, generation, partition)
 JOIN ` + watermarkTable + ` AS w USING (concern, generation, partition)`
 
-	// maxStatementBytes bounds the rows in one statement: a message to the
-	// server ends at 1 GiB, and both sides hold it in memory.
+	// maxStatementBytes limits the size of the rows in one statement. A protocol message cannot
+	// exceed 1 GiB, and both client and server hold it in memory.
 	maxStatementBytes = 16 << 20
 )
 
-// located is a change and where it is from.
+// located is a change together with its position in a batch.
 type located struct {
 	batch  *storage.Batch
 	index  int
@@ -70,18 +71,18 @@ func (l located) fail(err error) error {
 	}
 }
 
-// refuse blames the change alone.
+// refuse returns an error that rejects only this change.
 func (l located) refuse(err error) error {
 	return l.fail(fmt.Errorf("%w: %w", storage.ErrRefused, err))
 }
 
-// row is one change as the table has it.
+// row is a change encoded as column values.
 type row struct {
 	change located
 	values []any
 	// children has the rows of each child table.
 	children [][][]any
-	// related is what RelatedColumn gets; nil for NULL.
+	// related is the value of RelatedColumn, or nil for NULL.
 	related []byte
 	bytes   int
 }
@@ -91,7 +92,7 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	if len(batches) == 0 {
 		return nil
 	}
-	// In the order in which every writer locks.
+	// All writers lock watermarks in the same order, to avoid deadlocks.
 	batches = slices.Clone(batches)
 	slices.SortStableFunc(batches, func(a, b storage.Batch) int { return comparePartitions(a.Partition, b.Partition) })
 	work := &pgx.Batch{}
@@ -123,8 +124,8 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	return nil
 }
 
-// longest returns how long a transaction may take at the server, in its words: a
-// little longer than for whom it is.
+// longest returns the transaction_timeout setting for ctx, which expires slightly after the
+// deadline of ctx.
 func longest(ctx context.Context) string {
 	until, ok := ctx.Deadline()
 	if !ok {
@@ -143,14 +144,14 @@ func comparePartitions(a, b storage.Partition) int {
 	return int(a.Partition - b.Partition)
 }
 
-// inTransaction sends all statements at once and looks at those behind the
-// opening ones, which move the watermarks, before it commits.
+// inTransaction sends all statements in one pipeline. It commits only if every watermark update
+// matched a row, and otherwise returns storage.ErrStale.
 func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, watermarks int) (err error) {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return err
 	}
-	// The pool destroys a connection that comes back inside of a transaction.
+	// The pool closes any connection that is released with an open transaction.
 	defer conn.Release()
 	results := conn.SendBatch(ctx, work)
 	stale := false
@@ -181,8 +182,8 @@ func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, watermarks 
 	return err
 }
 
-// closeAfter closes the results of a pipeline that failed. Its error is the one
-// that is known already.
+// closeAfter closes the results of a failed pipeline. It returns nil, because Close would only
+// repeat the error that the caller already has.
 func closeAfter(results pgx.BatchResults) error {
 	_ = results.Close()
 	return nil
@@ -237,8 +238,8 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 	return nil
 }
 
-// queue adds the statements for one table, with rows in the order of keys, the
-// order in which every writer locks.
+// queue adds the statements for one table. Rows are sorted by key, so that all writers lock them in
+// the same order.
 func (t *table) queue(work *pgx.Batch, last map[string]located) error {
 	rows := make([]row, 0, len(last))
 	var gone []string
@@ -268,7 +269,7 @@ func (t *table) queue(work *pgx.Batch, last map[string]located) error {
 		}
 	}
 	if keys, some := t.keyArgs(gone); some {
-		// Children first, and last above: they may refer to their instance.
+		// Child rows may reference their instance, so they are deleted first and inserted last.
 		for _, c := range t.children {
 			work.Queue(c.deleteRows, keys...)
 		}
@@ -301,9 +302,10 @@ func (t *table) encode(l located) (row, error) {
 	if err := proto.Unmarshal(l.change.GetAfter().GetValue(), m); err != nil {
 		return row{}, l.refuse(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
-	if in, number := txnplan.UnknownField(m); in != nil { // the row would lose it without a word
-		// Not refused: all others that it wrote wait for such a worker, too.
-		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this one does not know: run storage workers of that program; or reserve the number, if the field was removed",
+	if in, number := txnplan.UnknownField(m); in != nil { // the row would silently drop the field
+		// Stall instead of rejecting the row: all other changes by the newer program also need a
+		// newer storage worker.
+		return row{}, l.fail(fmt.Errorf("a newer program wrote field %d of %s, which this one does not know: run the newer program's storage workers, or reserve the number if the field was removed",
 			number, in.FullName()))
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {
@@ -328,7 +330,7 @@ func (t *table) encode(l located) (row, error) {
 	return r, nil
 }
 
-// sizeOf returns about how many bytes values are on their way.
+// sizeOf estimates the encoded size of values in bytes.
 func sizeOf(values []any) (bytes int) {
 	for _, v := range values {
 		switch v := v.(type) {
@@ -365,7 +367,7 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 
 // Watermarks implements storage.Target.
 func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
-	for _, p := range partitions { // a writer asks before it writes
+	for _, p := range partitions { // a writer calls Watermarks before its first write
 		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			return nil, fmt.Errorf("postgres: watermarks: %w", describe(err))
 		}

@@ -9,13 +9,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// array makes the parameter for one column of many rows.
+// array builds the array parameter that holds one column of many rows.
 type array struct {
 	sql  string
 	make func(rows []row, column int) (any, error)
 }
 
-// arrays has every type that a column may be of.
+// arrays has an entry for each supported column type.
 var arrays = map[string]array{
 	column.Text:     {"text[]", func(rows []row, c int) (any, error) { return collect(rows, c, toText) }},
 	column.Boolean:  {"boolean[]", func(rows []row, c int) (any, error) { return collect(rows, c, toBool) }},
@@ -28,7 +28,7 @@ var arrays = map[string]array{
 	column.JSONB:    {"text[]", func(rows []row, c int) (any, error) { return collect(rows, c, toText) }},
 }
 
-// arrayOf returns that of a column, without make for a type that is not known.
+// arrayOf returns the array builder for a column. Its make field is nil if the type is unsupported.
 func arrayOf(c storage.Column) array {
 	if c.Text {
 		return arrays[column.Text]
@@ -36,8 +36,8 @@ func arrayOf(c storage.Column) array {
 	return arrays[c.Type]
 }
 
-// cells are values of one column as a parameter. pgtype.FlatArray would do, but
-// makes an object of each value.
+// cells holds the values of one column as an array parameter. Unlike pgtype.FlatArray, it does not
+// allocate for each element.
 type cells[T any] []T
 
 // Dimensions implements pgtype.ArrayGetter.
@@ -51,8 +51,8 @@ func (c cells[T]) Index(i int) any { return &c[i] }
 // IndexType implements pgtype.ArrayGetter.
 func (c cells[T]) IndexType() any { return new(T) }
 
-// collect converts one column of all rows. convert sees no nil; the zero value
-// of T stands for NULL.
+// collect converts column c of all rows. A nil value bypasses convert and becomes the zero value of
+// T, which represents NULL.
 func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], error) {
 	out := make(cells[T], len(rows))
 	for i, r := range rows {
@@ -62,7 +62,7 @@ func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], e
 		}
 		var ok bool
 		if out[i], ok = convert(v); !ok {
-			return nil, r.change.refuse(fmt.Errorf("the mapping gave a %T for column number %d", v, c+1))
+			return nil, r.change.refuse(fmt.Errorf("the mapping returned an unexpected %T for column number %d", v, c+1))
 		}
 	}
 	return out, nil
@@ -108,7 +108,7 @@ func toFloat8(v any) (pgtype.Float8, bool) {
 	return pgtype.Float8{Float64: f, Valid: true}, ok
 }
 
-// toBytes: nil stands for NULL here, so an empty value must not be nil.
+// toBytes converts a bytea value. An empty value must not be nil, which would mean NULL.
 func toBytes(v any) ([]byte, bool) {
 	b, ok := v.([]byte)
 	if ok && b == nil {
@@ -117,7 +117,7 @@ func toBytes(v any) ([]byte, bool) {
 	return b, ok
 }
 
-// flat is for what is a pointer in itself.
+// flat converts cells to a pgtype.FlatArray, for element types that are already references.
 func flat[T any](c cells[T], err error) (pgtype.FlatArray[T], error) {
 	return pgtype.FlatArray[T](c), err
 }

@@ -15,7 +15,7 @@ func TestBreaker(t *testing.T) {
 		}
 	}
 	enter(true)
-	enter(true) // closed: any number at once
+	enter(true) // closed: concurrent calls are allowed
 	b.leave(answered)
 	b.leave(silent)
 	enter(false)
@@ -25,7 +25,7 @@ func TestBreaker(t *testing.T) {
 	enter(true)
 	enter(false) // one probe only
 	b.leave(unknown)
-	enter(true) // the probe was given up; the next may try
+	enter(true) // the probe was abandoned, so another call may probe
 	b.leave(silent)
 	enter(false)
 	now = now.Add(time.Second)

@@ -13,17 +13,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// platformTables are those of the platform's own migrations.
+// platformTables lists the tables created by the platform's migrations.
 var platformTables = []string{watermarkTable, parkedTable, instanceTable, changedTable, inboxTable, endedTable, idempotencyTable}
 
-// found is one column as the database has it.
+// found describes a column that exists in the database.
 type found struct {
 	name, typ         string
 	notNull, unfilled bool // unfilled: no default, not generated
 }
 
-// readColumns reads columns, with types of others than PostgreSQL in their schema, whatever
-// the search path is.
+// readColumns lists the columns of the given tables. Types outside pg_catalog are always
+// schema-qualified, regardless of the search path.
 const readColumns = `SELECT t.name, a.attname, CASE y.typnamespace WHEN 'pg_catalog'::regnamespace THEN format_type(a.atttypid, a.atttypmod)
         ELSE format('%I.%I', (SELECT nspname FROM pg_namespace WHERE oid = y.typnamespace), y.typname) END,
     a.attnotnull, NOT a.atthasdef AND a.attidentity = '' AND a.attgenerated = ''
@@ -33,8 +33,7 @@ JOIN pg_type y ON y.oid = a.atttypid
 WHERE a.attnum > 0 AND NOT a.attisdropped
 ORDER BY t.name, a.attnum`
 
-// readUnique reads which columns, in order of name, are together a primary key
-// or unique.
+// readUnique lists the columns, sorted by name, of each primary key and unique index.
 const readUnique = `SELECT t.name, array_agg(a.attname::text ORDER BY a.attname::text COLLATE "C")
 FROM unnest($1::text[]) AS t(name)
 JOIN pg_index i ON i.indrelid = to_regclass(t.name)
@@ -42,9 +41,8 @@ JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY((i.indkey::int
 WHERE i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL AND i.indexprs IS NULL
 GROUP BY t.name, i.indexrelid`
 
-// CheckSchema compares the tables that the database has with those that the
-// mappings need. The error names every difference, unless the database could not be
-// asked (Unasked).
+// CheckSchema checks that the database has the tables that the mappings need. The error lists every
+// difference, unless the database could not be queried (see Unasked).
 func (t *Target) CheckSchema(ctx context.Context) error {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {
@@ -70,7 +68,7 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		return schemaError(err)
 	}
 	for _, m := range silent {
-		faults = append(faults, fmt.Errorf("table %s has no trigger %s, which tells what other programs change", nameOf(m), changedTable))
+		faults = append(faults, fmt.Errorf("table %s has no trigger %s, which records changes by other programs", nameOf(m), changedTable))
 	}
 	if len(faults) > 0 {
 		return fmt.Errorf("postgres: the schema is not what the mappings need; %s\n%w", migrateHint, errors.Join(faults...))
@@ -78,8 +76,8 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	return nil
 }
 
-// inspect returns the columns of the tables that the mappings need, as far as
-// the database has them, and what is unique in each, by names as SQL has them.
+// inspect returns the columns and unique indexes of the required tables that exist. Both maps are
+// keyed by quoted table name.
 func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique map[string][][]string, err error) {
 	names := slices.Clone(platformTables)
 	for _, m := range t.cfg.Mappings {
@@ -114,11 +112,11 @@ func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique m
 	return have, unique, err
 }
 
-// wantedTable is a table as a mapping needs it.
+// wantedTable is a table definition that a mapping requires.
 type wantedTable struct {
-	table   string // as SQL has its name
+	table   string // quoted for SQL
 	columns []storage.Column
-	primary []string // in order of name
+	primary []string // primary key columns, sorted by name
 }
 
 // wanted returns the tables of a mapping.
@@ -169,7 +167,7 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 			fault("column %s is %s, want %s", c.Name, have[i].typ, c.Type)
 		}
 		if !c.Key && !c.NotNull && have[i].notNull {
-			fault("column %s is NOT NULL, but an instance may be without a value for it", c.Name)
+			fault("column %s is NOT NULL, but its field may be unset", c.Name)
 		}
 	}
 	if complete && !slices.ContainsFunc(unique, func(u []string) bool { return slices.Equal(u, w.primary) }) {
@@ -183,8 +181,8 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 	return faults
 }
 
-// fits says whether a column of type have takes and returns what is meant for
-// one of type want. Integers and floats may have been widened.
+// fits reports whether a column of type have can stand in for type want. Integer and float columns
+// may have been widened.
 func fits(want, have string) bool {
 	switch want {
 	case have:

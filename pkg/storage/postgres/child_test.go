@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 )
 
-// worded returns an instance with n words, told in order, too.
+// worded returns an instance with n words.
 func worded(k storagetest.Kind, id string, n int, double float64) proto.Message {
 	m := k.Thing(id, map[string]any{"order": int32(n), "double": double}) //nolint:gosec // small
 	words := m.ProtoReflect().Mutable(m.ProtoReflect().Descriptor().Fields().ByName("words")).List()
@@ -32,8 +32,7 @@ func query[T any](t *testing.T, target *Target, sql string) (out T) {
 	return out
 }
 
-// Rows of child tables that stay as they are are not written again, and none
-// stays without its instance.
+// Unchanged child rows are not rewritten, and no child row outlives its instance.
 func TestChildRows(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
@@ -62,7 +61,7 @@ func TestChildRows(t *testing.T) {
 	}
 }
 
-// A foreign key of a child table is met by the order in which rows are written.
+// Rows are written in an order that satisfies a child table's foreign key.
 func TestChildForeignKey(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
@@ -80,7 +79,7 @@ func TestChildForeignKey(t *testing.T) {
 	}
 }
 
-// A read beside a writer sees an instance and its rows of the same version.
+// A read concurrent with writes sees an instance and its child rows at the same version.
 func TestChildSnapshot(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
@@ -169,11 +168,11 @@ CREATE TABLE own_note (
 	if err != nil && strings.Count(err.Error(), "\n") != 3 {
 		t.Errorf("other faults too: %v", err)
 	}
-	// Names that others have.
+	// Names that are already in use.
 	other := k.OwnMapping("other", "own_word")
 	other.Children[0].Table = watermarkTable
 	err = Config{DSN: dsn, Mappings: []storage.Mapping{m, other}}.WithDefaults().Validate()
-	for _, want := range []string{"share the table own_word", watermarkTable + " is the platform's"} {
+	for _, want := range []string{"share the table own_word", watermarkTable + " is reserved for the platform"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
 		}

@@ -1,25 +1,24 @@
-// Package postgres is the storage target for PostgreSQL 15 or newer, and the
-// loader that processors read misses of their cache with.
+// Package postgres implements the storage target for PostgreSQL 15 or newer. Processors also use it
+// to load instances on cache misses.
 //
 //	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: mappings})
 //	defer target.Close()
-//	err = target.CheckSchema(ctx)   // tables as the mappings need them
+//	err = target.CheckSchema(ctx)   // verify the tables against the mappings
 //	writer, err := storage.NewWriter(storage.WriterConfig{Target: target, …})
 //
-// Each Concern has a table with the columns of its mapping and two more: the
-// version of the instance and the time of its last change. Migrate makes the
-// platform's own table and runs the application's migrations; Schema writes the
-// statements that a mapping needs, to start a migration from.
+// Each Concern has a table with the columns of its mapping and two more: the instance's version and
+// the time of its last change. Migrate creates the platform's tables and runs the application's
+// migrations. Schema returns the statements that create a mapping's tables, as a starting point for
+// a migration.
 //
-// A batch of changes takes two round trips: one pipeline that begins, moves the
-// watermarks by compare-and-set and writes the rows (one statement per table
-// for what stays, one for what goes), and the commit. The watermarks come
-// first, so that of two writers the later one waits there, and then is refused,
-// before it has locked a row.
+// Applying a batch of changes takes two round trips. The first is a pipeline that begins the
+// transaction, advances the applied offsets (watermarks) by compare-and-set, and upserts and
+// deletes each table's rows in bulk. The second is the commit. The offsets are updated first, so
+// that if two writers compete, the later one blocks there before locking any row, and is then
+// rejected.
 //
-// Reads go through a circuit breaker: while the database does not answer, one
-// read in half a second finds that out and all others fail at once.
+// Loads go through a circuit breaker. While the database is unresponsive, one load every half
+// second probes it and all others fail immediately.
 //
-// The package is the only one that imports pgx. It must not know Kafka,
-// processors or handlers.
+// This package must not depend on Kafka, processors or handlers.
 package postgres

@@ -14,17 +14,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// byHand begins a line of a draft that a person has to replace by what is right.
-// Migrate refuses a migration that has one.
+// byHand prefixes each line of a draft that needs manual attention. Migrate rejects a migration
+// that contains such a line.
 const byHand = "-- To be done by hand: "
 
-// Draft returns a migration, as Migrate takes it, that gives the database the
-// tables and columns which the mappings need and it lacks; "" if it lacks none.
-// Rows that exist get what the mapping stores of an instance that does not have
-// the field, and so do those that an older program goes on to write. What
-// cannot be told from the difference is left to a person, in lines that Migrate
-// refuses: a name that may be a new one for what is there, a column of another type,
-// what rows that exist have in a column of a child table.
+// Draft returns a migration that adds the tables, columns and indexes that the mappings need and
+// the database lacks, or "" if nothing is missing. New columns default to the stored form of an
+// unset field, both for existing rows and for rows that an older program continues to write.
+//
+// Ambiguous changes are left to the user, as marked lines that Migrate rejects: possible renames,
+// changed column types, and the value of a new child table column in existing rows.
 func (t *Target) Draft(ctx context.Context) (string, error) {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {
@@ -36,17 +35,17 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	}
 	var up, down strings.Builder
 	for _, m := range t.cfg.Mappings {
-		var empty []any // a key of several columns has no empty value
+		var empty []any // nil for existing tables, whose multi-column keys cannot be empty
 		if !m.Existing {
 			if empty, err = m.Encode(m.New()); err != nil {
 				return "", fmt.Errorf("postgres: mapping of %s: %w", m.Concern, err)
 			}
-			empty = append(empty, int64(1), now{}) // of the platform's columns; versions begin with 1
+			empty = append(empty, int64(1), now{}) // the platform's columns; versions start at 1
 		}
 		for i, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
 				if i == 0 && len(strangers) > 0 {
-					fmt.Fprintf(&up, "%stable %s is new, or a new name of %s, which no Concern has now. If it is new, delete this line; if not, replace what follows by\n--   ALTER TABLE … RENAME TO %s;\n",
+					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, replace the following statement with\n--   ALTER TABLE … RENAME TO %s;\n",
 						byHand, w.table, strings.Join(strangers, " or "), w.table)
 				}
 				if i == 0 {
@@ -58,7 +57,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 				continue
 			}
 			if i > 0 {
-				empty = nil // an instance may have no row at all
+				empty = nil // an empty instance has no child row to take defaults from
 			}
 			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty)
 		}
@@ -84,11 +83,11 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	return "-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
 }
 
-// readStrangers reads the tables that are like those of a Concern.
+// readStrangers lists the tables that have the platform's version column.
 const readStrangers = `SELECT c.relname::text FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
 WHERE c.oid = to_regclass(quote_ident(c.relname)) AND c.relkind IN ('r', 'p') AND a.attname = $1 AND NOT a.attisdropped ORDER BY 1`
 
-// strangers returns the tables that once were a Concern's and no mapping knows.
+// strangers returns the tables that once belonged to a Concern but are in no current mapping.
 func (t *Target) strangers(ctx context.Context) ([]string, error) {
 	rows, err := t.pool.Query(ctx, readStrangers, storage.VersionColumn)
 	if err != nil {
@@ -100,7 +99,7 @@ func (t *Target) strangers(ctx context.Context) ([]string, error) {
 	}), err
 }
 
-// spelled returns the columns with their types as people write them.
+// spelled returns the columns with conventional short type names, such as timestamptz.
 func (w wantedTable) spelled() []storage.Column {
 	out := slices.Clone(w.columns)
 	for i := range out {
@@ -111,12 +110,12 @@ func (w wantedTable) spelled() []storage.Column {
 	return out
 }
 
-// draft writes what adds the columns of w that are missing. empty has the values
-// of an instance without fields, by column, as far as they are known.
+// draft writes the statements that add the missing columns of w. empty holds the column values of
+// an empty instance, if they are known.
 func (w wantedTable) draft(up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any) {
 	table := w.table
-	// Columns that no field has now may have been renamed. Where they stay, rows are
-	// written without them.
+	// A column without a field may have been renamed. If it is kept instead, it needs a default,
+	// because inserts no longer supply a value.
 	have = slices.Clone(have)
 	var unused []found
 	filled := map[string]string{}
@@ -159,10 +158,10 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 		}
 		switch {
 		case renamed.Len() > 0:
-			fmt.Fprintf(up, "%scolumn %s of table %s is new, or a new name of one that no field has now. Replace these lines by one of\n%s--   %s", byHand, c.Name, w.table, renamed.String(), add)
-			fmt.Fprintf(down, "%sreplace this line by the way back: rename column %s of table %s again, or drop it\n", byHand, c.Name, w.table)
+			fmt.Fprintf(up, "%scolumn %s of table %s is new, or was renamed from a column that no longer has a field. Replace these lines with one of\n%s--   %s", byHand, c.Name, w.table, renamed.String(), add)
+			fmt.Fprintf(down, "%sreplace this line with the reverse step: rename column %s of table %s back, or drop it\n", byHand, c.Name, w.table)
 		case !known:
-			fmt.Fprintf(up, "%ssay what rows that exist have in column %s of table %s\n--   %s", byHand, c.Name, w.table, add)
+			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", byHand, c.Name, w.table, add)
 			down.WriteString(drop)
 		default:
 			up.WriteString(add)
@@ -181,8 +180,8 @@ func (w wantedTable) draft(up, down *strings.Builder, concern string, have []fou
 	}
 }
 
-// alike says whether a column of type have may have been the one that is wanted now,
-// perhaps with another type of its kind.
+// alike reports whether a column of type have is similar enough to type want to be a rename
+// candidate.
 func alike(want, have string) bool {
 	number := func(typ string) bool {
 		return slices.Contains([]string{column.Integer, column.Bigint, column.Real, column.Double, "smallint"}, typ) || strings.HasPrefix(typ, "numeric")
@@ -190,15 +189,15 @@ func alike(want, have string) bool {
 	return fits(want, have) || number(want) && number(have) || want == timestamp && strings.HasPrefix(have, "timestamp")
 }
 
-// zeros are what a column has whose field has gone.
+// zeros holds the default, by type, for a column whose field was removed.
 var zeros = map[string]string{
 	column.Text: "''", column.Boolean: "false", column.Integer: "0", column.Bigint: "0", column.Real: "0", column.Double: "0", column.Bytea: `'\x'`,
 }
 
-// now is the time at which a migration runs.
+// now is a placeholder for the time at which a migration runs.
 type now struct{}
 
-// literal writes a value of a column as SQL.
+// literal formats a column value as an SQL literal.
 func literal(typ string, value any) string {
 	switch v := value.(type) {
 	case now:

@@ -21,8 +21,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A draft of nothing makes every table; a draft of the next version of a Concern
-// keeps what is there; both are what the mappings need, and go back.
+// A draft for an empty database creates every table, and a draft for a new version of a Concern
+// keeps the data. Both satisfy the mappings and can be rolled back.
 func TestDraft(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; string name = 2;")
 	after, parseAfter := hero(t, `string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5;
@@ -86,7 +86,7 @@ func TestDraft(t *testing.T) {
 	if err := next.CheckSchema(t.Context()); err != nil {
 		t.Error(err)
 	}
-	// Existing rows, and those of an older program, are instances without the fields.
+	// Existing rows, and rows written by an older program, load with the new fields unset.
 	put(old, 1, parseBefore(`{"id":"h2","name":"Bert"}`))
 	for id, want := range map[string]proto.Message{"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`)} {
 		found, err := next.Load(t.Context(), "hero", []string{id})
@@ -98,7 +98,7 @@ func TestDraft(t *testing.T) {
 			t.Errorf("%s is %v, %v; want %v", id, got, err, want)
 		}
 	}
-	// What a draft cannot know is left to people.
+	// Ambiguous changes are left to the user.
 	conn, err := pgx.Connect(t.Context(), dsn)
 	if err != nil {
 		t.Fatal(err)
@@ -112,8 +112,8 @@ func TestDraft(t *testing.T) {
 	}
 }
 
-// A column or a table that has another name now keeps its values: a draft does not make
-// it anew, and is refused until a person has decided. Then existing rows are read.
+// A renamed column or table keeps its values: the draft does not recreate it, and is rejected until
+// the user has resolved it.
 func TestDraftOfRenamed(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int32 coins = 2; string name = 3;")
 	after, parseAfter := hero(t, "string id = 1; int64 gold = 2; string name = 3; string title = 4;")
@@ -139,7 +139,7 @@ func TestDraftOfRenamed(t *testing.T) {
 			t.Fatal(err)
 		}
 		migrations[file] = &fstest.MapFile{Data: []byte(text)}
-		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is a draft that is not finished") {
+		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is an unfinished draft") {
 			t.Fatalf("a draft that nobody has finished gave %v:\n%s", err, text)
 		}
 		for i := 0; i < len(replace); i += 2 {
@@ -177,7 +177,7 @@ func TestDraftOfRenamed(t *testing.T) {
 	finish(after, "00003_heroes.sql", create, "ALTER TABLE hero RENAME TO heroes;\n")
 }
 
-// A table that people had before gets the platform's columns with values that can be read.
+// A preexisting table gets the platform's columns, with valid defaults.
 func TestDraftForOwnTable(t *testing.T) {
 	m, parse := hero(t, "string id = 1; string name = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
@@ -205,8 +205,7 @@ func TestDraftForOwnTable(t *testing.T) {
 	}
 }
 
-// A field that has gone leaves its column to older programs, and rows are written
-// without it.
+// The column of a removed field stays for older programs, and new rows are written without it.
 func TestDraftOfRemoved(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int64 coins = 2; string name = 3;")
 	after, parse := hero(t, "string id = 1; reserved 2; string name = 3;")

@@ -14,21 +14,23 @@ import (
 )
 
 const (
-	// guardSetting is on in the transactions of storage workers.
+	// guardSetting is the session variable that storage workers set to "on" in their transactions.
 	guardSetting  = "rkcy.writer"
 	guardFunction = "rkcy_guard"
 )
 
-// Guards returns the statements that make PostgreSQL refuse what other programs do to the columns
-// that mappings of existing tables have, unless they are read-only, and to whole rows. They may insert
-// rows of a table with read-only columns and without unique values. writer is the database role of the
-// storage workers, which nobody else must have. With "" it is a guard against mistakes: who wants to can
-// get around it. Grant runs them; Eject takes them back.
+// Guards returns statements that make PostgreSQL reject writes by other programs to existing
+// tables: updates of mapped columns that are not read-only, inserts, deletes and truncation.
+// Inserts remain allowed if the table has read-only columns and no unique values. If all columns
+// are read-only, only truncation is rejected.
+//
+// writer is a database role used only by storage workers. If it is "", the guard prevents mistakes
+// but can be bypassed deliberately. Use Grant to run the statements and Eject to undo them.
 func Guards(mappings []storage.Mapping, writer string) []string {
 	statements := []string{`CREATE OR REPLACE FUNCTION ` + guardFunction + `() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     IF current_setting('` + guardSetting + `', true) IS DISTINCT FROM 'on' OR TG_ARGV[1] NOT IN ('', current_user) THEN
-        RAISE EXCEPTION '% of table % is up to the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
+        RAISE EXCEPTION '% of table % is reserved for the Concern %', TG_OP, TG_TABLE_NAME, TG_ARGV[0]
             USING ERRCODE = 'insufficient_privilege', HINT = 'Submit a transaction to the platform instead.';
     END IF;
     RETURN NULL;
@@ -58,9 +60,9 @@ END $$`}
 	return statements
 }
 
-// Eject drops the tables of the platform, and others that are named, in one transaction. What is
-// left are the tables that were there before it, with current data. It is for when nothing runs
-// and nothing waits to be written; parked rows are a reason to refuse.
+// Eject drops the platform's tables and the tables listed in others, in one transaction. Imported
+// tables remain, with current data. Call it only after the platform has stopped and all changes
+// have been written. It fails if there are rejected rows or unprocessed inbox commands.
 func Eject(ctx context.Context, dsn string, others []string) error {
 	cfg, err := parse(dsn)
 	if err != nil {
@@ -81,23 +83,22 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
 		}
 		if left > 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows are parked, so the tables do not have their changes; see rpg status", left)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows are parked (rejected), so the tables lack their changes; see the application's status command", left)
 		}
 		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+inboxTable+" WHERE answered IS NULL").Scan(&left); err != nil {
 			return err
 		}
 		if left > 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d commands in %s have no answer yet", left, inboxTable)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d commands in %s have not been processed yet", left, inboxTable)
 		}
 		_, err := tx.Exec(ctx, "DROP TABLE IF EXISTS "+strings.Join(names, ", ")+"; DROP FUNCTION IF EXISTS "+guardFunction+", "+changedTable+" CASCADE")
 		return err
 	})
 }
 
-// Empty deletes the rows of every table of the mappings, and those of the platform, in one
-// transaction. It is for a platform that is thrown away: its topics begin anew, and
-// an old watermark would hide what they have. Tables that were there before it keep
-// their rows.
+// Empty deletes all rows from the mapped tables and the platform's state tables, in one
+// transaction. Use it when discarding a platform: its topics restart at offset 0, so old applied
+// offsets would cause new records to be skipped. Imported tables keep their rows.
 func (t *Target) Empty(ctx context.Context) error {
 	names := []string{watermarkTable, parkedTable, instanceTable, endedTable, idempotencyTable}
 	for _, m := range t.cfg.Mappings {
@@ -109,8 +110,8 @@ func (t *Target) Empty(ctx context.Context) error {
 			names = append(names, quote(c.Table))
 		}
 	}
-	// One statement is one transaction, and minds foreign keys between them. A table
-	// of others that refers to one of them is a reason to refuse.
+	// A single TRUNCATE is atomic and allows foreign keys among these tables. It fails if any other
+	// table references one of them.
 	if _, err := t.pool.Exec(ctx, "TRUNCATE "+strings.Join(names, ", ")); err != nil {
 		return fmt.Errorf("postgres: empty %s: %w", strings.Join(names, ", "), err)
 	}

@@ -13,24 +13,24 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// class is what an error of the database asks for.
+// class categorizes a database error by how it should be handled.
 type class int
 
 const (
-	// classAway: nobody answers, or says that it cannot serve now.
+	// classAway means that the server is unreachable or cannot serve requests now.
 	classAway class = iota
-	// classRetry: the database is well; the same again may succeed.
+	// classRetry means that the server is healthy and a retry may succeed.
 	classRetry
-	// classSchema: a table or column is not as the mapping has it.
+	// classSchema means that a table or column does not match the mapping.
 	classSchema
-	// classRefused: the database does not take this statement.
+	// classRefused means that the server rejected the statement.
 	classRefused
-	// classRow: nor does it take these values.
+	// classRow means that the server rejected the values of a row.
 	classRow
 )
 
-// classify sorts errors by SQLSTATE. What did not come from the server means
-// that it could not be asked.
+// classify categorizes an error by its SQLSTATE. An error that did not come from the server means
+// that the server is unreachable.
 func classify(err error) class {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
@@ -57,8 +57,8 @@ func classify(err error) class {
 
 const migrateHint = "have the migrations been run?"
 
-// describe adds to an error of the server what its text leaves out, except for
-// values of the rows, and what to do.
+// describe adds a remedy to an error, and the table, column and constraint that a server error
+// refers to. It adds no row values.
 func describe(err error) error {
 	if todo := refusal(err); todo != "" {
 		return fmt.Errorf("%w; %s", err, todo)
@@ -82,7 +82,7 @@ func describe(err error) error {
 	return err
 }
 
-// applyError marks what trying again does not cure.
+// applyError wraps an error from a write, marking it as permanent if a retry cannot succeed.
 func applyError(err error) error {
 	switch classify(err) {
 	case classRow:
@@ -94,7 +94,7 @@ func applyError(err error) error {
 	return fmt.Errorf("postgres: %w", describe(err))
 }
 
-// schemaError tells a database that could not be asked from one that refuses.
+// schemaError wraps an error from reading the schema, marking it for Unasked if it is transient.
 func schemaError(err error) error {
 	err = fmt.Errorf("postgres: read the schema: %w", describe(err))
 	if c := classify(err); c == classAway || c == classRetry {
@@ -103,7 +103,7 @@ func schemaError(err error) error {
 	return err
 }
 
-// loadError is what the transactions that needed the read are told.
+// loadError converts a read error into the error returned to the transactions that needed the read.
 func loadError(concern string, err error) *txn.Error {
 	switch classify(err) {
 	case classSchema, classRefused, classRow:
@@ -111,7 +111,7 @@ func loadError(concern string, err error) *txn.Error {
 	case classAway, classRetry:
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return txn.Errorf(errcode.Unavailable, "the database did not answer in time; try again later: %w", err)
+		return txn.Errorf(errcode.Unavailable, "the database did not respond in time; try again later: %w", err)
 	}
-	return txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", err)
+	return txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", err)
 }

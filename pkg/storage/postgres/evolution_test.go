@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// hero returns the mapping that the generator makes of a version of a message.
+// hero returns the mapping that the generator would produce for one version of a message.
 func hero(t *testing.T, fields string) (m storage.Mapping, parse func(json string) proto.Message) {
 	t.Helper()
 	return heroAt(t, fields, "string city = 1;")
@@ -55,9 +55,8 @@ func heroAt(t *testing.T, fields, place string) (m storage.Mapping, parse func(j
 	}
 }
 
-// A Concern gets new fields: the program from before works on with the tables
-// from after, and does not take away what it does not know. What it would lose it
-// refuses.
+// After a Concern gains fields, the old program keeps working with the new tables and preserves the
+// columns it does not know. It fails on a change whose fields it would lose.
 func TestSchemaEvolution(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; string name = 2;")
 	after, parseAfter := hero(t, "string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5; Place home = 6;")
@@ -106,7 +105,7 @@ func TestSchemaEvolution(t *testing.T) {
 	if err := next.CheckSchema(t.Context()); err == nil {
 		t.Error("columns that are missing are not missed")
 	}
-	// As a migration does it: with defaults, for those who do not know them.
+	// Like a migration, add defaults for programs that do not know the columns.
 	exec(`ALTER TABLE hero ADD COLUMN level bigint NOT NULL DEFAULT 0, ADD COLUMN title text,
 		ADD COLUMN skills jsonb NOT NULL DEFAULT '[]', ADD COLUMN home jsonb`)
 	for name, o := range map[string]*postgres.Target{"before": old, "after": next} {
@@ -118,12 +117,12 @@ func TestSchemaEvolution(t *testing.T) {
 	full := `"level":"7","title":"Dr","skills":["a","b"],"home":{"city":"Bonn"}}`
 	put(next, 2, parseAfter(`{"id":"h1","name":"Anna",`+full))
 	want(old, before, "h1", parseBefore(`{"id":"h1","name":"Anna"}`))
-	// What the program from before writes leaves the rest alone.
+	// Writes by the old program leave the new columns unchanged.
 	put(old, 3, parseBefore(`{"id":"h1","name":"Berta"}`))
 	put(old, 1, parseBefore(`{"id":"h2","name":"Carl"}`))
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Berta",`+full))
 	want(next, after, "h2", parseAfter(`{"id":"h2","name":"Carl"}`))
-	// A change that a new program made comes to a storage worker from before.
+	// A change from the new program reaches an old storage worker.
 	changed := storage.Batch{
 		Partition: storage.Partition{Concern: "hero", Generation: 1}, From: offset, Next: offset + 1,
 		Changes: []*rkcyv1.Change{storagetest.Put(parseAfter(`{"id":"h1","name":"Dora","level":8}`), 4)},
@@ -136,7 +135,7 @@ func TestSchemaEvolution(t *testing.T) {
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Dora","level":8}`))
 }
 
-// Wherever in an instance a field is that only a newer program knows, it is found.
+// Unknown fields are detected anywhere in an instance.
 func TestFieldsOfNewerPrograms(t *testing.T) {
 	const fields = "string id = 1; Place home = 2; repeated Place trips = 3; map<string, Place> friends = 4; map<string, string> notes = 5; "
 	before, _ := heroAt(t, fields+"reserved 9;", "string city = 1;")

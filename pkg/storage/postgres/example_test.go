@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
-// The table that a mapping needs.
+// This example prints the table that a mapping needs.
 func ExampleSchema() {
 	fmt.Print(postgres.Schema(account.AccountMapping()))
 	// Output:
@@ -19,7 +19,7 @@ func ExampleSchema() {
 	// );
 }
 
-// Addresses are logged without passwords.
+// This example hides the password in a DSN for logging.
 func ExampleRedact() {
 	fmt.Println(postgres.Redact("postgres://bank:secret@127.0.0.1:5432/bank"))
 	// Output:

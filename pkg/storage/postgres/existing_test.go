@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// pieces are what texts are made of, by type.
+// pieces holds the fragments from which random values are built, by type.
 var pieces = map[string][]string{
 	"smallint":                       {"0", "-1", "32767", "32768", "-32768", "007", "x", "", "1.5"},
 	"bigint":                         {"0", "9223372036854775807", "9223372036854775808", "-0"},
@@ -41,8 +41,8 @@ var pieces = map[string][]string{
 	"public.citext":          {"Abc", ""},
 }
 
-// What an instance has in memory is what its row gives back, of every type; and what a column
-// cannot hold is refused before.
+// For every type, the value in memory equals the value read back from the row, and values that do
+// not fit are rejected in advance.
 func TestFormsArePostgreSQLs(t *testing.T) {
 	target := open(t, Config{DSN: devpostgres.Test(t).NewDatabase(t)})
 	execute(t, target.cfg.DSN, `CREATE SCHEMA test; CREATE EXTENSION citext; CREATE TYPE test.state AS ENUM ('new', 'done')`)
@@ -67,7 +67,7 @@ func TestFormsArePostgreSQLs(t *testing.T) {
 		for _, text := range texts {
 			want, refused := form(text)
 			if refused != nil {
-				continue // it may be stricter than the database, which rounds and cuts
+				continue // a Form may be stricter than the database, which rounds and truncates
 			}
 			held++
 			var got string
@@ -84,7 +84,7 @@ func TestFormsArePostgreSQLs(t *testing.T) {
 			if again, err := form(want); err != nil || again != want {
 				t.Errorf("%s: %q is written as %q the second time, %v", typ, want, again, err)
 			}
-			// The database agrees about what the text means.
+			// The database parses the text to the same value.
 			if !strings.HasPrefix(typ, "timestamp") {
 				if err := target.pool.QueryRow(t.Context(), `SELECT `+readAs(c, "$1::text::"+typ), text).Scan(&got); err != nil || got != want {
 					t.Errorf("%s reads %q as %q, %v; want %q", typ, text, got, err, want)
@@ -97,7 +97,7 @@ func TestFormsArePostgreSQLs(t *testing.T) {
 	}
 }
 
-// What PostgreSQL refuses, a form refuses.
+// A Form rejects every value that PostgreSQL rejects.
 func TestFormsRefuse(t *testing.T) {
 	target := open(t, Config{DSN: devpostgres.Test(t).NewDatabase(t)})
 	refused := 0

@@ -18,8 +18,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// A server that refuses a certificate, and has reset the connection before anything is
-// written to it, is still heard.
+// A certificate rejection is reported even if the server resets the connection before the first
+// write.
 func TestRefusalBeforeFirstMessage(t *testing.T) {
 	ours, other := must[*devtls.Authority](t)(devtls.New(t.TempDir())), must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	server, client := must[devtls.Files](t)(ours.Server("postgres")), must[devtls.Files](t)(other.Client("store"))
@@ -44,7 +44,7 @@ func TestRefusalBeforeFirstMessage(t *testing.T) {
 		}
 		_, _ = conn.Write([]byte("S"))
 		_ = tls.Server(conn, refuses).Handshake()
-		_ = conn.(*net.TCPConn).SetLinger(0) // closing resets
+		_ = conn.(*net.TCPConn).SetLinger(0) // make Close reset the connection
 	}()
 	address := url.URL{Scheme: "postgres", User: url.User("store"), Host: l.Addr().String(), Path: "/x", RawQuery: url.Values{
 		"sslmode": {"verify-ca"}, "sslrootcert": {ours.CertFile}, "sslcert": {client.Cert}, "sslkey": {client.Key},
@@ -59,7 +59,7 @@ func TestRefusalBeforeFirstMessage(t *testing.T) {
 		return conn, err
 	}
 	_, err = pgx.ConnectConfig(t.Context(), cfg.ConnConfig)
-	tells(t, describe(err), "does not take the certificate")
+	tells(t, describe(err), "rejected the client certificate")
 	if err := unasked(err); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("%v", err)
 	}

@@ -16,13 +16,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// field is what a filter names.
+// field is a field referenced by a filter.
 type field struct {
 	column.Path
-	form column.Form // nil: by kind
+	form column.Form // if nil, values are parsed according to the field's kind
 }
 
-// field finds what a path like currency.gold names.
+// field resolves a path such as currency.gold.
 func (t *table) field(path string) (f field, err error) {
 	f.Path, err = column.PathOf(t.mapping.New().ProtoReflect().Descriptor(), path)
 	if err != nil {
@@ -35,16 +35,18 @@ func (t *table) field(path string) (f field, err error) {
 	return f, err
 }
 
-// kept returns the column that a path is in, unless a mapping of the application keeps it otherwise.
+// kept returns the column that stores a path. It fails if a custom mapping stores the field
+// elsewhere.
 func (t *table) kept(p column.Path) (storage.Column, error) {
 	at := slices.IndexFunc(t.mapping.Columns, func(c storage.Column) bool { return c.Name == p.In })
 	if at < 0 {
-		return storage.Column{}, fmt.Errorf("%s is in no column of table %s", p.Name, t.mapping.Table)
+		return storage.Column{}, fmt.Errorf("%s is not stored in a column of table %s", p.Name, t.mapping.Table)
 	}
 	return t.mapping.Columns[at], nil
 }
 
-// indexed is the field as an index of lists has it.
+// indexed returns the field's expression as it appears in a list index. compared is true for
+// equality comparisons.
 func (f field) indexed(compared bool) string {
 	if compared && f.Whole() {
 		return f.Bare
@@ -52,20 +54,20 @@ func (f field) indexed(compared bool) string {
 	return f.SQL
 }
 
-// value returns the text of a value as PostgreSQL takes it.
+// value validates a filter literal and converts it to PostgreSQL input format.
 func (f field) value(text string) (string, error) {
 	fail := func(want string) (string, error) { return "", fmt.Errorf("%s: %q is %s", f.Name, text, want) }
 	if f.form != nil {
 		out, err := f.form(text)
 		if err != nil {
-			return fail("no value of the field: " + err.Error())
+			return fail("not valid for this field: " + err.Error())
 		}
 		return out, nil
 	}
 	switch f.Field.Kind() {
 	case protoreflect.StringKind:
 		if !storable(text) {
-			return fail("no text that a column can hold")
+			return fail("not valid text")
 		}
 	case protoreflect.BoolKind:
 		if text != "true" && text != "false" {
@@ -76,12 +78,12 @@ func (f field) value(text string) (string, error) {
 			return strconv.Itoa(int(v.Number())), nil
 		}
 		if _, err := strconv.ParseInt(text, 10, 32); err != nil {
-			return fail("no value of " + string(f.Field.Enum().Name()))
+			return fail("not a value of " + string(f.Field.Enum().Name()))
 		}
 	case protoreflect.FloatKind, protoreflect.DoubleKind:
 		n, err := strconv.ParseFloat(text, 64)
 		if err != nil {
-			return fail("no number")
+			return fail("not a number")
 		}
 		if n == 0 {
 			return "0", nil
@@ -89,7 +91,7 @@ func (f field) value(text string) (string, error) {
 	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		n, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			return fail("no positive whole number")
+			return fail("not an unsigned integer")
 		}
 		return strconv.FormatUint(n, 10), nil
 	default:
@@ -99,27 +101,28 @@ func (f field) value(text string) (string, error) {
 		}
 		n, err := strconv.ParseInt(text, 10, bits)
 		if err != nil {
-			return fail("no whole number that the field can hold")
+			return fail("not an integer in the field's range")
 		}
 		return strconv.FormatInt(n, 10), nil
 	}
 	return text, nil
 }
 
-// filter turns a filter into a condition. Its grammar is a part of AIP-160.
+// filter compiles a filter expression into an SQL condition. The grammar is a subset of AIP-160.
 type filter struct {
 	table  *table
 	tokens []token
 	args   []any
-	// equal are the fields that have one value in all that is found, others those that are compared
-	// otherwise: both could be in an index.
+	// equal holds the fields that the filter fixes to a single value, and others the remaining
+	// compared fields. Both are candidates for an index.
 	equal, others []field
 	depth         int
 }
 
 type token struct {
 	text string
-	// word: neither quoted nor a sign. prefix: it ended in an asterisk.
+	// word is true for an unquoted token that is not an operator. prefix is true if the token ended
+	// in an asterisk.
 	word, quoted, prefix bool
 }
 
@@ -132,7 +135,7 @@ func errFilter(format string, args ...any) *txn.Error {
 	return txn.Errorf(errcode.InvalidArgument, "filter: "+format, args...).With(errdetail.Field, "filter")
 }
 
-// parse returns the condition, "" without a filter.
+// parse returns the SQL condition for a filter, or "" if the filter is empty.
 func (f *filter) parse(text string) (string, error) {
 	if len(text) > maxFilterBytes {
 		return "", errFilter("it has %d bytes; at most %d are allowed", len(text), maxFilterBytes)
@@ -162,7 +165,7 @@ func tokenize(s string) (out []token, err error) {
 				b.WriteByte(s[i])
 			}
 			if i >= len(s) {
-				return nil, errFilter("a quotation mark is missing behind %s", s)
+				return nil, errFilter("a quotation mark is missing after %s", s)
 			}
 			t := token{text: b.String(), quoted: true}
 			if i > 1 && s[i-1] == '*' && (i < 3 || s[i-2] != '\\') {
@@ -190,7 +193,7 @@ func tokenize(s string) (out []token, err error) {
 	return out, nil
 }
 
-// next takes the next token if it is this word or sign.
+// next consumes the next token if it is the given keyword or operator.
 func (f *filter) next(text string) bool {
 	if len(f.tokens) == 0 || f.tokens[0].quoted || f.tokens[0].text != text {
 		return false
@@ -199,8 +202,9 @@ func (f *filter) next(text string) bool {
 	return true
 }
 
-// expression is what AND joins, factor what OR does, which binds stronger. not says that the
-// opposite is looked for: so NULL needs no third truth value.
+// expression parses factors joined by AND, and factor parses terms joined by OR, which binds more
+// tightly in AIP-160. If not is true, they return the negated condition. Pushing negation down to
+// the comparisons avoids SQL's three-valued logic.
 func (f *filter) expression(not bool) (string, error) { return f.joined("AND", not, f.factor) }
 func (f *filter) factor(not bool) (string, error)     { return f.joined("OR", not, f.term) }
 
@@ -223,7 +227,7 @@ func (f *filter) joined(word string, not bool, part func(bool) (string, error)) 
 	if len(parts) == 1 {
 		return parts[0], nil
 	}
-	if sql == " OR " { // none of them has one value
+	if sql == " OR " { // a disjunction does not fix any field to one value
 		f.others = append(f.others, f.equal[equal:]...)
 		f.equal = f.equal[:equal]
 	}
@@ -268,10 +272,10 @@ func (f *filter) restriction(not bool) (string, error) {
 		return f.has(at, value, not)
 	}
 	if opposites[operator] == "" {
-		return "", errFilter("%s %s: there are = != < <= > >= and :", name, operator)
+		return "", errFilter("%s %s: unknown operator; use one of = != < <= > >= :", name, operator)
 	}
 	if err := at.Ordered(); err != nil {
-		return "", errFilter("%w; : looks for an element of a list", err)
+		return "", errFilter("%w; use : to search for a list element", err)
 	}
 	if value.prefix {
 		return f.begins(at, operator, value, not)
@@ -289,7 +293,7 @@ func (f *filter) restriction(not bool) (string, error) {
 	sql := at.SQL
 	if operator == "=" {
 		f.equal = append(f.equal, at)
-		if text != strings.Trim(at.Zero, "'") { // an index of the column serves it
+		if text != strings.Trim(at.Zero, "'") { // a nonzero value needs no COALESCE, so a plain column index applies
 			sql = at.indexed(true)
 		}
 	} else {
@@ -298,7 +302,7 @@ func (f *filter) restriction(not bool) (string, error) {
 	return fmt.Sprintf("%s %s %s", sql, operator, f.arg(text, at.Type)), nil
 }
 
-// arg adds a parameter, which travels as text.
+// arg adds a query parameter, sent as text, and returns its placeholder.
 func (f *filter) arg(text, typ string) string { return parameter(&f.args, text, typ) }
 
 func parameter(args *[]any, text, typ string) string {
@@ -309,10 +313,10 @@ func parameter(args *[]any, text, typ string) string {
 	return fmt.Sprintf("$%d::text::%s", len(*args), castType(typ))
 }
 
-// begins finds texts by their beginning.
+// begins compiles a prefix match.
 func (f *filter) begins(at field, operator string, value token, not bool) (string, error) {
 	if at.Field.Kind() != protoreflect.StringKind || at.Type != column.Text || operator != "=" && operator != "!=" {
-		return "", errFilter("%s %s %s*: an asterisk is for = and !=, of texts", at.Name, operator, value.text)
+		return "", errFilter("%s %s %s*: an asterisk requires = or != and a text field", at.Name, operator, value.text)
 	}
 	if !storable(value.text) {
 		return "", errFilter("%s: no column can hold %q", at.Name, value.text)
@@ -326,7 +330,7 @@ func (f *filter) begins(at field, operator string, value token, not bool) (strin
 	return fmt.Sprintf("%s %s %s", at.SQL, like, f.arg(pattern, column.Text)), nil
 }
 
-// has finds an element of a list, or that a field is set.
+// has compiles the ":" operator, which tests for a list element or, with "*", for a set field.
 func (f *filter) has(at field, value token, not bool) (string, error) {
 	is := func(condition, opposite string) string {
 		if not {
@@ -341,7 +345,7 @@ func (f *filter) has(at field, value token, not bool) (string, error) {
 		return is(at.Bare+" IS NOT NULL", at.Bare+" IS NULL"), nil
 	}
 	if !at.Field.IsList() || at.Field.Message() != nil || at.Type != column.JSONB || !at.Whole() {
-		return "", errFilter("%s: %q: it is no list of plain values; : looks for an element of one, and :* for a field that is set", at.Name, value.text)
+		return "", errFilter("%s: %q: the field is not a list of scalars; use : to search such a list, or :* to test whether a field is set", at.Name, value.text)
 	}
 	element := at
 	element.Type = column.Text
@@ -350,12 +354,12 @@ func (f *filter) has(at field, value token, not bool) (string, error) {
 		return "", errFilter("%w", err)
 	}
 	literal := text
-	switch at.Field.Kind() { // as protobuf writes them
+	switch at.Field.Kind() { // protobuf JSON quotes strings and 64-bit integers
 	case protoreflect.StringKind, protoreflect.Int64Kind, protoreflect.Uint64Kind, protoreflect.Sint64Kind, protoreflect.Fixed64Kind, protoreflect.Sfixed64Kind:
-		raw, _ := json.Marshal(text) // a string has no error
+		raw, _ := json.Marshal(text) // marshaling a string cannot fail
 		literal = string(raw)
 	case protoreflect.BytesKind:
-		return "", errFilter("%s: bytes cannot be looked for", at.Name)
+		return "", errFilter("%s: lists of bytes cannot be searched", at.Name)
 	default:
 	}
 	f.others = append(f.others, at)

@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 )
 
-// A writer that is frozen in the middle of a transaction keeps the next one from
-// taking over for a few seconds only, and writes nothing when it wakes up.
+// A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing
+// when it resumes.
 func TestFrozenWriterLetsGo(t *testing.T) {
 	defer failpoint.Reset()
 	k := storagetest.NewKind()
@@ -48,7 +48,7 @@ func TestFrozenWriterLetsGo(t *testing.T) {
 	}
 }
 
-// The server hears of clients that died in the middle of a statement, too.
+// The server also detects clients that die during a statement.
 func TestServerLooksAfterClients(t *testing.T) {
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(k)})

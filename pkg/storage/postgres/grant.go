@@ -15,23 +15,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Roles are the names of database roles. Migration owns the tables, Storage
-// changes rows, Read reads them: processors and whoever looks.
+// Roles names the database roles. Migration owns the tables. Storage writes rows. Read is the
+// read-only role for processors and other readers.
 type Roles struct{ Migration, Storage, Read string }
 
-// GrantsOnSchema returns the statements that whoever owns the schema public runs
-// once, before the first migration.
+// GrantsOnSchema returns the statements that the owner of the public schema must run once, before
+// the first migration.
 func GrantsOnSchema(r Roles) []string {
 	return []string{
-		// Databases that began before PostgreSQL 15 let everybody make tables.
+		// Databases created before PostgreSQL 15 allow every role to create tables.
 		"REVOKE CREATE ON SCHEMA public FROM PUBLIC",
 		fmt.Sprintf("GRANT USAGE, CREATE ON SCHEMA public TO %s", role(r.Migration)),
 		fmt.Sprintf("GRANT USAGE ON SCHEMA public TO %s, %s", role(r.Storage), role(r.Read)),
 	}
 }
 
-// Grants returns the statements that Migration runs after each migration: the
-// least that the other roles need on the tables of the mappings.
+// Grants returns the statements that the Migration role must run after each migration. They give
+// the other roles the minimum privileges that they need.
 func Grants(mappings []storage.Mapping, r Roles) []string {
 	tables := map[string]bool{}
 	for _, m := range mappings {
@@ -53,18 +53,18 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 	}
 }
 
-// notGranted is the code of the warning that a GRANT has done nothing, since
-// whoever gave it may not.
+// notGranted is the SQLSTATE of the warning that a GRANT had no effect because the grantor lacks
+// the privilege.
 const notGranted = "01007"
 
-// Grant runs statements that grant, all or none.
+// Grant runs statements in one transaction. It fails if any GRANT has no effect.
 func Grant(ctx context.Context, dsn string, statements []string) error {
 	pool, err := parse(dsn)
 	if err != nil {
 		return txn.Errorf(errcode.InvalidArgument, "postgres: grant: %w", err)
 	}
 	cfg := pool.ConnConfig
-	var without string // one that had no effect
+	var without string // the warning from a GRANT that had no effect
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) {
 		if n.Code == notGranted {
 			without = n.Message
@@ -92,12 +92,12 @@ func Grant(ctx context.Context, dsn string, statements []string) error {
 	return nil
 }
 
-// role writes the name of a role, whatever is in it.
+// role quotes a role name.
 func role(name string) string { return pgx.Identifier{name}.Sanitize() }
 
 func grantError(err error) error {
 	if txn.CodeOf(err) == errcode.FailedPrecondition {
-		return err // no error of the database
+		return err // created by Grant, not by the database
 	}
 	err = fmt.Errorf("postgres: grant: %w", describe(err))
 	if c := classify(err); c == classAway || c == classRetry {

@@ -13,10 +13,11 @@ import (
 const (
 	inboxTable = "rkcy_inbox"
 
-	// inboxLock is held by who serves the inbox. Like that of migrations.
+	// inboxLock is the advisory lock held while serving the inbox. See also migrationLock.
 	inboxLock = 0x726b6379_696e6278
 
-	// Whole transactions, since their rows were committed together.
+	// readInbox reads all commands of each database transaction, because they were committed
+	// together.
 	readInbox = `SELECT number, transaction::text, concern, key, command, payload::text, coalesce(begun, 'epoch') FROM ` + inboxTable + `
 WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE answered IS NULL ORDER BY number LIMIT 1000) ORDER BY number`
 	beginInbox  = `UPDATE ` + inboxTable + ` SET begun = now() WHERE number = ANY($1::bigint[]) AND begun IS NULL`
@@ -51,7 +52,8 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		for i, r := range asked {
 			numbers[i] = r.Number
 		}
-		// Before anything can have an effect, and whatever becomes of this transaction.
+		// Record the start before any command can take effect. Use a separate connection, so that
+		// the record survives a rollback of tx.
 		if _, err := t.pool.Exec(ctx, beginInbox, numbers); err != nil {
 			return err
 		}

@@ -7,7 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
-// The table has what rows of existing tables have no columns for.
+// The instance table stores the platform's metadata for rows of existing tables, which have no
+// columns for it.
 const (
 	instanceTable = "rkcy_instance"
 
@@ -18,8 +19,7 @@ ON CONFLICT (concern, key) DO UPDATE SET version = EXCLUDED.version, time = EXCL
 	selectInstances = `SELECT key, version, related FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 )
 
-// platformValues returns version, time and what instances know of their children, a
-// parameter each.
+// platformValues returns array parameters for the rows' versions, times and related children.
 func platformValues(rows []row) (versions, times, related any) {
 	v, t := make(cells[pgtype.Int8], len(rows)), make(cells[pgtype.Timestamptz], len(rows))
 	r := make(pgtype.FlatArray[[]byte], len(rows))
@@ -40,7 +40,7 @@ func (t *table) queueInstances(work *pgx.Batch, rows []row) {
 	work.Queue(upsertInstances, t.mapping.Concern, keys, versions, times, related)
 }
 
-// collectInstances reads what the table has of rows that were read.
+// collectInstances adds the metadata from the instance table to the rows in found.
 func collectInstances(results pgx.BatchResults, found map[string]*loaded) error {
 	rows, err := results.Query()
 	if err != nil {

@@ -21,11 +21,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// pageBytes is after how many bytes a page ends before it has all that was asked for.
+// pageBytes is the size above which a page ends early.
 const pageBytes = 2 << 20
 
-// List returns a page of instances as the tables have them. Errors are like those of Load;
-// errcode.InvalidArgument says what is wrong with the request.
+// List returns a page of instances from the tables. It returns the same errors as Load, and
+// errcode.InvalidArgument for an invalid request.
 func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, error) {
 	tbl := t.tables[in.Concern]
 	if tbl == nil {
@@ -47,7 +47,7 @@ func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, erro
 	}
 	var page *storage.Page
 	read := func(db querier) error { page, err = q.read(ctx, db); return err }
-	if tbl.several() { // all of them in one state
+	if tbl.several() { // read all tables from one snapshot
 		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
 	} else {
 		err = read(t.pool)
@@ -75,7 +75,7 @@ func listError(concern string, err error) error {
 	return loadError(concern, err)
 }
 
-// listQuery is a List as SQL.
+// listQuery is a storage.List compiled to SQL.
 type listQuery struct {
 	*table
 	sql    string
@@ -83,7 +83,8 @@ type listQuery struct {
 	orders []column.Order
 	filter filter
 	size   int
-	// state is what a token has besides a position: it is of no use for another list.
+	// state is a hash of the request. Page tokens include it so that they cannot be used with a
+	// different list.
 	state string
 }
 
@@ -120,7 +121,7 @@ func (t *table) query(in storage.List) (*listQuery, error) {
 	for _, o := range q.orders {
 		sql := o.SQL
 		if !column.IsExpression(sql) {
-			sql = "t." + sql // else it would be what is selected under that name, which may be a text
+			sql = "t." + sql // unqualified, it would refer to the output column, which may be cast to text
 		}
 		values, by = append(values, o.SQL+"::text"), append(by, sql+o.Direction())
 	}
@@ -143,13 +144,13 @@ func (q *listQuery) parseOrder(text string) (err error) {
 	return nil
 }
 
-// pageToken says where a page ends.
+// pageToken identifies the last row of a page.
 type pageToken struct {
 	State  string   `json:"s"`
 	Values []string `json:"v"`
 }
 
-// after returns the condition for what lies behind a page.
+// after returns the condition that selects the rows after a page token.
 func (q *listQuery) after(text string) (string, error) {
 	var at pageToken
 	raw, err := base64.RawURLEncoding.DecodeString(text)
@@ -157,7 +158,7 @@ func (q *listQuery) after(text string) (string, error) {
 		err = json.Unmarshal(raw, &at)
 	}
 	if err != nil || at.State != q.state || len(at.Values) != len(q.orders) {
-		return "", txn.Errorf(errcode.InvalidArgument, "page_token: it is not of a list with this Concern, filter and order_by; begin without one").
+		return "", txn.Errorf(errcode.InvalidArgument, "page_token: the token does not match this Concern, filter and order_by; start again without a token").
 			With(errdetail.Field, "page_token")
 	}
 	var names, values []string
@@ -177,7 +178,7 @@ func (q *listQuery) after(text string) (string, error) {
 	out := fmt.Sprintf("%s %s %s", names[last], sign(q.orders[last]), values[last])
 	for i := last - 1; i >= 0; i-- {
 		s := sign(q.orders[i])
-		// The first comparison is for an index.
+		// The first comparison is redundant, but allows an index range scan.
 		out = fmt.Sprintf("(%[1]s %[2]s= %[3]s AND (%[1]s %[2]s %[3]s OR %[4]s))", names[i], s, values[i], out)
 	}
 	return out, nil
@@ -236,7 +237,7 @@ func (q *listQuery) token(values []any) (string, error) {
 	for _, v := range values {
 		text, ok := v.(string)
 		if !ok {
-			return "", fmt.Errorf("a %T in an order", v)
+			return "", fmt.Errorf("unexpected sort value of type %T", v)
 		}
 		at.Values = append(at.Values, text)
 	}
@@ -244,7 +245,7 @@ func (q *listQuery) token(values []any) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(raw), err
 }
 
-// complete reads what instances have in other tables.
+// complete reads the child rows and metadata that the instances have in other tables.
 func (q *listQuery) complete(ctx context.Context, db querier, keys []string, found map[string]*loaded) error {
 	work := &pgx.Batch{}
 	for _, c := range q.children {

@@ -18,7 +18,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// listable returns a target with things, and the kind of them.
+// listable returns a target that contains the given things.
 func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 	t.Helper()
 	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
@@ -28,7 +28,7 @@ func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 	return target
 }
 
-// keys lists all pages.
+// keys returns the keys from all pages of a list.
 func keys(t *testing.T, target *Target, in storage.List) (out []string) {
 	t.Helper()
 	for {
@@ -75,7 +75,7 @@ func TestListFilters(t *testing.T) {
 		`user = "*"`:                            "abc",
 		`user = ""`:                             "c",
 		`order >= 2 AND big > 0`:                "b",
-		`order = 1 OR order = 2 AND big = 5`:    "b", // OR binds stronger
+		`order = 1 OR order = 2 AND big = 5`:    "b", // OR binds more tightly than AND
 		`order = 1 OR (order = 2 AND big = 5)`:  "ab",
 		`NOT (order = 2 AND big = 5)`:           "ac",
 		`NOT (order = 1 OR NOT big = 5)`:        "b",
@@ -87,7 +87,7 @@ func TestListFilters(t *testing.T) {
 		`huge = 9`:                              "a",
 		`double > 1e0`:                          "b",
 		`part.n = 7`:                            "b",
-		`part.n = 0`:                            "ac", // not set is zero
+		`part.n = 0`:                            "ac", // unset fields compare as zero
 		`part.n < 7`:                            "ac",
 		`part.name = "x"`:                       "b",
 		`part:*`:                                "b",
@@ -126,31 +126,31 @@ func TestListRefuses(t *testing.T) {
 	for want, in := range map[string]storage.List{
 		"no field \"usr\" (did you mean \"user\"?)": {Filter: "usr = x"},
 		"no field \"m\"":                           {Filter: "part.m = 1"},
-		"user is no message":                       {Filter: "user.x = 1"},
+		"user is not a message":                    {Filter: "user.x = 1"},
 		"AND or OR is missing before \"big\"":      {Filter: "user = x big = 1"},
 		"a comparison is missing":                  {Filter: "user"},
 		"its end: a comparison is missing":         {Filter: "user = x AND"},
 		"quotation mark is missing":                {Filter: `user = "x`},
 		"a parenthesis is not closed":              {Filter: "(user = x"},
-		"no whole number that the field can hold":  {Filter: "order = 3000000000"},
+		"not an integer in the field's range":      {Filter: "order = 3000000000"},
 		"neither true nor false":                   {Filter: "flag = 1"},
-		"no value of Color":                        {Filter: "color = BLUE"},
-		"no positive whole number":                 {Filter: "huge = -1"},
-		"no number":                                {Filter: "double = x"},
-		"an asterisk is for = and !=":              {Filter: "big = 1*"},
+		"not a value of Color":                     {Filter: "color = BLUE"},
+		"not an unsigned integer":                  {Filter: "huge = -1"},
+		"not a number":                             {Filter: "double = x"},
+		"an asterisk requires = or !=":             {Filter: "big = 1*"},
 		"values of words have no order":            {Filter: "words = b"},
-		"it is no list of plain values":            {Filter: "user:x"},
+		"the field is not a list of scalars":       {Filter: "user:x"},
 		"nests deeper":                             {Filter: strings.Repeat("(", 60) + "a"},
 		"at most 8192 are allowed":                 {Filter: strings.Repeat("x", 9000)},
 		"no column can hold":                       {Filter: "user = \"a\x00*\""},
 		"order_by: Thing has no field \"x\"":       {OrderBy: "x"},
-		"order_by: \"\" is not a field":            {OrderBy: "user,"},
-		"\"user up\" is not a field":               {OrderBy: "user up"},
+		"order_by: \"\" must be a field name":      {OrderBy: "user,"},
+		"\"user up\" must be a field name":         {OrderBy: "user up"},
 		"order_by: values of words have no order":  {OrderBy: "words"},
-		"order_by: user is there twice":            {OrderBy: "user, user desc"},
+		"order_by: user is listed twice":           {OrderBy: "user, user desc"},
 		"page_size: -1 is negative":                {PageSize: -1},
-		"it is not of a list with this Concern":    {PageToken: "x"},
-		"it is not of a list with this Concern, f": {PageToken: first.Next, Filter: "user = x"},
+		"the token does not match this Concern":    {PageToken: "x"},
+		"the token does not match this Concern, f": {PageToken: first.Next, Filter: "user = x"},
 	} {
 		in.Concern = "thing"
 		if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
@@ -162,7 +162,7 @@ func TestListRefuses(t *testing.T) {
 	}
 }
 
-// However a list is ordered and cut into pages, it has everything once, in order.
+// For any order and page size, a list returns each instance once, in order.
 func TestListPages(t *testing.T) {
 	k, rng := storagetest.NewKind(), rand.New(rand.NewPCG(1, 2))
 	var things []*rkcyv1.Change
@@ -196,7 +196,7 @@ func TestListPages(t *testing.T) {
 	}
 }
 
-// A page has what instances have, and ends early if they are large.
+// A page contains complete instances, and ends early if they are large.
 func TestListInstances(t *testing.T) {
 	k := storagetest.NewKind()
 	large := k.Thing("a", map[string]any{"user": strings.Repeat("x", 1<<20), "order": int32(4), "part": part(k, "p", 1)})
@@ -214,7 +214,7 @@ func TestListInstances(t *testing.T) {
 	}
 }
 
-// A list that reads most of a large table is refused, with the index that cures it.
+// A list that reads most of a large table is rejected, and the error names the missing index.
 func TestListNeedsIndex(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
@@ -262,7 +262,7 @@ func TestListNeedsIndex(t *testing.T) {
 		}
 		in.Slow = false
 		if strings.Contains(in.Filter, " OR ") {
-			continue // needs two
+			continue // needs two indexes
 		}
 		execute(t, dsn, index+"ANALYZE thing")
 		target.scans = scans{}

@@ -33,7 +33,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	}
 	ask := slices.DeleteFunc(slices.Clone(keys), func(k string) bool {
 		_, ok := tbl.split(k)
-		return !ok // there is no such row
+		return !ok // no row can have this key
 	})
 	if len(ask) == 0 {
 		return map[string]*rkcyv1.Instance{}, nil
@@ -54,7 +54,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 // converts its error to a *txn.Error. name says what is read.
 func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
 	if !t.breaker.enter() {
-		return txn.Errorf(errcode.Unavailable, "the database does not answer; try again later")
+		return txn.Errorf(errcode.Unavailable, "the database is not responding; try again later")
 	}
 	caller := ctx
 	until, ok := caller.Deadline()
@@ -63,8 +63,8 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	defer cancel()
 	err := read(ctx)
 	if err != nil && ctx.Err() == nil && again(err) {
-		// A connection from before a restart of the database, or a statement
-		// from before a migration. A new one will do, if the database is back.
+		// The connection may predate a database restart, or its prepared statement a migration.
+		// Retry once on a new connection.
 		t.pool.Reset()
 		err = read(ctx)
 	}
@@ -72,7 +72,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 		t.breaker.leave(answered)
 		return nil
 	}
-	if e, ok := errors.AsType[*txn.Error](err); ok { // of a row that was read
+	if e, ok := errors.AsType[*txn.Error](err); ok { // a row could not be decoded
 		t.breaker.leave(answered)
 		return e
 	}
@@ -80,8 +80,8 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
 		t.breaker.leave(unknown)
 	case classify(err) == classAway || errors.Is(ctx.Err(), context.DeadlineExceeded):
-		// The other connections may lead to the same silence, and the next ones to
-		// whoever took over.
+		// The pool's other connections may be equally dead. New ones can reach a server that has
+		// taken over.
 		t.pool.Reset()
 		t.breaker.leave(silent)
 	default:
@@ -90,8 +90,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	return loadError(name, err)
 }
 
-// Referring returns the keys of instances of a Concern that have a text in a column, some hundred
-// at most.
+// Referring returns the keys of up to 500 instances of a Concern whose column equals text.
 func (t *Target) Referring(ctx context.Context, concern, column, text string) ([]string, error) {
 	m := t.tables[concern].mapping
 	var key []string
@@ -121,14 +120,14 @@ func again(err error) bool {
 	return c == classAway || c == classRetry
 }
 
-// storable says whether a text column can hold the text. Where it cannot, there
-// is no row, and asking would be an error.
+// storable reports whether a text column can hold s. If not, no row contains s, and querying for it
+// would fail.
 func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 }
 
 // loaded is an instance whose rows are being read.
 type loaded struct {
 	rows     storage.Rows
-	platform []any // version, and what the instance knows of its children
+	platform []any // the version and, if present, the related children
 }
 
 const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
@@ -199,15 +198,16 @@ func (t *table) errUnreadable(key string, err error) error {
 		With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
 }
 
-// readTables reads what is parked, and rows, with one trip. Those of several tables are
-// read in one snapshot: a writer may commit between two statements. Without one, what is
-// parked comes first: a row that is read later is no older.
+// readTables reads the rejected changes and the rows for keys in one round trip. If an instance
+// spans several tables, it uses a snapshot, because a writer may commit between two statements.
+// Otherwise it is enough to read rejected changes first: a row read afterward is at least as
+// recent.
 func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return nil, err
 	}
-	// The pool destroys a connection that comes back inside of a transaction.
+	// The pool closes any connection that is released with an open transaction.
 	defer conn.Release()
 	work := &pgx.Batch{}
 	if tbl.several() {
@@ -232,7 +232,7 @@ func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, foun
 	return parked, results.Close()
 }
 
-// several says that instances are in more than one table.
+// several reports whether an instance is stored in more than one table.
 func (t *table) several() bool { return len(t.children) > 0 || t.mapping.Existing }
 
 func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
@@ -288,7 +288,7 @@ func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {
 	return rows.Err()
 }
 
-// collect adds rows to the instances that they are of.
+// collect attaches child rows to their instances in found.
 func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int) error {
 	defer rows.Close()
 	for rows.Next() {
@@ -327,8 +327,7 @@ func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
 	return &rkcyv1.Instance{Value: value, Version: uint64(version), Related: instance.GetRelated()}, nil
 }
 
-// breaker keeps callers from waiting, one after the other, for a database that
-// does not answer:
+// breaker is a circuit breaker. It keeps callers from each waiting for an unresponsive database:
 //
 //	closed ── failure ──► open ── pause over ──► probing ── success ──► closed
 //	                       ▲                        │
@@ -343,7 +342,7 @@ type breaker struct {
 	probing bool
 }
 
-// enter says whether a call may be made. Whoever got true must call leave.
+// enter reports whether a call may proceed. If it returns true, the caller must call leave.
 func (b *breaker) enter() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -357,13 +356,13 @@ func (b *breaker) enter() bool {
 	return true
 }
 
-// verdict is what a call has learned about the database.
+// verdict is a call's evidence about the database's health.
 type verdict int
 
 const (
 	answered verdict = iota
 	silent
-	// unknown: the caller gave up before the database could answer.
+	// unknown means that the caller gave up before the database could respond.
 	unknown
 )
 

@@ -24,17 +24,16 @@ var platformMigrations embed.FS
 
 const (
 	platformVersions    = "rkcy_migrations"
-	applicationVersions = "rkcy_application_migrations" // other frameworks have schema_migrations
-	// migrationLock is held while migrations run. Any number that others are
-	// not likely to use.
+	applicationVersions = "rkcy_application_migrations" // not schema_migrations, which other frameworks use
+	// migrationLock is the advisory lock held while migrations run. The value is arbitrary, but
+	// unlikely to be used by other programs.
 	migrationLock = 0x726b6379_6d696772
 )
 
-// Migrate brings the tables up to date: the platform's own, then those that the
-// application's migrations (files NNNNN_name.sql with goose's annotations; nil
-// for none) describe. It returns what it ran, which may be some of it when it
-// fails. Run twice, or by several at once, it does the same as once. A draft that
-// nobody has finished is refused before any of them runs.
+// Migrate runs the platform's pending migrations and then the application's. migrations contains
+// goose files named NNNNN_name.sql, and may be nil. Migrate returns the migrations that it applied,
+// even on error. It is idempotent and safe to run from several processes at once. If a pending
+// migration is an unfinished draft, Migrate fails without running any.
 func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Logger) (applied []string, err error) {
 	err = withProviders(ctx, dsn, migrations, logger, func(db *sql.DB, providers []*goose.Provider) error {
 		unlock, err := lockMigrations(ctx, db)
@@ -65,8 +64,8 @@ func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Log
 	return applied, err
 }
 
-// refuseUnfinished looks for what Draft has left to a person, in the migrations that
-// have not run.
+// refuseUnfinished returns an error if a pending migration contains a line that Draft marked for
+// manual attention.
 func refuseUnfinished(ctx context.Context, providers []*goose.Provider, migrations fs.FS) error {
 	for _, p := range providers {
 		status, err := p.Status(ctx)
@@ -83,7 +82,7 @@ func refuseUnfinished(ctx context.Context, providers []*goose.Provider, migratio
 			}
 			for i, line := range strings.Split(string(text), "\n") {
 				if left, ok := strings.CutPrefix(strings.TrimSpace(line), strings.TrimSpace(byHand)); ok {
-					return txn.Errorf(errcode.FailedPrecondition, "%s is a draft that is not finished, so nothing was done. Line %d is to be done by hand, and deleted then:%s", s.Source.Path, i+1, left)
+					return txn.Errorf(errcode.FailedPrecondition, "%s is an unfinished draft, so no migration was run. Resolve line %d by hand, then delete it:%s", s.Source.Path, i+1, left)
 				}
 			}
 		}
@@ -96,7 +95,7 @@ func Pending(ctx context.Context, dsn string, migrations fs.FS) (pending []strin
 	err = withProviders(ctx, dsn, migrations, nil, func(db *sql.DB, providers []*goose.Provider) error {
 		tables := []string{platformVersions, applicationVersions}
 		for i, p := range providers {
-			// A look must not make the table of versions.
+			// Status would create the version table, and Pending must not modify the database.
 			var there bool
 			if err := db.QueryRowContext(ctx, "SELECT to_regclass($1) IS NOT NULL", tables[i]).Scan(&there); err != nil {
 				return err
@@ -170,9 +169,8 @@ func withProviders(
 	return nil
 }
 
-// lockMigrations waits until nobody else runs migrations. It asks again and
-// again, since a session that waits inside of a statement would be waited for
-// by CREATE INDEX CONCURRENTLY.
+// lockMigrations acquires migrationLock. It polls instead of blocking, because a CREATE INDEX
+// CONCURRENTLY in the lock holder's migration would wait for the blocked statement.
 func lockMigrations(ctx context.Context, db *sql.DB) (unlock func(), err error) {
 	conn, err := db.Conn(ctx)
 	if err != nil {
@@ -188,7 +186,7 @@ func lockMigrations(ctx context.Context, db *sql.DB) (unlock func(), err error) 
 		}
 		select {
 		case <-ctx.Done():
-			return nil, errors.Join(fmt.Errorf("another process runs migrations: %w", ctx.Err()), conn.Close())
+			return nil, errors.Join(fmt.Errorf("another process is running migrations: %w", ctx.Err()), conn.Close())
 		case <-time.After(50 * time.Millisecond):
 		}
 	}

@@ -42,7 +42,7 @@ func TestMigrate(t *testing.T) {
 	app["00003_d.sql"] = file("-- +goose Up\nCREATE TABLE d (n int);\n")
 	check("one more is pending", []string{"00003_d.sql"}, pending)
 	check("one more", []string{"00003_d.sql"}, migrate)
-	// What fails is named, and undone; what came before stays.
+	// A failed migration is named and rolled back. Earlier migrations stay applied.
 	app["00004_e.sql"] = file("-- +goose Up\nCREATE TABLE e (n int);\n")
 	app["00005_f.sql"] = file("-- +goose Up\nCREATE TABLE f (n int);\nCREATE TABEL g (n int);\n")
 	applied, err := migrate()
@@ -52,7 +52,7 @@ func TestMigrate(t *testing.T) {
 	check("the one that failed", []string{"00005_f.sql"}, pending)
 	app["00005_f.sql"] = file("-- +goose Up\nCREATE TABLE f (n int);\n")
 	check("repaired", []string{"00005_f.sql"}, migrate)
-	// No migrations of one's own.
+	// The application has no migrations.
 	for _, none := range []fs.FS{nil, fstest.MapFS{}} {
 		check("none", nil, func() ([]string, error) { return Migrate(t.Context(), dsn, none, nil) })
 		check("none", nil, func() ([]string, error) { return Pending(t.Context(), dsn, none) })
@@ -63,7 +63,7 @@ func TestMigrateAtOnce(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	app := fstest.MapFS{
 		"00001_a.sql": file("-- +goose Up\nCREATE TABLE a (n int);\n"),
-		// Waits for every transaction that is under way.
+		// This migration waits for every transaction in progress.
 		"00002_b.sql": file("-- +goose NO TRANSACTION\n-- +goose Up\nCREATE INDEX CONCURRENTLY by_n ON a (n);\n"),
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -157,7 +157,7 @@ func TestCheckSchema(t *testing.T) {
 	if err := target.CheckSchema(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// What does no harm.
+	// Harmless differences are accepted.
 	execute(t, dsn, `ALTER TABLE third ALTER COLUMN "order" TYPE bigint, ALTER COLUMN "user" TYPE varchar, ADD note text,
 		ADD counter int NOT NULL DEFAULT 1, ADD doubled bigint NOT NULL GENERATED ALWAYS AS (big * 2) STORED`)
 	if err := target.CheckSchema(t.Context()); err != nil {
@@ -169,7 +169,7 @@ func TestCheckSchema(t *testing.T) {
 	if got, err := target.Load(t.Context(), "third", []string{"a"}); err != nil || len(got) != 1 {
 		t.Errorf("got %v, %v", got, err)
 	}
-	// Each fault is named, in one error.
+	// One error lists every difference.
 	execute(t, dsn, `
 		ALTER TABLE first DROP COLUMN words;
 		ALTER TABLE first ALTER COLUMN part SET NOT NULL;

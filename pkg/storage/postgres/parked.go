@@ -24,18 +24,18 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	selectParked = `SELECT key, change FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	listParked   = `SELECT concern, key, reason, since FROM ` + parkedTable + ` ORDER BY since, concern, key`
 
-	// Whoever resumes locks what is parked. A writer with a later change, which touches it
-	// before any row, waits for that. What somebody else resumes is left to him.
+	// Resuming locks the rejected changes. A writer with a later change touches this table before
+	// any row, so it waits for the lock. Changes that another process is resuming are skipped.
 	lockParked = `SELECT concern, key, generation, partition, change FROM ` + parkedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
 	lockSome = `SELECT concern, key, generation, partition, change FROM ` + parkedTable + `
 WHERE (concern, key) IN (SELECT * FROM unnest($1::text[], $2::text[])) ORDER BY concern, key FOR UPDATE SKIP LOCKED`
-	// What is written is not parked any more.
+	// unpark removes the rejected changes of instances whose rows are being written.
 	unpark = `DELETE FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	blame  = `UPDATE ` + parkedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
 )
 
-// queueParked adds the statement that sets changes aside, in the order of keys.
+// queueParked adds the statement that stores rejected changes, sorted by key.
 func queueParked(work *pgx.Batch, b *storage.Batch, last []located) error {
 	slices.SortFunc(last, func(a, b located) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
 	var keys, reasons pgtype.FlatArray[string]
@@ -44,7 +44,7 @@ func queueParked(work *pgx.Batch, b *storage.Batch, last []located) error {
 		key := l.change.GetKey()
 		raw, err := proto.Marshal(l.change)
 		if err == nil && !storable(key) {
-			err = errors.New("a column cannot have its key")
+			err = errors.New("its key cannot be stored in a text column")
 		}
 		if err != nil {
 			return l.fail(err)
@@ -56,7 +56,7 @@ func queueParked(work *pgx.Batch, b *storage.Batch, last []located) error {
 	return nil
 }
 
-// collectParked returns what counts instead of rows.
+// collectParked returns the instances in rejected changes, by key. They supersede the table's rows.
 func collectParked(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	var out map[string]*rkcyv1.Instance
 	var key string
@@ -79,7 +79,7 @@ func collectParked(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 func (t *Target) Parked(ctx context.Context) ([]storage.Parked, error) {
 	rows, err := t.pool.Query(ctx, listParked)
 	if err != nil {
-		return nil, fmt.Errorf("postgres: what is parked: %w", describe(err))
+		return nil, fmt.Errorf("postgres: list rejected rows: %w", describe(err))
 	}
 	var out []storage.Parked
 	var p storage.Parked
@@ -87,7 +87,7 @@ func (t *Target) Parked(ctx context.Context) ([]storage.Parked, error) {
 		out = append(out, p)
 		return nil
 	}); err != nil {
-		return nil, fmt.Errorf("postgres: what is parked: %w", describe(err))
+		return nil, fmt.Errorf("postgres: list rejected rows: %w", describe(err))
 	}
 	return out, nil
 }
@@ -98,7 +98,7 @@ func (t *Target) Resume(ctx context.Context) ([]storage.Parked, error) {
 	for name := range t.tables {
 		concerns = append(concerns, name)
 	}
-	// All at once, as a rule: what was missing is there now.
+	// Try all changes together first. This usually succeeds once the cause has been fixed.
 	all, err := t.resume(ctx, lockParked, concerns)
 	if errors.Is(err, storage.ErrPermanent) {
 		for _, group := range byTransaction(all) {
@@ -113,7 +113,7 @@ func (t *Target) Resume(ctx context.Context) ([]storage.Parked, error) {
 	return t.Parked(ctx)
 }
 
-// byTransaction puts together what one transaction has changed.
+// byTransaction groups changes by the transaction that made them.
 func byTransaction(all []storage.Batch) (groups [][]storage.Batch) {
 	at := map[string]int{}
 	for _, b := range all {
@@ -128,8 +128,8 @@ func byTransaction(all []storage.Batch) (groups [][]storage.Batch) {
 	return groups
 }
 
-// resumeGroup notes why a group is refused still. Only an error of the database as a
-// whole is one.
+// resumeGroup retries one group of changes. If they are rejected again, it records the reason and
+// returns nil. It returns an error only if the database itself fails.
 func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
 	var concerns, keys []string
 	for _, b := range group {
@@ -147,8 +147,8 @@ func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
 	return nil
 }
 
-// resume writes parked changes in one transaction, and returns them, each as a batch.
-// Constraints that can wait for its end do.
+// resume writes rejected changes in one transaction, with deferrable constraints deferred. It
+// returns each change as a separate batch.
 func (t *Target) resume(ctx context.Context, lock string, args ...any) (all []storage.Batch, err error) {
 	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, endWhenQuiet, longest(ctx)); err != nil {

@@ -25,7 +25,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// migrations returns those that make the tables of the mappings.
+// migrations returns migrations that create the mappings' tables.
 func migrations(mappings []storage.Mapping) fstest.MapFS {
 	var text strings.Builder
 	text.WriteString("-- +goose Up\n")
@@ -45,7 +45,7 @@ func open(t *testing.T, cfg Config) *Target {
 	return target
 }
 
-// ready returns a target with tables, on a database of its own.
+// ready returns a target with its tables created in a fresh database.
 func ready(t *testing.T, mappings []storage.Mapping) *Target {
 	t.Helper()
 	return readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: mappings})
@@ -97,11 +97,11 @@ func TestNoGoroutineStays(t *testing.T) {
 		t.Error(err)
 	}
 	target.Close()
-	// The server itself, if this test is the first, has a goroutine.
+	// If this test starts the shared server, the server adds a goroutine.
 	goleak.VerifyNone(t, ignore, goleak.IgnoreAnyFunction("os/exec.(*Cmd).Wait"))
 }
 
-// The columns that every table has besides those of its mapping.
+// Every table has version and time columns in addition to its mapped columns.
 func TestVersionAndTime(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
@@ -117,8 +117,7 @@ func TestVersionAndTime(t *testing.T) {
 	}
 }
 
-// A row that the database refuses holds up nothing but its own transaction, is
-// permanent, and says which constraint it is.
+// A rejected row fails only its transaction, with a permanent error that names the constraint.
 func TestRefusedRow(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
@@ -138,7 +137,7 @@ func TestRefusedRow(t *testing.T) {
 	}
 }
 
-// Rows that refer to each other are refused one by one, and written together.
+// Rows that reference each other are rejected separately, but succeed when written together.
 func TestRowsThatReferToEachOther(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
@@ -167,7 +166,7 @@ func TestRowsThatReferToEachOther(t *testing.T) {
 	park(storagetest.First, "a", "b")
 	park(storagetest.Second, "b", "a")
 	id = txn.NewID()
-	park(storagetest.First, "lost", "nobody") // which does not keep them from being written
+	park(storagetest.First, "lost", "nobody") // an unrelated failure must not block them
 	left, err := target.Resume(t.Context())
 	if err != nil || len(left) != 1 || left[0].Key != "lost" || !strings.Contains(left[0].Reason, "there") {
 		t.Errorf("parked still: %v, %v", left, err)
@@ -189,7 +188,7 @@ func TestLoad(t *testing.T) {
 	if _, err := target.Load(t.Context(), "unknown", []string{"a"}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Errorf("an unknown Concern gave %v", err)
 	}
-	// What is not fit to be read.
+	// Rows that cannot be decoded.
 	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", nil), 1))); err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +199,7 @@ func TestLoad(t *testing.T) {
 	if e := txn.AsError(err); e == nil || e.Code != errcode.Internal || e.Details[errdetail.Key] != "a" || !strings.Contains(e.Message, "words") {
 		t.Errorf("got %v", err)
 	}
-	// A migration under way: the plan of the prepared statement no longer fits.
+	// A migration invalidates the plan of the prepared statement.
 	if _, err := target.pool.Exec(t.Context(), `UPDATE first SET words = '[]'; ALTER TABLE first ALTER COLUMN "order" TYPE bigint`); err != nil {
 		t.Fatal(err)
 	}
@@ -247,8 +246,7 @@ func TestDatabaseAway(t *testing.T) {
 		if err := server.Restart(ctx); err != nil {
 			t.Fatal(err)
 		}
-		// The pool has nothing but connections that are dead; the same as a
-		// writer does.
+		// All pooled connections are dead, so retry as a writer does.
 		for err := put(round); err != nil; err = put(round) {
 			if errors.Is(err, storage.ErrPermanent) || errors.Is(err, storage.ErrStale) || ctx.Err() != nil {
 				t.Fatal(err)
@@ -267,8 +265,7 @@ func TestDatabaseAway(t *testing.T) {
 	}
 }
 
-// One read alone finds out that the database is back, with connections that
-// died meanwhile.
+// A single read succeeds after a restart, even though the pooled connections are dead.
 func TestLoadAfterRestart(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
@@ -291,7 +288,7 @@ func TestLoadAfterRestart(t *testing.T) {
 	}
 }
 
-// A database that takes connections and does not answer.
+// The database accepts connections but never responds.
 func TestBlackHole(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
@@ -308,7 +305,7 @@ func TestBlackHole(t *testing.T) {
 	if err := server.Pause(); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"in time", "does not answer", "does not answer"} {
+	for _, want := range []string{"in time", "is not responding", "is not responding"} {
 		if err := load(); txn.CodeOf(err) != errcode.Unavailable || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
@@ -332,7 +329,7 @@ func TestBlackHole(t *testing.T) {
 	}
 }
 
-// Who has no time to wait learns nothing about the database: others are still served.
+// A caller with a short deadline does not open the circuit breaker for other callers.
 func TestHurriedReader(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
@@ -353,7 +350,7 @@ func TestHurriedReader(t *testing.T) {
 	}
 }
 
-// A standby is behind, so nothing is read from it, wherever it is in the address.
+// A standby may lag, so it is never read, regardless of its position in the DSN.
 func TestStandbyIsPassedOver(t *testing.T) {
 	primary := devpostgres.Own(t)
 	standby, err := primary.Standby(t.Context())
@@ -460,7 +457,7 @@ func TestRedact(t *testing.T) {
 	}
 }
 
-// Errors of the server do not show the values of rows.
+// Server errors do not expose row values.
 func TestNoValuesInErrors(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))

@@ -20,19 +20,21 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Tx is a transaction of the database, for queries by hand or by sqlc.
+// Tx is a database transaction, for hand-written or sqlc-generated queries.
 type Tx = pgx.Tx
 
-// Reader reads the primary database of a platform for its services. Safe for concurrent use.
+// Reader gives services read access to a platform's primary database. It is safe for concurrent
+// use.
 type Reader interface {
-	// Read calls fn with a transaction that can only read, and all of whose queries see one state,
-	// which has what seen says. Errors of fn are returned as they are; others are *txn.Error:
-	// errcode.Unavailable if the database is away, or too far behind.
+	// Read calls fn with a read-only transaction whose queries all see the same snapshot. seen
+	// specifies how fresh the snapshot must be. Errors from fn are returned unchanged. Other errors
+	// are of type *txn.Error, with errcode.Unavailable if the database is unavailable or lags too
+	// far.
 	Read(ctx context.Context, seen storage.Seen, fn func(Tx) error) error
 }
 
-// ReaderOf returns the reader that comes with the runner which an edge gives its services. Where
-// there is no database, as in tests without one, it refuses to read.
+// ReaderOf returns the Reader associated with the runner that an edge passes to its services. If
+// there is no database, as in some tests, every Read fails with errcode.Unimplemented.
 func ReaderOf(runner txn.Runner) Reader {
 	for runner != nil {
 		if r, ok := runner.(Reader); ok {
@@ -53,21 +55,21 @@ func (noReader) Read(context.Context, storage.Seen, func(Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
 }
 
-// Read calls fn with a transaction that can only read. With a tail it sees a snapshot: what the
-// tables have of some partitions, and the changes that tail adds. Tables that these concern are
-// shadowed by views of the same names, without a schema.
+// Read calls fn with a read-only transaction. If tail is not nil, the transaction sees the rows of
+// the given partitions plus the unapplied changes that tail returns. Each affected table is
+// shadowed by a temporary view of the same name, so queries must not schema-qualify it.
 func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail storage.Tail, fn func(Tx) error) error {
 	if tail == nil {
 		return readOnly(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, fn)
 	}
-	// On a connection of the pool, PostgreSQL may have plans from before the views.
+	// Use a new connection. A pooled one may have cached plans that bypass the views.
 	conn, err := pgx.ConnectConfig(ctx, t.pool.Config().ConnConfig)
 	if err != nil {
 		return away(err)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	return readOnly(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
-		marks, err := watermarks(ctx, tx, partitions) // the first query decides what the others see
+		marks, err := watermarks(ctx, tx, partitions) // the first query establishes the snapshot
 		if err != nil {
 			return away(err)
 		}
@@ -87,7 +89,7 @@ func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail 
 
 func away(err error) error { return loadError("the platform", err) }
 
-// readOnly ends the transaction without a trace.
+// readOnly runs fn in a transaction that is always rolled back.
 func readOnly(ctx context.Context, db interface {
 	BeginTx(ctx context.Context, options pgx.TxOptions) (pgx.Tx, error)
 }, options pgx.TxOptions, fn func(pgx.Tx) error) error {
@@ -102,7 +104,8 @@ func readOnly(ctx context.Context, db interface {
 	return err
 }
 
-// shadow makes views of the tables that lack changes. They are gone with the transaction.
+// shadow creates temporary views over the tables that have unapplied changes. The rollback removes
+// them.
 func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Partition, changes map[string][]*rkcyv1.Change) error {
 	concerns := map[string]bool{}
 	for _, p := range partitions {
@@ -126,7 +129,8 @@ func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Par
 	return nil
 }
 
-// parkedOf returns the changes that a table refuses: they count all the same.
+// parkedOf returns a Concern's rejected changes, which are committed even though the table lacks
+// them.
 func (t *Target) parkedOf(ctx context.Context, tx pgx.Tx, concern string) (map[string]located, error) {
 	rows, err := tx.Query(ctx, `SELECT key, change FROM `+parkedTable+` WHERE concern = $1`, concern)
 	if err != nil {
@@ -140,7 +144,8 @@ func (t *Target) parkedOf(ctx context.Context, tx pgx.Tx, concern string) (map[s
 	return out, err
 }
 
-// shadow makes a view that has the last changes of some instances, and the other rows of the table.
+// shadow creates a view that combines the latest changes of some instances with the table's other
+// rows.
 func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]located) error {
 	var rows []row
 	var keys, gone []string
@@ -163,7 +168,8 @@ func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]lo
 	if !some {
 		return nil
 	}
-	// The same table once more, for the rows that differ, and the keys of those that were there.
+	// Create two temporary tables: "later" holds the new versions of the changed rows, and
+	// "changed" holds their old versions, whose keys the view excludes.
 	m, own, changed := t.mapping, nameOf(t.mapping), fmt.Sprintf("pg_temp.rkcy_changed_%d", n)
 	m.Schema, m.Table, m.Children = "pg_temp", fmt.Sprintf("rkcy_later_%d", n), slices.Clone(m.Children)
 	for i := range m.Children {
@@ -181,12 +187,12 @@ func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]lo
 	for i, c := range t.children {
 		work.Queue(fmt.Sprintf("CREATE TEMP TABLE %s (LIKE %s INCLUDING DEFAULTS INCLUDING INDEXES)", m.Children[i].Table, quote(c.child.Table)))
 	}
-	if err := tx.SendBatch(ctx, work).Close(); err != nil { // the next statements know them
+	if err := tx.SendBatch(ctx, work).Close(); err != nil { // the tables must exist before the next statements are prepared
 		return err
 	}
 	work = &pgx.Batch{}
 	work.Queue(fmt.Sprintf("INSERT INTO %s SELECT * FROM %s%s", changed, own, where), args...)
-	work.Queue(fmt.Sprintf("INSERT INTO %s SELECT * FROM %s", nameOf(m), changed)) // with columns that others own
+	work.Queue(fmt.Sprintf("INSERT INTO %s SELECT * FROM %s", nameOf(m), changed)) // keeps the columns that other programs own
 	if len(rows) > 0 {
 		if err := later.queueUpsert(work, rows); err != nil {
 			return err
@@ -212,15 +218,16 @@ func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]lo
 	return tx.SendBatch(ctx, work).Close()
 }
 
-// chooseStep is how much longer Choose may pause with each attempt.
+// chooseStep is the increase in Choose's maximum backoff per attempt.
 const chooseStep = 5 * time.Millisecond
 
-// Choose runs a transaction on instances that a query finds, such as the cheapest free seat. propose
-// queries the database, and makes a transaction that names what it relies on with txn.Unchanged, by
-// the column rkcy_version. If some of that has changed when the transaction gets there, it does
-// nothing, and propose is called again, with what was answered meanwhile; until ctx ends. An error of
-// propose is returned if it comes again then. So propose may run several times, and must change
-// nothing by itself.
+// Choose runs a transaction on instances selected by a query, such as the cheapest free seat.
+// propose queries the database and builds a transaction, passing the rkcy_version of each row that
+// it relies on to txn.Unchanged. If one of those instances has changed, the transaction has no
+// effect, and Choose calls propose again on a state that includes all acknowledged transactions.
+// This repeats until ctx ends. If the first call to propose fails, it is also repeated on such a
+// state, and only a second error is returned. Because propose may run several times, it must not
+// have side effects.
 //
 // A retry with the same idempotency key gets the original result only if propose names the same
 // instances again. Otherwise it fails with errcode.AlreadyExists and errdetail.OriginalTxnID.
@@ -232,7 +239,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 			b, err = propose(tx)
 			return err
 		}); err != nil {
-			if seen == storage.Eventual && ctx.Err() == nil { // what it did not find may only not be there yet
+			if seen == storage.Eventual && ctx.Err() == nil { // the database may just be lagging
 				seen = storage.Answered
 				continue
 			}

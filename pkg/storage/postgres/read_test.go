@@ -14,8 +14,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A snapshot has the rows as they are, the changes behind them, and what is parked, in all tables of
-// an instance; and leaves no trace.
+// A snapshot combines stored rows, unapplied changes and rejected changes, across all of an
+// instance's tables. It leaves nothing behind.
 func TestReadSnapshot(t *testing.T) {
 	k := storagetest.NewKind()
 	thing := func(id, user string, words ...string) *rkcyv1.Change {

@@ -14,65 +14,63 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// alertOp is the operation of an error that the other side has sent (crypto/tls), which
-// has no type of its own.
+// alertOp is the net.OpError.Op with which crypto/tls reports an alert from the peer. Alerts have
+// no exported error type.
 const alertOp = "remote error"
 
-// refusal says what to do about a server that is there and does not let this program
-// in, or that this program does not trust; "" about any other error.
+// refusal returns the remedy for an authentication or TLS failure, or "" for any other error.
 func refusal(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		switch e.Code {
 		case "28P01":
-			return "give the right password in the address, in a file that its password_file=FILE names, or in PGPASSWORD"
+			return "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
 		case "28000":
 			return barred(err)
 		}
 		return ""
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "the server's certificate is of another authority: sslrootcert=FILE in the address names those that are trusted"
+		return "the server's certificate was signed by an untrusted authority: set sslrootcert=FILE in the DSN to its CA certificate"
 	}
 	if _, ok := errors.AsType[x509.HostnameError](err); ok {
-		return "the server's certificate is for another name: the address has to use a name that is in it"
+		return "the server's certificate is for another name: use a host name in the DSN that the certificate lists"
 	}
 	if _, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
-		return "the server has to be given another certificate"
+		return "the server's certificate is invalid or expired: install another certificate on the server"
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == alertOp {
-		return "the server does not take the certificate that sslcert=FILE in the address names: it has to be of an authority of the server's ssl_ca_file, and not out of date"
+		return "the server rejected the client certificate (sslcert=FILE in the DSN): it must be unexpired and signed by an authority in the server's ssl_ca_file"
 	}
 	if strings.Contains(err.Error(), "server refused TLS connection") {
-		return "the server does not speak TLS, which sslmode in the address asks for: turn it on there (ssl = on)"
+		return "the server does not support TLS, which the DSN's sslmode requires: enable it on the server (ssl = on)"
 	}
 	return ""
 }
 
-// barred is about a role for which the server has no entry in pg_hba.conf that fits.
-// Its words depend on its language, so what this program tried tells what is missing.
+// barred returns the remedy when pg_hba.conf rejects a connection. The server's message is
+// localized, so the cause is inferred from the connection's TLS settings.
 func barred(err error) string {
-	const says = "; pg_hba.conf of the server says what it wants of this role"
+	const says = "; see the server's pg_hba.conf for this role's requirements"
 	e, ok := errors.AsType[*pgconn.ConnectError](err)
 	switch {
 	case ok && e.Config.TLSConfig == nil:
-		return "the connection was not encrypted: if the server wants TLS, put sslmode=verify-full&sslrootcert=FILE into the address" + says
+		return "the connection was not encrypted: if the server requires TLS, add sslmode=verify-full&sslrootcert=FILE to the DSN" + says
 	case ok && len(e.Config.TLSConfig.Certificates) == 0:
-		return "no certificate was shown: if the server wants one, name it with sslcert=FILE&sslkey=FILE in the address" + says
+		return "no client certificate was sent: if the server requires one, add sslcert=FILE&sslkey=FILE to the DSN" + says
 	case ok:
-		return "the common name of the certificate that sslcert=FILE in the address names has to be that of the role" + says
+		return "the common name of the client certificate (sslcert=FILE in the DSN) must be the role name" + says
 	}
 	return strings.TrimPrefix(says, "; ")
 }
 
-// Unasked reports whether an error says that the database could not be asked: it is
-// away (errcode.Unavailable), or does not let this program in
-// (errcode.Unauthenticated).
+// Unasked reports whether err means that the database could not be queried, because it is
+// unavailable (errcode.Unavailable) or authentication failed (errcode.Unauthenticated).
 func Unasked(err error) bool {
 	code := txn.CodeOf(err)
 	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
-// unasked returns an error for which Unasked holds.
+// unasked wraps err so that Unasked reports true for it.
 func unasked(err error) error {
 	code := errcode.Unavailable
 	if refusal(err) != "" {
@@ -81,10 +79,10 @@ func unasked(err error) error {
 	return txn.Errorf(code, "%w", err)
 }
 
-// newFrontend makes the driver say why a server has refused a certificate. In TLS 1.3
-// the client's handshake is over before the server has looked at what the client
-// showed (RFC 8446, section 2), so the refusal may have come, and the connection be
-// closed, when the first message is written. Then the reason waits to be read.
+// newFrontend makes the driver report why a server rejected the client certificate. In TLS 1.3, the
+// client finishes its handshake before the server verifies the certificate (RFC 8446, section 2).
+// The server may therefore have sent an alert and closed the connection by the time of the first
+// write. In that case the write fails, and the alert is still waiting to be read.
 func newFrontend(r io.Reader, w io.Writer) *pgproto3.Frontend {
 	return pgproto3.NewFrontend(r, &farewell{Writer: w, from: r})
 }
@@ -98,7 +96,7 @@ type farewell struct {
 func (f *farewell) Write(p []byte) (int, error) {
 	n, err := f.Writer.Write(p)
 	if err != nil && !f.later {
-		_, said := f.from.Read(make([]byte, 1)) // of a closed connection: it does not wait
+		_, said := f.from.Read(make([]byte, 1)) // the connection is closed, so this does not block
 		if alert, ok := errors.AsType[*net.OpError](said); ok && alert.Op == alertOp {
 			return n, said
 		}

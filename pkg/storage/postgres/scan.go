@@ -16,17 +16,17 @@ import (
 )
 
 const (
-	// largeTable is from how many rows on it counts that a list reads them all.
+	// largeTable is the row count at or above which a full scan is flagged.
 	largeTable = 100_000
-	// planLife is how long the plan of a list, and the size of a table, are taken to be the same.
+	// planLife is the time for which query plans and table sizes are cached.
 	planLife = time.Minute
-	// plansMax is how many are remembered.
+	// plansMax limits the number of cached plans.
 	plansMax = 10_000
 
 	readSize = `SELECT reltuples::float8, relpages::float8 FROM pg_class WHERE oid = to_regclass($1)`
 )
 
-// scans knows which lists read most of a large table. Its zero value is ready.
+// scans detects list queries that read most of a large table. The zero value is ready to use.
 type scans struct {
 	mu    sync.Mutex
 	sizes map[string]tableSize
@@ -43,7 +43,7 @@ type planned struct {
 	until time.Time
 }
 
-// missing returns the index that a list lacks, "" if it needs none.
+// missing returns the statement that creates the index that a list needs, or "" if it needs none.
 func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, error) {
 	name, now := nameOf(q.mapping), time.Now()
 	s.mu.Lock()
@@ -106,7 +106,7 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 	return q.index(), nil
 }
 
-// planNode is a node of a plan as EXPLAIN writes it.
+// planNode is a node in the JSON output of EXPLAIN.
 type planNode struct {
 	Type  string     `json:"Node Type"`
 	Cond  string     `json:"Index Cond"`
@@ -114,8 +114,8 @@ type planNode struct {
 	Plans []planNode `json:"Plans"`
 }
 
-// scans reports whether a node reads a table from end to end. Expensive says that the limit of the
-// page does not end it early.
+// scans reports whether a plan contains a full scan. An index scan without a condition counts only
+// if expensive is true, meaning that the page limit is not expected to end it early.
 func (n planNode) scans(expensive bool) bool {
 	if n.Type == "Seq Scan" || expensive && strings.HasPrefix(n.Type, "Index") && n.Cond == "" {
 		return true
@@ -128,13 +128,14 @@ func (n planNode) scans(expensive bool) bool {
 	return false
 }
 
-// guesses reports whether PostgreSQL has no statistics of what is compared, so that its cost is none.
+// guesses reports whether the filter compares a nested or repeated field. PostgreSQL has no
+// statistics for these, so its cost estimate is unreliable.
 func (f *filter) guesses() bool {
 	return slices.ContainsFunc(slices.Concat(f.equal, f.others), func(at field) bool { return !at.Whole() || at.Field.IsList() })
 }
 
-// index returns the statement that makes the index which the list needs: what has one value, and
-// then the order, or what is compared otherwise.
+// index returns the CREATE INDEX statement for the list. The index starts with the fields compared
+// for equality, followed by the sort order or else the first other compared field.
 func (q *listQuery) index() string {
 	var parts []string
 	has := map[string]bool{}
@@ -152,7 +153,7 @@ func (q *listQuery) index() string {
 		switch {
 		case f.Field.IsList():
 			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s jsonb_path_ops);", nameOf(q.mapping), f.Bare)
-		case f.Type == column.Text: // also for beginnings
+		case f.Type == column.Text: // text_pattern_ops supports prefix matches
 			add(f.SQL, " text_pattern_ops")
 		default:
 			add(f.SQL, "")
@@ -165,7 +166,7 @@ func (q *listQuery) index() string {
 	return strings.TrimSpace(createIndex(nameOf(q.mapping), strings.Join(parts, ", ")))
 }
 
-// errScan refuses a list that reads most of a large table.
+// errScan returns the error for a list that would read most of a large table.
 func errScan(concern, index string) error {
 	return txn.Errorf(errcode.FailedPrecondition, "this list would read most of a large table; it needs an index: %s", index).
 		With(errdetail.Concern, concern).With("missing_index", index)

@@ -11,11 +11,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// Schema returns the statements that make the tables of a mapping, each ended
-// by ";" and a new line; "" for a table that was there before.
+// Schema returns the statements that create a mapping's tables, each terminated by ";" and a
+// newline. It returns "" for an existing table.
 //
-// Indexes are of a kind that takes values of any size: an ordinary one refuses
-// a text above some 2.7 kB, and an instance that is refused is parked.
+// Single-column indexes use methods that accept values of any size. A btree index would reject text
+// longer than about 2.7 kB, leaving the instance as a rejected row.
 func Schema(m storage.Mapping) string {
 	if m.Existing {
 		return ""
@@ -38,8 +38,8 @@ func Schema(m storage.Mapping) string {
 	return b.String()
 }
 
-// createTable writes the statements that make one table, whose name is as SQL has it. rowKey, where not
-// empty, is the column that the primary key has besides the key.
+// createTable writes the statements that create one table. table must be quoted. rowKey, if not
+// empty, is the second column of the primary key.
 func createTable(b *strings.Builder, table string, columns []storage.Column, rowKey string) {
 	name, typ := 0, 0
 	for _, c := range columns {
@@ -90,12 +90,12 @@ func indexOf(c storage.Column) string {
 	}
 }
 
-// readIndexes reads the definitions of the indexes of a table, from the method on: so they are the
-// same for all tables with the same columns.
+// readIndexes returns a table's index definitions from USING onward, so that they can be compared
+// across tables.
 const readIndexes = `SELECT substring(pg_get_indexdef(indexrelid) from ' USING .*') FROM pg_index WHERE indrelid = to_regclass($1) AND indisvalid`
 
-// missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL writes
-// expressions in its own way, so it makes them on an empty table, and forgets that.
+// missingIndexes returns the indexes of a mapping that its table lacks. PostgreSQL normalizes index
+// expressions, so they are created on an empty temporary table for comparison and then rolled back.
 func (t *Target) missingIndexes(ctx context.Context, m storage.Mapping, have []found) (missing []string, err error) {
 	if len(m.Indexes) == 0 {
 		return nil, nil

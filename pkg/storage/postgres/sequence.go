@@ -14,13 +14,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// sequenceBlock is how many numbers are reserved at once.
+// sequenceBlock is the number of values reserved at a time.
 const sequenceBlock = 1000
 
-// Sequence hands out numbers of a sequence of the database, as keys of new instances
-// (txn.Builder.KeyFrom). It reserves a thousand at once and takes more when half of them are gone, so
-// that instances can be created without the database. What is left when the process ends is never
-// used, as with any sequence. Safe for concurrent use.
+// Sequence allocates keys for new instances from a database sequence (see txn.Builder.KeyFrom). It
+// reserves 1,000 values at a time and refills when half are used, so that creating an instance does
+// not wait for the database. Values left when the process exits are never used. Sequence is safe
+// for concurrent use.
 type Sequence struct {
 	name string
 	pool *pgxpool.Pool
@@ -28,13 +28,13 @@ type Sequence struct {
 
 	mu   sync.Mutex
 	free []int64
-	// filling is closed when more numbers were asked for; nil: nobody does.
+	// filling is closed when the current refill finishes. It is nil if no refill is in progress.
 	filling chan struct{}
 	failure error
 }
 
-// OpenSequence returns what hands out numbers of a sequence, whose name is as in SQL. It reserves the
-// first ones in the background.
+// OpenSequence returns a Sequence for the named database sequence. name uses SQL syntax. The first
+// values are reserved in the background.
 func OpenSequence(dsn, name string) (*Sequence, error) {
 	cfg, err := parse(dsn)
 	if err != nil {
@@ -52,8 +52,8 @@ func OpenSequence(dsn, name string) (*Sequence, error) {
 	return s, nil
 }
 
-// Next implements txn.Keys. It waits only if all reserved numbers are gone, and fails with
-// errcode.Unavailable while the database is away then.
+// Next implements txn.Keys. It blocks only if no reserved values are left, and then fails with
+// errcode.Unavailable if the database is unavailable.
 func (s *Sequence) Next(ctx context.Context) (string, error) {
 	for {
 		s.mu.Lock()
@@ -71,18 +71,18 @@ func (s *Sequence) Next(ctx context.Context) (string, error) {
 		select {
 		case <-filling:
 		case <-ctx.Done():
-			return "", txn.Errorf(errcode.DeadlineExceeded, "the next numbers of the sequence did not come in time: %w", ctx.Err())
+			return "", txn.Errorf(errcode.DeadlineExceeded, "timed out waiting for sequence values: %w", ctx.Err())
 		}
 		s.mu.Lock()
 		failure := s.failure
 		s.mu.Unlock()
 		if failure != nil {
-			return "", txn.Errorf(errcode.Unavailable, "there are no more numbers of the sequence: %w", failure)
+			return "", txn.Errorf(errcode.Unavailable, "cannot reserve more sequence values: %w", failure)
 		}
 	}
 }
 
-// fill reserves numbers in the background. The caller has the lock.
+// fill reserves values in the background. The caller must hold s.mu.
 func (s *Sequence) fill() {
 	filling := make(chan struct{})
 	s.filling = filling
@@ -105,7 +105,7 @@ func (s *Sequence) fill() {
 	})
 }
 
-// Close ends the connection.
+// Close closes the database connection.
 func (s *Sequence) Close() {
 	s.pool.Close()
 	s.wg.Wait()

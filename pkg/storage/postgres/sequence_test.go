@@ -13,7 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Nobody gets a number twice, and there are numbers while the database is away.
+// Values are unique, and reserved values remain available during a database outage.
 func TestSequence(t *testing.T) {
 	server := devpostgres.Own(t)
 	conn, err := pgx.Connect(t.Context(), server.DSN())

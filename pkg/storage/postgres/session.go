@@ -11,20 +11,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Session is a connection on which a person types statements.
+// Session is a connection for ad hoc SQL statements.
 type Session struct{ conn *pgx.Conn }
 
-// Answer is what a statement returned.
+// Answer is the result of one statement.
 type Answer struct {
 	Columns []string
-	// Rows are the first ones, as text; nil is NULL. More says how many others there are.
+	// Rows holds the first rows as text, with nil for NULL. More is the number of rows omitted.
 	Rows [][]*string
 	More int
-	// Done is what the server says of it, as SELECT 3.
+	// Done is the command tag, such as "SELECT 3".
 	Done string
 }
 
-// OpenSession connects. Unless write is set, the server refuses changes.
+// OpenSession connects to the database. Transactions default to read-only unless write is true.
 func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) {
 	cfg, err := parse(dsn)
 	if err != nil {
@@ -43,8 +43,8 @@ func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) 
 // Close ends the session.
 func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 
-// Ask runs statements, with semicolons between them, and returns the answers of those
-// that succeeded, each with at most so many rows.
+// Ask runs semicolon-separated statements and returns the results of the successful ones. Each
+// result is limited to the number of rows given by most.
 func (s *Session) Ask(ctx context.Context, sql string, most int) (answers []Answer, err error) {
 	results := s.conn.PgConn().Exec(ctx, sql)
 	for results.NextResult() {
@@ -62,7 +62,7 @@ func (s *Session) Ask(ctx context.Context, sql string, most int) (answers []Answ
 		}
 		done, err := r.Close()
 		if err != nil {
-			break // Close has it, too
+			break // results.Close returns the same error
 		}
 		a.Done = done.String()
 		answers = append(answers, a)

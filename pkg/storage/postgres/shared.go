@@ -16,12 +16,13 @@ import (
 )
 
 const (
-	// changedTable has the rows of shared tables that other programs have changed. The function and
-	// the triggers that write it have the same name.
+	// changedTable records the rows of shared tables that other programs have changed. The function
+	// and triggers that write it have the same name.
 	changedTable = "rkcy_changed"
 
-	// A mark is a snapshot: what it did not show is new. The numbers of transactions begin again where
-	// a dump was restored.
+	// A mark is a PostgreSQL snapshot, and a change is new if that snapshot cannot see it. readMark
+	// also checks that the previous mark is not in the future, because transaction IDs restart when
+	// a dump is restored.
 	readMark    = `SELECT pg_current_snapshot()::text, $1 <> '' AND pg_snapshot_xmax(nullif($1, '')::pg_snapshot) <= pg_snapshot_xmax(pg_current_snapshot())`
 	readChanged = `SELECT concern, key FROM ` + changedTable + ` WHERE changed >= pg_snapshot_xmin($1::text::pg_snapshot) AND NOT pg_visible_in_snapshot(changed, $1::text::pg_snapshot)`
 
@@ -31,7 +32,8 @@ WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass(t.name) AND
 
 // Changed implements processor.Follower.
 func (t *Target) Changed(ctx context.Context, since string) (keys map[string][]string, mark string, err error) {
-	// The mark first: what is committed between the two is found twice.
+	// Take the new mark first, so that a concurrent commit is reported twice instead of being
+	// missed.
 	known := false
 	if err := t.pool.QueryRow(ctx, readMark, since).Scan(&mark, &known); err != nil || !known {
 		return nil, mark, err
@@ -59,7 +61,8 @@ func (t *Target) Changed(ctx context.Context, since string) (keys map[string][]s
 	return keys, mark, err
 }
 
-// watch returns the statement that has a table tell of what other programs change.
+// watch returns the statement that creates the trigger that records other programs' changes to a
+// table.
 func watch(m storage.Mapping) string {
 	args := []string{m.Concern}
 	for _, c := range m.KeyColumns() {
@@ -72,7 +75,7 @@ func watch(m storage.Mapping) string {
 		changedTable, nameOf(m), guardSetting, strings.Join(args, ", "))
 }
 
-// unwatched returns the mappings of shared tables that do not tell.
+// unwatched returns the mappings of shared tables whose change trigger is missing or disabled.
 func (t *Target) unwatched(ctx context.Context) (out []storage.Mapping, err error) {
 	shared := map[string]storage.Mapping{}
 	var names []string
@@ -96,7 +99,8 @@ func (t *Target) unwatched(ctx context.Context) (out []storage.Mapping, err erro
 	return out, err
 }
 
-// current gives a parked instance the columns that other programs own as its row has them.
+// current updates the read-only columns of a rejected instance from its row, because other programs
+// own them.
 func (t *table) current(parked *rkcyv1.Instance, row []any) (*rkcyv1.Instance, error) {
 	m := t.mapping.New()
 	if err := proto.Unmarshal(parked.GetValue(), m); err != nil {
@@ -112,7 +116,7 @@ func (t *table) current(parked *rkcyv1.Instance, row []any) (*rkcyv1.Instance, e
 		}
 	}
 	if m, err = t.mapping.Decode(values); err != nil {
-		return nil, errors.Join(errors.New("a parked row"), err)
+		return nil, errors.Join(errors.New("decode a rejected row"), err)
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	return &rkcyv1.Instance{Value: value, Version: parked.GetVersion(), Related: parked.GetRelated()}, err

@@ -13,16 +13,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// table has the statements for the rows of one Concern.
+// table holds the SQL statements for one Concern's table.
 type table struct {
 	mapping  storage.Mapping
 	children []*childTable
-	// split takes a key apart; ok is false where no row can have it.
+	// split splits a key into column values. ok is false if no row can have the key.
 	split func(key string) (parts []string, ok bool)
-	// complete says that the table has the values of all rows (Target.CompleteValues).
+	// complete is true once this table of unique values is known to be backfilled. See
+	// Target.CompleteValues.
 	complete atomic.Bool
 
-	// selected are the columns that a row is read with.
+	// selected is the select list for reading a row.
 	selected, selectRows, upsertRows, deleteRows string
 }
 
@@ -63,7 +64,7 @@ func newTable(m storage.Mapping) *table {
 	list, table := strings.Join(names, ", "), nameOf(m)
 	overriding, onConflict := "", "NOTHING"
 	if m.Existing {
-		overriding = "OVERRIDING SYSTEM VALUE " // an identity column has the key that the instance has
+		overriding = "OVERRIDING SYSTEM VALUE " // insert the instance's key even into an identity column
 	}
 	if len(set) > 0 {
 		onConflict = "UPDATE SET " + strings.Join(set, ", ")
@@ -77,7 +78,7 @@ func newTable(m storage.Mapping) *table {
 	return t
 }
 
-// where finds the rows with the keys that keyArgs makes parameters of.
+// where returns the condition that matches the keys passed by keyArgs. It also sets t.split.
 func (t *table) where(key []storage.Column) string {
 	types := make([]string, len(key))
 	for i, c := range key {
@@ -88,7 +89,7 @@ func (t *table) where(key []storage.Column) string {
 	for i, c := range key {
 		name := quote(c.Name)
 		part := fmt.Sprintf("u.p%d::%s", i, castType(c.Type))
-		if _, err := column.FormOf(c.Type, nil); err != nil { // an enum: the text may be no label, which a cast would refuse
+		if _, err := column.FormOf(c.Type, nil); err != nil { // an enum: compare as text, because casting an unknown label fails
 			name, part = name+"::text", fmt.Sprintf("u.p%d", i)
 		}
 		names, parts, params = append(names, name), append(parts, part), append(params, fmt.Sprintf("$%d::text[]", i+1))
@@ -103,8 +104,8 @@ func (t *table) where(key []storage.Column) string {
 	return fmt.Sprintf("(%s) IN (SELECT %s FROM unnest(%s) AS u(%s))", strings.Join(names, ", "), strings.Join(parts, ", "), strings.Join(params, ", "), strings.Join(list, ", "))
 }
 
-// keyArgs returns the parameters for where. Keys that no row can have are left out: asking
-// for one would be an error.
+// keyArgs returns the parameters for the condition built by where. It omits keys that no row can
+// have, because they would make the query fail. some is false if no keys remain.
 func (t *table) keyArgs(keys []string) (args []any, some bool) {
 	columns := make([]pgtype.FlatArray[string], len(t.mapping.KeyColumns()))
 	for _, key := range keys {
@@ -121,7 +122,7 @@ func (t *table) keyArgs(keys []string) (args []any, some bool) {
 	return args, some
 }
 
-// nameOf returns the name of a table as SQL has it.
+// nameOf returns a mapping's table name, quoted and schema-qualified as needed.
 func nameOf(m storage.Mapping) string {
 	if m.Schema != "" {
 		return column.Quote(m.Schema) + "." + column.Quote(m.Table)
@@ -129,11 +130,12 @@ func nameOf(m storage.Mapping) string {
 	return column.Quote(m.Table)
 }
 
-// quote makes any name fit for SQL.
+// quote quotes an SQL identifier.
 func quote(name string) string { return pgx.Identifier{name}.Sanitize() }
 
-// readAs: jsonb, and what a mapping wants as text, travels as text in both directions. The
-// text of a time would depend on settings of the session; that in JSON does not.
+// readAs returns the expression that selects a column. Columns of type jsonb and columns marked
+// Text are transferred as text. Times go through to_json, whose format does not depend on session
+// settings.
 func readAs(c storage.Column, name string) string {
 	switch typ := withoutLimit(c.Type); {
 	case c.Text && typ == column.TimestampTZ:
@@ -157,8 +159,8 @@ var limit = regexp.MustCompile(`\([0-9,-]+\)`)
 
 func withoutLimit(typ string) string { return limit.ReplaceAllString(typ, "") }
 
-// castType returns a type to cast to. Its limit is left out: a cast would cut what is too long,
-// an assignment refuses it. character alone has one.
+// castType returns typ without its modifier, because a cast silently truncates a long value that an
+// assignment would reject. Plain "character" means character(1), so it becomes bpchar.
 func castType(typ string) string {
 	typ = withoutLimit(typ)
 	if rest, ok := strings.CutPrefix(typ, "character"); ok && !strings.HasPrefix(rest, " varying") {

@@ -11,15 +11,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// childTable has the statements for the rows that instances have in another
-// table. Rows that are as they must be are not touched: an instance changes
-// often, and most of its rows with it do not.
+// childTable holds the SQL statements for a child table. They leave unchanged rows untouched,
+// because most changes to an instance affect few of its child rows.
 type childTable struct {
 	child       storage.ChildTable
-	key, rowKey int // indices of these columns; rowKey -1: one row at most
+	key, rowKey int // column indexes; rowKey is -1 if an instance has at most one row
 
 	selectRows, upsertRows, deleteRows string
-	// deleteOthers deletes the rows of instances that are not among those given.
+	// deleteOthers deletes the given instances' rows, except for the listed ones.
 	deleteOthers string
 }
 
@@ -69,8 +68,8 @@ func newChildTable(c storage.ChildTable) *childTable {
 	return t
 }
 
-// exactly makes values comparable that count as equal and are not the same: -0
-// and 0, the 1.0 and 1.00 of JSON.
+// exactly returns an expression that distinguishes values that SQL considers equal, such as -0 and
+// 0, or 1.0 and 1.00 in JSON.
 func exactly(c storage.Column, name string) string {
 	switch c.Type {
 	case column.Real, column.Double, column.JSONB:
@@ -79,8 +78,8 @@ func exactly(c storage.Column, name string) string {
 	return name
 }
 
-// queue adds the statements that make the rows of some instances what they must
-// be. number is that of the table among the children of its mapping.
+// queue adds the statements that bring the child rows of instances up to date. number is the
+// table's index in the mapping's Children.
 func (t *childTable) queue(work *pgx.Batch, instances []row, number int) error {
 	keys := make(pgtype.FlatArray[string], len(instances))
 	var rows []row

@@ -15,8 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 
-// Target is a PostgreSQL database. It implements storage.Target and, for
-// processors, reads instances. Safe for concurrent use.
+// Target is a PostgreSQL database. It implements storage.Target and loads instances for processors.
+// It is safe for concurrent use.
 type Target struct {
 	cfg     Config
 	pool    *pgxpool.Pool
@@ -27,8 +27,8 @@ type Target struct {
 
 var _ storage.Target = (*Target)(nil)
 
-// Open returns a target. It does not connect: that the database is away shows
-// when it is used, and passes when it is back.
+// Open returns a Target without connecting. If the database is unavailable, calls fail until it is
+// back.
 func Open(cfg Config) (*Target, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -52,10 +52,10 @@ func Open(cfg Config) (*Target, error) {
 	return t, nil
 }
 
-// Pool returns the connections of the target, for the platform's own tables.
+// Pool returns the connection pool, for access to the platform's tables.
 func (t *Target) Pool() *pgxpool.Pool { return t.pool }
 
-// Ping says whether the database answers.
+// Ping checks that the database responds.
 func (t *Target) Ping(ctx context.Context) error {
 	if err := t.pool.Ping(ctx); err != nil {
 		return fmt.Errorf("postgres: %w", describe(err))
@@ -63,29 +63,30 @@ func (t *Target) Ping(ctx context.Context) error {
 	return nil
 }
 
-// Close waits for what is under way and closes all connections.
+// Close waits for calls in progress and closes all connections.
 func (t *Target) Close() { t.pool.Close() }
 
 // Config configures a Target.
 type Config struct {
-	// DSN is postgres://user:password@host:port/name?… or a list of
-	// keyword=value, as libpq takes them, and password_file besides.
+	// DSN is a libpq connection string: either postgres://user:password@host:port/name?… or a list
+	// of keyword=value pairs. The extra parameter password_file names a file that contains the
+	// password.
 	DSN string
-	// Mappings of all Concerns that the target stores.
+	// Mappings lists the mappings of all Concerns that the target stores.
 	Mappings []storage.Mapping
-	// MaxConns bounds the connections. Default 8.
+	// MaxConns is the maximum number of connections. The default is 8.
 	MaxConns int32
-	// LoadTimeout bounds one Load. Default 2 s.
+	// LoadTimeout limits the duration of one Load. The default is 2 s.
 	LoadTimeout time.Duration
-	// ConnectTimeout bounds one attempt to connect. Default 2 s.
+	// ConnectTimeout limits one connection attempt. The default is 2 s.
 	ConnectTimeout time.Duration
-	// BreakerPause is how long Loads fail at once after one found that the
-	// database does not answer. Default 500 ms.
+	// BreakerPause is the time for which Load fails immediately after finding the database
+	// unresponsive. The default is 500 ms.
 	BreakerPause time.Duration
 	Logger       *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with defaults applied to unset fields.
 func (c Config) WithDefaults() Config {
 	if c.MaxConns == 0 {
 		c.MaxConns = 8
@@ -105,14 +106,14 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration. Passwords are not in it.
+// Validate reports all errors in the configuration. The error text contains no passwords.
 func (c Config) Validate() error {
 	var faults []error
 	if _, err := parse(c.DSN); err != nil {
 		faults = append(faults, err)
 	}
 	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ConnectTimeout < 0 || c.BreakerPause < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		faults = append(faults, errors.New("MaxConns, LoadTimeout, ConnectTimeout and BreakerPause must not be negative"))
 	}
 	concerns, tables := map[string]bool{}, map[string]string{}
 	for _, m := range c.Mappings {
@@ -124,13 +125,13 @@ func (c Config) Validate() error {
 			faults = append(faults, fmt.Errorf("two mappings of %s", m.Concern))
 		}
 		concerns[m.Concern] = true
-		check := func(table string, columns []storage.Column) { // as SQL has its name
+		check := func(table string, columns []storage.Column) { // table is quoted
 			if other, ok := tables[table]; ok {
 				faults = append(faults, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
 			}
 			tables[table] = m.Concern
 			if slices.Contains(platformTables, table) || table == platformVersions || table == applicationVersions {
-				faults = append(faults, fmt.Errorf("mapping of %s: the table %s is the platform's", m.Concern, table))
+				faults = append(faults, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
 			}
 			for _, col := range columns {
 				if arrayOf(col).make == nil {

@@ -25,16 +25,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// secret is in every password here, so that a text that has one is found.
+// secret is part of every password here, so that leaks can be detected.
 const secret = "s3cret"
 
-// guarded is a database that is reached by TLS only. The role "owner" makes the
-// tables, "store" shows a certificate, "reader" reads.
+// guarded is a TLS-only database. The role "owner" creates the tables, "store" authenticates with a
+// certificate, and "reader" reads.
 type guarded struct {
 	t     *testing.T
 	ca    *devtls.Authority
 	super string
-	// file has the password of owner, cert is of store.
+	// file holds the password of "owner", and cert is the certificate of "store".
 	file string
 	cert devtls.Files
 }
@@ -73,8 +73,8 @@ func (g *guarded) put(path, text string) {
 	}
 }
 
-// at returns the address of the database for a role, with parameters in pairs that
-// are set, or left out where they are empty.
+// at returns a role's DSN. Parameters are given as name-value pairs, and an empty value removes the
+// parameter.
 func (g *guarded) at(user *url.Userinfo, parameters ...string) string {
 	g.t.Helper()
 	u := must[*url.URL](g.t)(url.Parse(g.super))
@@ -95,7 +95,7 @@ func (g *guarded) store() string {
 }
 func (g *guarded) reader() string { return g.at(url.UserPassword("reader", secret+"-reader")) }
 
-// Each role logs in over TLS, which it checks, does its work, and no other's.
+// Each role connects over verified TLS and has only the privileges it needs.
 func TestRolesOverTLS(t *testing.T) {
 	g := newGuarded(t)
 	k := storagetest.NewKind()
@@ -162,8 +162,7 @@ func TestRolesOverTLS(t *testing.T) {
 	}
 }
 
-// Who is not let in, or does not trust the server, is told what to do. No text has a
-// password in it.
+// Authentication and TLS errors include a remedy and never a password.
 func TestRefusedOverTLS(t *testing.T) {
 	g := newGuarded(t)
 	other := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
@@ -176,12 +175,12 @@ func TestRefusedOverTLS(t *testing.T) {
 		want []string
 	}{
 		"not encrypted":             {g.at(reader, "sslmode", "disable"), []string{"not encrypted", "sslmode=verify-full", "sslrootcert"}},
-		"wrong authority":           {g.at(reader, "sslrootcert", other.CertFile), []string{"another authority", "sslrootcert"}},
-		"any authority":             {g.at(reader, "sslrootcert", other.CertFile, "sslmode", "verify-ca"), []string{"another authority", "sslrootcert"}},
-		"server without TLS":        {plain.String(), []string{"does not speak TLS", "ssl = on"}},
-		"no certificate":            {g.at(url.User("store")), []string{"no certificate was shown", "sslcert", "pg_hba.conf"}},
+		"wrong authority":           {g.at(reader, "sslrootcert", other.CertFile), []string{"untrusted authority", "sslrootcert"}},
+		"any authority":             {g.at(reader, "sslrootcert", other.CertFile, "sslmode", "verify-ca"), []string{"untrusted authority", "sslrootcert"}},
+		"server without TLS":        {plain.String(), []string{"does not support TLS", "ssl = on"}},
+		"no certificate":            {g.at(url.User("store")), []string{"no client certificate was sent", "sslcert", "pg_hba.conf"}},
 		"another's certificate":     {g.at(url.User("store"), "sslcert", stranger.Cert, "sslkey", stranger.Key), []string{"common name", "sslcert"}},
-		"certificate of a stranger": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key), []string{"does not take the certificate", "ssl_ca_file"}},
+		"certificate of a stranger": {g.at(url.User("store"), "sslcert", foreign.Cert, "sslkey", foreign.Key), []string{"rejected the client certificate", "ssl_ca_file"}},
 		"wrong password":            {g.at(url.UserPassword("reader", secret+"-wrong")), []string{"right password", passwordFile}},
 		"no password":               {g.at(url.User("reader")), []string{"right password", passwordFile}},
 	} {
@@ -243,8 +242,7 @@ func tells(t *testing.T, err error, want ...string) {
 	}
 }
 
-// refusesTLS returns the address of something that answers as a PostgreSQL without
-// TLS does.
+// refusesTLS returns the address of a fake PostgreSQL server without TLS.
 func refusesTLS(t *testing.T) string {
 	t.Helper()
 	l := must[net.Listener](t)(net.Listen("tcp", "127.0.0.1:0"))
@@ -269,8 +267,7 @@ func refusesTLS(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// The environment has the password of an address that has none. A file counts before
-// it.
+// The environment supplies the password if the DSN has none. A password file takes precedence.
 func TestPasswordFromEnvironment(t *testing.T) {
 	g := newGuarded(t)
 	t.Setenv("PGPASSWORD", secret+"-reader")
@@ -281,8 +278,7 @@ func TestPasswordFromEnvironment(t *testing.T) {
 	}
 }
 
-// What the address names in files is read again: for connections that are made
-// afterwards, a running program has a new password and other authorities.
+// Files named in the DSN are reread, so new connections pick up a rotated password or CA.
 func TestFilesAreReadAgain(t *testing.T) {
 	g := newGuarded(t)
 	trusted := filepath.Join(g.ca.Dir, "trusted.crt")
@@ -304,7 +300,7 @@ func TestFilesAreReadAgain(t *testing.T) {
 	}
 	other := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	g.put(trusted, string(must[[]byte](t)(os.ReadFile(other.CertFile))))
-	tells(t, ping(), "another authority")
+	tells(t, ping(), "untrusted authority")
 	if err := os.Remove(trusted); err != nil {
 		t.Fatal(err)
 	}

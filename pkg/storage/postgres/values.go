@@ -16,19 +16,18 @@ import (
 )
 
 const (
-	// The watermark of a partition that does not exist says that a table has the values of
-	// the rows that were there before.
+	// A watermark for the nonexistent partition -1 marks a table of unique values as backfilled.
 	markComplete = `INSERT INTO ` + watermarkTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, 0)`
 	isComplete   = `SELECT EXISTS (SELECT FROM ` + watermarkTable + ` WHERE concern = $1)`
 
-	// valuesAtOnce is how many rows are read and written with one statement.
+	// valuesAtOnce is the number of rows read or written per statement.
 	valuesAtOnce = 1000
 )
 
-// CompleteValues makes sure that the tables of unique values have those of all rows that were
-// there before the platform wrote to them. It does so once for each table: later a row may be
-// older than the values. An error names rows that have the same value. Load and
-// Watermarks do it, too, where it was not done yet, but have less time.
+// CompleteValues backfills the tables of unique values from the rows that predate the platform's
+// first write. It does so only once per table, because afterward a row may lag behind its reserved
+// values. If two rows have the same value, the error names them. Load and Watermarks also backfill
+// if necessary, but with shorter timeouts.
 func (t *Target) CompleteValues(ctx context.Context) error {
 	for _, m := range t.cfg.Mappings {
 		if err := t.completeValues(ctx, t.tables[m.Concern]); err != nil {
@@ -52,7 +51,7 @@ func (t *Target) completeValues(ctx context.Context, tbl *table) error {
 	if !done {
 		if err := pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error { return t.takeValues(ctx, tx, tbl) }); err != nil {
 			if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == notAllowed {
-				return txn.Errorf(errcode.Unavailable, "the values of %s are not complete yet; a storage worker sees to it when it starts: %w", tbl.mapping.Concern, err)
+				return txn.Errorf(errcode.Unavailable, "the values of %s are not complete yet; a storage worker backfills them when it starts: %w", tbl.mapping.Concern, err)
 			}
 			return err
 		}
@@ -61,13 +60,13 @@ func (t *Target) completeValues(ctx context.Context, tbl *table) error {
 	return nil
 }
 
-// notAllowed is the code of what a role may not do.
+// notAllowed is the SQLSTATE for insufficient_privilege.
 const notAllowed = "42501"
 
-// takeValues adds the values of rows to a table that the platform has not written to.
+// takeValues backfills a table of unique values, unless the platform has already written to it.
 func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 	index, of := tbl.mapping, tbl.mapping.Values.Of
-	// Whoever writes to the table, or does the same, waits.
+	// Block writers and concurrent backfills.
 	if _, err := tx.Exec(ctx, "LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
 		return err
 	}
@@ -124,7 +123,7 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 	return err
 }
 
-// valueOf returns the value that a row has taken, "" for none.
+// valueOf returns a row's unique value, or "" if it has none.
 func valueOf(v *storage.Values, owner string, row []any) (string, error) {
 	m, err := v.Of.Decode(row)
 	if err != nil {

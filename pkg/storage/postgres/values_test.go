@@ -16,7 +16,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// uniqueUsers are mappings of things whose user is unique, whatever its case.
+// uniqueUsers are mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
 	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.Values{Of: first, Field: "user", Value: func(m proto.Message) string {
@@ -38,9 +38,8 @@ func owner(t *testing.T, target *Target, value string) string {
 	return e.GetOwner()
 }
 
-// Values count that rows had before the platform was there, also where some are in the
-// table of values already. What was given up since does not come back, though its row may
-// be written later.
+// Values of preexisting rows are reserved, even if the table of values is partly filled. A released
+// value is not reserved again, even if its row has not been updated yet.
 func TestValuesOfRowsThatWereThere(t *testing.T) {
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
@@ -71,8 +70,7 @@ func TestValuesOfRowsThatWereThere(t *testing.T) {
 	}
 }
 
-// A value that two rows have, or that no transaction could take, is told; nothing is
-// changed before it is put right.
+// A duplicate or invalid value is reported, and nothing changes until it is fixed.
 func TestValuesThatCannotBeUnique(t *testing.T) {
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)})
@@ -108,7 +106,7 @@ func TestValuesThatCannotBeUnique(t *testing.T) {
 	}
 }
 
-// Processors may only read. They wait for a storage worker to complete the values.
+// Processors have read-only access, so they wait for a storage worker to backfill the values.
 func TestReadersWaitForValues(t *testing.T) {
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
@@ -126,7 +124,7 @@ func TestReadersWaitForValues(t *testing.T) {
 	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("before: %v", err)
 	}
-	// What a storage worker does first.
+	// A storage worker calls this first.
 	if _, err := target.Watermarks(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}

@@ -17,11 +17,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Verified is what Verify found.
+// Verified is the result of Verify.
 type Verified struct {
-	// Rows is how many there are, Faults how many of them are not what they were.
+	// Rows is the number of rows checked. Faults is the number that did not survive the round trip.
 	Rows, Faults int
-	// First has the first faults, each with the key of its row.
+	// First describes the first ten failures, each with the key of its row.
 	First []string
 }
 
@@ -31,12 +31,13 @@ func (v *Verified) fault(key string, err error) {
 	}
 }
 
-// copyTable is a temporary table with what a mapping makes of rows.
+// copyTable is the temporary table that receives the re-encoded rows.
 const copyTable = "rkcy_copy"
 
-// Verify reads every row of a Concern's existing table through its mapping, does what a commit does
-// (fit, concern.Definition.Fit), writes the row into a temporary table and compares the two. It
-// changes nothing, and needs the right to make temporary tables.
+// Verify checks that every row of a Concern's existing table survives a round trip. It decodes each
+// row, applies fit as a commit would (see concern.Definition.Fit), writes the result to a temporary
+// table, and compares it with the original. It does not modify the table, but needs the privilege
+// to create temporary tables.
 func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verified, err error) {
 	if t.tables[concern] == nil {
 		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
@@ -77,7 +78,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 	twin.Schema, twin.Table = "pg_temp", copyTable
 	table := newTable(twin)
 	for {
-		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec) // each table has columns of its own
+		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec) // not cached, because the columns differ between tables
 		if err != nil {
 			return err
 		}
@@ -117,7 +118,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 		if err != nil {
 			return err
 		}
-		out.fault(m.KeyOf(values), errors.New("it was written back as another"))
+		out.fault(m.KeyOf(values), errors.New("it changed when written back"))
 	}
 	return rows.Err()
 }
@@ -130,7 +131,7 @@ func qualified(m storage.Mapping, table string) []string {
 	return out
 }
 
-// through makes an instance of a row, and a row of that.
+// through decodes a row, applies fit, and encodes it again.
 func through(m storage.Mapping, fit func(time.Time, proto.Message) error, values []any) ([]any, error) {
 	instance, err := m.Decode(values)
 	if err != nil {

@@ -1,6 +1,6 @@
 -- +goose Up
--- How far each storage partition has been applied. Written in the transaction
--- that writes the rows. last_number is that of the last change among them.
+-- The applied offset of each storage partition, written in the same transaction
+-- as the rows. last_number is the sequence number of the last applied change.
 CREATE TABLE rkcy_watermark (
     concern     text        NOT NULL,
     generation  bigint      NOT NULL,

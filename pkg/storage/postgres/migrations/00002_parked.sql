@@ -1,5 +1,5 @@
 -- +goose Up
--- The last change of each instance whose row is refused. It counts instead of the row.
+-- The last change of each instance whose row was rejected. It supersedes the row.
 CREATE TABLE rkcy_parked (
     concern    text        NOT NULL,
     key        text        NOT NULL,

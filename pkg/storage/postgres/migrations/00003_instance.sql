@@ -1,6 +1,6 @@
 -- +goose Up
--- What a table that was there before the platform has no columns for: rkcy_version,
--- rkcy_time and rkcy_related of its rows. A row without an entry has version 1.
+-- Metadata for rows of imported tables, which lack the columns rkcy_version,
+-- rkcy_time and rkcy_related. A row without an entry has version 1.
 CREATE TABLE rkcy_instance (
     concern text        NOT NULL,
     key     text        NOT NULL,

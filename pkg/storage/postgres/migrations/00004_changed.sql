@@ -1,6 +1,6 @@
 -- +goose Up
--- Which rows of shared tables other programs have changed, and in which transaction they did so
--- last. A trigger on these tables writes it, for processors. key has the values of the key columns.
+-- Rows of shared tables that other programs have changed, each with the last transaction that
+-- changed it. Triggers write this table and processors read it. key holds the values of the key columns.
 CREATE TABLE rkcy_changed (
     concern text   NOT NULL,
     key     text[] NOT NULL,
@@ -9,7 +9,7 @@ CREATE TABLE rkcy_changed (
 );
 CREATE INDEX ON rkcy_changed (changed);
 
--- Its arguments are the Concern and the key columns. It may write where the other program may not.
+-- Its arguments are the Concern and the key columns. It writes with its owner's privileges, not the caller's.
 -- +goose StatementBegin
 CREATE FUNCTION rkcy_changed() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET timezone = 'UTC' AS $$
 BEGIN

@@ -1,5 +1,5 @@
 -- +goose Up
--- Commands of programs that change the database. Those with the same transaction run as one.
+-- Commands that other programs submit through the database. Commands inserted together run as one transaction.
 CREATE TABLE rkcy_inbox (
     number      bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     transaction uuid        NOT NULL DEFAULT gen_random_uuid(),
@@ -8,7 +8,7 @@ CREATE TABLE rkcy_inbox (
     command     text        NOT NULL,
     payload     jsonb       NOT NULL DEFAULT '{}',
     created     timestamptz NOT NULL DEFAULT now(),
-    -- The platform writes the rest: when it may have begun with the command, and the answer.
+    -- The platform writes the rest: the earliest time the command may have started, and the response.
     begun       timestamptz,
     answered    timestamptz,
     result      jsonb,
