@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
 func gold(c *rpgv1.Character) int64 { return c.GetCurrency().GetGold() }
 
-// cast makes a player with characters c0, c1, ..., with 100 gold each.
+// cast creates a player with characters c0, c1, ..., each with 100 gold.
 func cast(ctx context.Context, t *testing.T, client rpgv1.RpgServiceClient, characters int) {
 	t.Helper()
 	_, err := client.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "anna", Username: "anna01"}})
@@ -56,7 +56,7 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-// The game on a real database: what is played is stored, in tables of its own.
+// The game's state is stored in its tables in a real database.
 func TestGame(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{
 		Application: application(), DSN: platformtest.Database(t),
@@ -80,7 +80,7 @@ func TestGame(t *testing.T) {
 	}
 }
 
-// The richest characters of a player, right after a trade.
+// List a player's richest characters right after a trade.
 func TestList(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t)})
 	c := edgetest.Client(t, client.Config{}, p.Clients())
@@ -104,7 +104,7 @@ func TestList(t *testing.T) {
 	}
 }
 
-// All the gold in the game is always the same, whatever is traded meanwhile.
+// The total amount of gold stays constant during concurrent trades.
 func TestAllTheGold(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t), Processors: 2})
@@ -119,7 +119,7 @@ func TestAllTheGold(t *testing.T) {
 			}
 		})
 	}
-	database := postgres.ReaderOf(p) // a service gives the runner that it gets
+	database := postgres.ReaderOf(p) // a service passes the runner that it was given
 	for range 20 {
 		var sum int64
 		err := database.Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
@@ -133,7 +133,7 @@ func TestAllTheGold(t *testing.T) {
 	wg.Wait()
 }
 
-// Each of several callers funds the poorest character that there is when it does.
+// Concurrent callers each fund the character that is poorest at that moment.
 func TestThePoorest(t *testing.T) {
 	const characters, callers = 3, 6
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t)})
@@ -145,7 +145,7 @@ func TestThePoorest(t *testing.T) {
 			err := tx.QueryRow(ctx, `SELECT id, rkcy_version FROM character ORDER BY (currency->>'gold')::bigint, id LIMIT 1`).Scan(&id, &version)
 			b := txn.New()
 			funded := txn.Add(b, rpgv1.CharacterFund(id, &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}))
-			txn.Unchanged(b, funded, version) // else the query is asked again
+			txn.Unchanged(b, funded, version) // if it has changed, the query runs again
 			return b, err
 		})
 		return err
@@ -164,7 +164,7 @@ func TestThePoorest(t *testing.T) {
 			t.Errorf("%s has %d gold", id, got)
 		}
 	}
-	// The retry of a request finds another character, which it must not report as funded.
+	// A retried request selects a different character, and must not report it as funded.
 	for _, want := range []errcode.Code{0, errcode.AlreadyExists} {
 		ctx, err := txn.WithIdempotency(within(t), "once", []byte("fund the poorest"))
 		if err != nil {
@@ -179,8 +179,8 @@ func TestThePoorest(t *testing.T) {
 	}
 }
 
-// Trades go on while a processor is killed and another one is refused by a
-// handler: no gold is lost or made.
+// Trades continue while a processor is killed and a handler rejects some of them. No gold is lost
+// or created.
 func TestTradesSurvive(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
@@ -216,8 +216,8 @@ func TestTradesSurvive(t *testing.T) {
 	}
 }
 
-// Clients of two edges trade while one edge is lost: each trade takes effect once,
-// through whichever edge it was answered.
+// Clients trade through two edges while one fails. Each trade takes effect once, whichever edge
+// responds.
 func TestAnEdgeIsLost(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application()})
 	cast(within(t), t, rpgv1.NewRpgServiceClient(p.Conn()), 2)
@@ -245,7 +245,7 @@ func TestAnEdgeIsLost(t *testing.T) {
 	}
 }
 
-// An owner that is away: a client reads what it was told of, from whoever owns it.
+// A client can read its acknowledged writes while an owner is unavailable.
 func TestAnOwnerIsAway(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})

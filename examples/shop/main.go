@@ -24,7 +24,7 @@ import (
 //go:embed platform.yaml
 var platformFile []byte
 
-// partners is where the payment provider and the mail service are, unless SHOP_PARTNERS says otherwise.
+// partners is the default address of the payment and mail services. SHOP_PARTNERS overrides it.
 const partners = "127.0.0.1:11380"
 
 func main() {
@@ -58,12 +58,12 @@ func application(partners partner.Client) platform.Application {
 	}
 }
 
-// fake returns the command that runs the partners.
+// fake returns the command that runs the fake partner services.
 func fake() *cobra.Command {
 	return &cobra.Command{
 		Use: "partners", Short: "Run a fake payment provider and mail service", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			server := &http.Server{Addr: partners, Handler: &partner.Fake{}} //nolint:gosec // for trying things out
+			server := &http.Server{Addr: partners, Handler: &partner.Fake{}} //nolint:gosec // a demo server
 			defer context.AfterFunc(cmd.Context(), func() { _ = server.Close() })()
 			if err := server.ListenAndServe(); !errors.Is(err, http.ErrServerClosed) {
 				return err

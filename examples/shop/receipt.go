@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
-// receipts returns what sends a mail for each order that is paid. It is called after the commit, again
-// and again until the mail service has accepted the mail.
+// receipts returns a change handler that emails a receipt for each paid order. The handler runs
+// after the commit, and is retried until the mail service accepts the message.
 func receipts(mails partner.Client) func(context.Context, platform.Change[*shopv1.Order]) error {
 	return func(ctx context.Context, c platform.Change[*shopv1.Order]) error {
 		if c.After.GetStatus() != shopv1.Status_PAID || c.Before.GetStatus() == shopv1.Status_PAID {

@@ -72,7 +72,7 @@ func TestCheckout(t *testing.T) {
 		t.Errorf("the same cart again: %v", err)
 	}
 
-	// An order that is not paid leaves the cart, and the goods in stock.
+	// A failed payment restores the cart and the stock.
 	cart, _, err = buy(t, shop, 3, "empty")
 	if status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("an empty card: %v", err)
@@ -96,8 +96,8 @@ func TestCheckout(t *testing.T) {
 	}
 }
 
-// More customers than there is tea, partners that fail, hang and answer twice, and a processor that is
-// killed: nobody is charged twice, nothing is sold twice, and everybody gets a receipt.
+// Demand exceeds the stock, partners fail, hang and respond twice, and a processor is killed. No
+// customer is charged twice, no item is sold twice, and every buyer gets a receipt.
 func TestNothingIsDoneTwice(t *testing.T) {
 	p, shop, partners := open(t)
 	partners.SetFaults(partner.Faults{Fail: 0.2, Hang: 0.1, Twice: 0.3})

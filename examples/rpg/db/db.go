@@ -9,11 +9,11 @@ import (
 //go:embed migrations
 var files embed.FS
 
-// Migrations returns the files NNNNN_name.sql, in the format of goose.
+// Migrations returns the goose migration files, named NNNNN_name.sql.
 func Migrations() fs.FS {
 	sub, err := fs.Sub(files, "migrations")
 	if err != nil {
-		panic(err) // the folder is compiled in
+		panic(err) // the directory is embedded
 	}
 	return sub
 }

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// The migrations make the tables that the mappings need.
+// The migrations create the tables that the mappings need.
 func TestMigrationsFitMappings(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	if _, err := postgres.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {

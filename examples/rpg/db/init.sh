@@ -1,6 +1,6 @@
 #!/bin/sh
-# Makes the tables of the game in every storage target of the platform file, or
-# brings them up to date. Arguments are passed on, e.g.
+# Creates or migrates the game's tables in every storage target of the platform
+# file. Arguments are passed on, e.g.
 #
 #   examples/rpg/db/init.sh --postgres postgres://rpg:rpg@127.0.0.1:5432/rpg
 #

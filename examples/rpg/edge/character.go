@@ -25,8 +25,8 @@ func (s *service) CreateCharacter(ctx context.Context, in *rpgv1.CreateCharacter
 	}
 	player := addCharacter(b, character)
 	created := txn.Add(b, rpgv1.CharacterCreate(character))
-	// The player is visited first, and locked until the end: nobody can delete it or add another
-	// character meanwhile.
+	// The player is visited first and stays locked until the transaction ends, so no other
+	// transaction can delete it or add a character to it in the meantime.
 	txn.After(b, created, player)
 	txn.About(b, created)
 	return s.withPlayer(ctx, b, character, created)

@@ -12,7 +12,7 @@ var pageFiles embed.FS
 func pages() fs.FS {
 	sub, err := fs.Sub(pageFiles, "page")
 	if err != nil {
-		panic(err) // the folder is embedded above
+		panic(err) // the directory is embedded above
 	}
 	return sub
 }

@@ -45,7 +45,7 @@ func only[R proto.Message](ctx context.Context, s *service, b *txn.Builder, step
 	return h.Result(result)
 }
 
-// need refuses a request that lacks a field.
+// need returns an error if a required field is empty.
 func need(field, value string) error {
 	if value == "" {
 		return txn.Errorf(errcode.InvalidArgument, "%s is missing", field).With(errdetail.Field, field)

@@ -13,10 +13,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// errRan is the answer of a runner that was asked.
+// errRan is the error that recorder returns for every transaction.
 var errRan = errors.New("ran")
 
-// recorder counts the transactions that it is asked to run, and runs none.
+// recorder counts submitted transactions without running them.
 type recorder struct{ steps []int }
 
 func (r *recorder) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
@@ -24,13 +24,13 @@ func (r *recorder) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
 	return nil, errRan
 }
 
-// serve returns an edge of the game over r, without a platform.
+// serve returns the game's edge, backed by r instead of a platform.
 func serve(t *testing.T, r txn.Runner) *edgetest.Edge {
 	t.Helper()
 	return edgetest.Start(t, edgetest.Config{Services: edge.Services, Runner: r})
 }
 
-// What a request cannot mean is refused before a transaction is made of it.
+// Invalid requests are rejected before a transaction is built.
 func TestRequests(t *testing.T) {
 	player := func(p *rpgv1.Player, mask ...string) func(rpgv1.RpgServiceClient) error {
 		in := &rpgv1.UpdatePlayerRequest{Player: p}

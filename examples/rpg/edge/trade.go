@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Trade implements rpgv1.RpgServiceServer. Each side gives its part and gets that of the other, or
-// nothing happens.
+// Trade implements rpgv1.RpgServiceServer. Either both sides receive the other's offer, or nothing
+// changes.
 func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error) {
 	lhs, rhs := in.GetLhs(), in.GetRhs()
 	if err := need("lhs.character_id", lhs.GetCharacterId()); err != nil {
@@ -39,8 +39,8 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 	rhsGives := txn.Add(b, debit(rhs))
 	lhsGets := txn.Add(b, rpgv1.CharacterCreditFunds(lhs.GetCharacterId(), &rpgv1.Funds{Currency: rhs.GetCurrency()}))
 	rhsGets := txn.Add(b, rpgv1.CharacterCreditFunds(rhs.GetCharacterId(), &rpgv1.Funds{Currency: lhs.GetCurrency()}))
-	// Items come from the character that gives them, not from the request. This data flow costs
-	// another visit, so trades without items do without it.
+	// Take the items from the character that gives them, not from the request. A binding costs an
+	// extra visit, so skip it if there are no items.
 	if len(lhs.GetItems()) > 0 {
 		txn.Bind(b, lhsGives, "items", rhsGets, "items")
 	}
@@ -48,7 +48,7 @@ func (s *service) Trade(ctx context.Context, in *rpgv1.TradeRequest) (*rpgv1.Tra
 		txn.Bind(b, rhsGives, "items", lhsGets, "items")
 	}
 	if in.GetMode() == rpgv1.TradeMode_TRADE_MODE_SAGA {
-		// First take, then give: nobody can spend what was never paid.
+		// Debit before crediting, so that a character cannot spend funds that were never paid.
 		txn.After(b, rhsGets, lhsGives)
 		txn.After(b, lhsGets, rhsGives)
 	}

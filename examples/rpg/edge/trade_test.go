@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
 )
 
-// tavern is the game without brokers and databases: Brock has 10 gold and a sword,
-// Thora 5 gold.
+// tavern runs the game without a broker or database. Brock has 10 gold and a sword, and Thora has 5
+// gold.
 func tavern(t *testing.T) *concerntest.Runner {
 	t.Helper()
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{
@@ -36,8 +36,7 @@ func goldOf(r *concerntest.Runner, id string) int64 {
 	return r.Instance(rpgv1.CharacterConcern, id).(*rpgv1.Character).GetCurrency().GetGold()
 }
 
-// What the requests do, without brokers and databases, on every way that they can
-// come.
+// Trades behave the same over every transport.
 func TestTrade(t *testing.T) {
 	for _, mode := range []rpgv1.TradeMode{rpgv1.TradeMode_TRADE_MODE_ISOLATED, rpgv1.TradeMode_TRADE_MODE_SAGA} {
 		r := tavern(t)
@@ -56,7 +55,7 @@ func TestTrade(t *testing.T) {
 			if rhs := got.GetRhs(); rhs.GetCurrency().GetGold() != had+give-1 || len(rhs.GetItems()) != 1 || rhs.GetItems()[0].GetDescription() != "a long one" {
 				t.Errorf("%v: thora has %v", mode, rhs)
 			}
-			// One side cannot give what it has not: the other keeps what it has.
+			// If one side cannot pay, the other side loses nothing.
 			before := concerntest.Text(r.Instance(rpgv1.CharacterConcern, "brock"))
 			_, err = game.Trade(t.Context(), &rpgv1.TradeRequest{
 				Lhs:  &rpgv1.TradeSide{CharacterId: "brock", Currency: &rpgv1.Currency{Gold: 1}},
@@ -76,8 +75,8 @@ func TestTrade(t *testing.T) {
 	}
 }
 
-// In a saga everybody sees each step at once: what one side cannot pay must not have
-// reached the other, which could have spent it.
+// Each step of a saga is visible immediately, so an unpaid amount must never reach the other side,
+// which could spend it.
 func TestTradeGivesNothingThatIsNotPaid(t *testing.T) {
 	side := func(id string, gold int64) *rpgv1.TradeSide {
 		return &rpgv1.TradeSide{CharacterId: id, Currency: &rpgv1.Currency{Gold: gold}}
@@ -106,7 +105,7 @@ func TestTradeGivesNothingThatIsNotPaid(t *testing.T) {
 	}
 }
 
-// An answer that is lost: the client asks again, and the trade takes effect once.
+// If the response is lost, the client retries and the trade takes effect only once.
 func TestTradeWhoseAnswerIsLost(t *testing.T) {
 	r := tavern(t)
 	e := serve(t, r)

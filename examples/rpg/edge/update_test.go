@@ -17,7 +17,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// send sends an HTTP request and returns the code and the body of its answer.
+// send sends an HTTP request and returns the status code and body of the response.
 func send(t *testing.T, verb, url, body string) (int, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), verb, url, strings.NewReader(body))
@@ -36,8 +36,8 @@ func send(t *testing.T, verb, url, body string) (int, string) {
 	return res.StatusCode, string(text)
 }
 
-// A partial update in JSON changes exactly the fields that it names, whatever way it
-// comes: those that are set to zero, too, and nothing beside the ones within a message.
+// On every transport, a partial JSON update changes exactly the fields that it names, including
+// fields set to zero. Sibling fields in a nested message are preserved.
 func TestUpdateChangesWhatIsNamed(t *testing.T) {
 	const fields = `"id":"rich","currency":{"gold":7},"active":false`
 	envelope := fmt.Sprintf(`{"request_id":"1","method":"rpg.v1.RpgService/UpdateCharacter","body":{"character":{%s}}}`, fields)
@@ -92,8 +92,7 @@ func TestUpdateChangesWhatIsNamed(t *testing.T) {
 	}
 }
 
-// A username that is taken is taken however it is written, and its owner may write it in
-// another way.
+// A username is reserved in all its spellings, and its owner may change the spelling.
 func TestUsernamesAreNormalized(t *testing.T) {
 	game := rpgv1.NewRpgServiceClient(serve(t, tavern(t)).GRPC())
 	create := func(name string) error {
@@ -116,8 +115,8 @@ func TestUsernamesAreNormalized(t *testing.T) {
 	}
 }
 
-// In protobuf a field that is to be zero looks like one that was left out: an update
-// without a mask is refused on every way, and changes nothing.
+// Protobuf cannot distinguish a zero field from an omitted one, so an update without a mask is
+// rejected on every transport.
 func TestUpdateWithoutMask(t *testing.T) {
 	r := tavern(t)
 	before := r.Instance(rpgv1.CharacterConcern, "brock")

@@ -10,14 +10,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// MaxItems is how many items a character can carry.
+// MaxItems is the maximum number of items that a character can carry.
 const MaxItems = 1000
 
 // Character implements the commands of a character. Balances are never negative, and item ids are
 // unique.
 type Character struct{}
 
-// ValidateCreate refuses a character without a player, or with invalid money or items.
+// ValidateCreate rejects a character without a player, or with invalid money or items.
 func (Character) ValidateCreate(_ concern.Context, in *rpgv1.Character) error {
 	if in.Currency == nil {
 		in.Currency = &rpgv1.Currency{}
@@ -25,7 +25,7 @@ func (Character) ValidateCreate(_ concern.Context, in *rpgv1.Character) error {
 	return checkCharacter(in)
 }
 
-// ValidateUpdate checks the same for a change.
+// ValidateUpdate applies the same checks as ValidateCreate.
 func (Character) ValidateUpdate(_ concern.Context, _, after *rpgv1.Character) error {
 	return checkCharacter(after)
 }
@@ -107,7 +107,7 @@ func addItems(c *rpgv1.Character, items []*rpgv1.Item) error {
 		c.Items = append(c.Items, i)
 	}
 	if len(c.GetItems()) > MaxItems {
-		return txn.Errorf(errcode.FailedPrecondition, "a character can carry %d items", MaxItems).With(errdetail.Field, "items")
+		return txn.Errorf(errcode.FailedPrecondition, "a character can carry at most %d items", MaxItems).With(errdetail.Field, "items")
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ var kinds = [...]kind{
 	{"faction_2", func(c *rpgv1.Currency) *int64 { return &c.Faction_2 }},
 }
 
-// wallet returns the money of a character, for changing it.
+// wallet returns a character's currency for modification, allocating it if necessary.
 func wallet(c *rpgv1.Character) *rpgv1.Currency {
 	if c.Currency == nil {
 		c.Currency = &rpgv1.Currency{}
@@ -146,7 +146,7 @@ func checkNotNegative(c *rpgv1.Currency) error {
 	}
 	for _, k := range kinds {
 		if amount := *k.of(c); amount < 0 {
-			return txn.Errorf(errcode.InvalidArgument, "%s is %d; an amount is not negative", k.name, amount).
+			return txn.Errorf(errcode.InvalidArgument, "%s is %d; an amount must not be negative", k.name, amount).
 				With(errdetail.Field, "currency."+k.name)
 		}
 	}

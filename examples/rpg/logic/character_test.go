@@ -84,7 +84,7 @@ func TestDebit(t *testing.T) {
 	if !proto.Equal(c, want) {
 		t.Errorf("the character is %v, want %v", c, want)
 	}
-	// Items are told as they were, not as they were asked for.
+	// The result has the stored items, not the items in the request.
 	if w := (&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10, Faction_2: 1}, Items: items("hat")}); !proto.Equal(taken, w) {
 		t.Errorf("taken is %v, want %v", taken, w)
 	}
@@ -93,7 +93,7 @@ func TestDebit(t *testing.T) {
 		return err
 	}
 	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 1}}), errcode.FailedPrecondition, "currency.gold", "c1", "0 gold, not 1")
-	// Each kind is checked by itself: plenty of one does not pay for another.
+	// Each currency is checked separately: a surplus of one does not cover another.
 	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_1: 1}}), errcode.FailedPrecondition, "currency.faction_1")
 	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: 3}}), errcode.FailedPrecondition, "currency.faction_2")
 	refused(t, debit(&rpgv1.Funds{Currency: &rpgv1.Currency{Faction_2: -1}}), errcode.InvalidArgument, "currency.faction_2", "-1")
@@ -130,12 +130,12 @@ func TestCredit(t *testing.T) {
 	}
 }
 
-// amounts of the four kinds of money.
+// amounts holds an amount of each of the four currencies.
 func amounts(c *rpgv1.Currency) [4]int64 {
 	return [4]int64{c.GetGold(), c.GetFaction_0(), c.GetFaction_1(), c.GetFaction_2()}
 }
 
-// anyAmount prefers the edges of what an int64 can be.
+// anyAmount returns a random amount, favoring the limits of int64.
 func anyAmount(r *rand.Rand) int64 {
 	switch r.IntN(6) {
 	case 0:
@@ -164,9 +164,9 @@ func anyItems(r *rand.Rand) []*rpgv1.Item {
 	return out
 }
 
-// Whatever is tried, in whatever order: a command that is refused has done
-// nothing (the platform drops what it did), no balance is negative, nothing is
-// lost or made, and items are carried once.
+// Any sequence of commands preserves the invariants: no balance is negative, no money is lost or
+// created, and no item is duplicated. As in the platform, the changes of a rejected command are
+// discarded.
 func TestRandomCommands(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 0))
@@ -187,7 +187,7 @@ func TestRandomCommands(t *testing.T) {
 			from, to := r.IntN(3), r.IntN(3)
 			in := &rpgv1.Funds{Currency: anyCurrency(r), Items: anyItems(r)}
 			asked := proto.CloneOf(in)
-			// As the platform does: on copies, which count if all goes well.
+			// Like the platform, run on copies and keep them only on success.
 			giver, taker := proto.CloneOf(characters[from]), proto.CloneOf(characters[to])
 			if r.IntN(4) == 0 {
 				if _, err := rules.Fund(none, taker, in); err != nil {

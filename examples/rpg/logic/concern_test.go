@@ -11,8 +11,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// The commands as a processor runs them: with the provided commands, the rules,
-// what is unique, related, and in config Concerns.
+// These tests run commands as a processor does, including built-in commands, validation, unique
+// values, relations and config Concerns.
 
 var (
 	players    = concerntest.Of(rpgv1.NewPlayer(logic.Player{}))
@@ -48,12 +48,12 @@ func TestPlayerCommands(t *testing.T) {
 		Becomes(renamed).Takes("player_username", "anna02").Releases("player_username", "anna01")
 	concerntest.Run(t, given, rpgv1.PlayerDelete("anna")).Gone().Releases("player_username", "anna01")
 
-	// Another way to write a name is the same name; what is shown is what was given.
+	// Different spellings of a name collide, but the original spelling is stored.
 	loud := &rpgv1.Player{Id: "anna", Username: "  ANNA01 "}
 	concerntest.Run(t, players, rpgv1.PlayerCreate(loud)).Becomes(loud).Takes("player_username", "anna01")
 
 	busy := given.WithChild(rpgv1.CharacterConcern, "brock", &rpgv1.Character{Id: "brock", Fullname: "Brock"})
-	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Refused(errcode.FailedPrecondition, "1 in number")
+	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Refused(errcode.FailedPrecondition, "has 1 character")
 	concerntest.Run(t, busy, rpgv1.PlayerShow("anna", &emptypb.Empty{})).Unchanged().
 		Returns(&rpgv1.PlayerView{Id: "anna", Username: "anna01", Characters: []*rpgv1.CharacterSummary{{Id: "brock", Fullname: "Brock"}}})
 	one := busy.WithConfig(limits, &rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1})

@@ -6,14 +6,14 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// MostCharacters is the highest possible limit, because a player's record contains a copy of each
-// character's name.
+// MostCharacters caps the configurable limit on characters per player, because a player's record
+// contains a copy of each character's name.
 const MostCharacters = 1000
 
-// ValidateLimits refuses limits below 1 or above MostCharacters.
+// ValidateLimits rejects limits below 1 or above MostCharacters.
 func ValidateLimits(in *rpgv1.Limits) error {
 	if n := in.GetMaxCharactersPerPlayer(); n < 1 || n > MostCharacters {
-		return fmt.Errorf("max_characters_per_player is %d; allowed are 1 to %d", n, MostCharacters)
+		return fmt.Errorf("max_characters_per_player is %d; it must be between 1 and %d", n, MostCharacters)
 	}
 	return nil
 }

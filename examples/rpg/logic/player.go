@@ -13,11 +13,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// MaxNameBytes is the longest username and full name, in bytes.
+// MaxNameBytes is the maximum length of a username or full name, in bytes.
 const MaxNameBytes = 100
 
-// DefaultMaxCharacters is the limit if no Limits are published. DefaultLimits is the id of the
-// Limits for players that name none.
+// DefaultMaxCharacters applies if no Limits are published. DefaultLimits is the id of the Limits
+// for players without a limits_id.
 const (
 	DefaultMaxCharacters = 10
 	DefaultLimits        = "default"
@@ -26,24 +26,24 @@ const (
 // Player implements the commands of a player.
 type Player struct{}
 
-// ValidateCreate refuses a player without a username.
+// ValidateCreate rejects a player without a username.
 func (Player) ValidateCreate(_ concern.Context, in *rpgv1.Player) error {
 	return checkName("username", in.GetUsername())
 }
 
-// ValidateUpdate refuses an empty username.
+// ValidateUpdate rejects an empty username.
 func (Player) ValidateUpdate(_ concern.Context, _, after *rpgv1.Player) error {
 	return checkName("username", after.GetUsername())
 }
 
-// ValidateDelete refuses to delete a player that has characters.
+// ValidateDelete rejects the deletion of a player that has characters.
 func (Player) ValidateDelete(ctx concern.Context, before *rpgv1.Player) error {
 	characters, err := rpgv1.PlayerCharacters(ctx)
 	if err != nil {
 		return err
 	}
 	if n := len(characters); n > 0 {
-		return txn.Errorf(errcode.FailedPrecondition, "player %q has characters, %d in number; delete them first, or give them to another player",
+		return txn.Errorf(errcode.FailedPrecondition, "player %q has %d character(s); delete them first, or give them to another player",
 			before.GetId(), n)
 	}
 	return nil
@@ -73,13 +73,14 @@ func (Player) AddCharacter(ctx concern.Context, p *rpgv1.Player, in *rpgv1.Chara
 		return p, nil
 	}
 	if most := maxCharacters(ctx, p); len(characters) >= most {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q has characters, %d in number; its limit max_characters_per_player is %d",
+		return nil, txn.Errorf(errcode.FailedPrecondition, "player %q has %d character(s); its limit max_characters_per_player is %d",
 			p.GetId(), len(characters), most).With(errdetail.Field, "player_id")
 	}
 	return p, nil
 }
 
-// maxCharacters returns how many characters a player may have, also if no Limits are published.
+// maxCharacters returns the number of characters that a player may have. It falls back to the
+// default Limits, and then to DefaultMaxCharacters.
 func maxCharacters(ctx concern.Context, p *rpgv1.Player) int {
 	for _, id := range []string{p.GetLimitsId(), DefaultLimits} {
 		if limits, ok := rpgv1.LimitsOf(ctx, id); ok && id != "" {

@@ -17,7 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// refused checks the code of an error and what it names.
+// refused checks the code and contents of an error.
 func refused(t *testing.T, err error, code errcode.Code, field string, words ...string) {
 	t.Helper()
 	if code == 0 {
@@ -59,7 +59,7 @@ func TestPlayer(t *testing.T) {
 	}
 }
 
-// with returns a context of a player with characters c00, c01, ...
+// with returns the context of a player with characters c00, c01, ...
 func with(characters int) concern.Context {
 	ctx := concern.NewContext(txn.ID{}, rpgv1.PlayerConcern, "p", time.Time{})
 	for i := range characters {
@@ -78,7 +78,7 @@ func TestPlayerShowsCharacters(t *testing.T) {
 	if err != nil || !proto.Equal(got, want) {
 		t.Errorf("shows %v, %v; want %v", got, err, want)
 	}
-	// Whatever a player has is shown.
+	// All of the player's characters are shown.
 	shown, fields := got.ProtoReflect().Descriptor().Fields(), p.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if shown.ByName(fields.Get(i).Name()) == nil {
@@ -125,7 +125,7 @@ func TestLimitOfCharacters(t *testing.T) {
 			refused(t, add(c.most-1, "new"), 0, "")
 			refused(t, add(c.most, "new"), errcode.FailedPrecondition, "player_id", "max_characters_per_player", fmt.Sprint(c.most))
 			refused(t, add(c.most+1, "new"), errcode.FailedPrecondition, "player_id")
-			refused(t, add(c.most, "c00"), 0, "") // is there already
+			refused(t, add(c.most, "c00"), 0, "") // already a character of this player
 		})
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// envEdge is the variable that names the edge, as for "rpg edge".
+// envEdge is the environment variable that holds the edge address. "rpg edge" also reads it.
 const envEdge = "RPG_EDGE"
 
 type flags struct {
@@ -25,19 +25,19 @@ type flags struct {
 	json      bool
 }
 
-// NewCommand returns the command "sim". mappings are those of the application.
+// NewCommand returns the "sim" command, given the application's storage mappings.
 func NewCommand(mappings []storage.Mapping) *cobra.Command {
 	var f flags
 	cmd := &cobra.Command{
 		Use:   "sim",
-		Short: "Put load on an edge, and check that nothing was lost or doubled",
-		Long: `Put load on an edge, and check that nothing was lost or doubled.
+		Short: "Put load on an edge and check that no update was lost or duplicated",
+		Long: `Put load on an edge and check that no update was lost or duplicated.
 
 It creates players and characters, sends requests from several runners, and keeps
-a model of what must come of it. An operation whose outcome nobody knows may have
-taken effect or not; what the characters have in the end tells. Then it compares
-the model with what the processors answer and with the rows in every database that
-is named, and prints each difference.
+a model of the expected state. If an operation's outcome is unknown, the final
+balances show whether it took effect. The command then compares the model with the
+processors' responses and with the rows in every given database, and prints each
+difference.
 
 The mixes, in percent of reads, fundings and trades:
 
@@ -46,7 +46,7 @@ The mixes, in percent of reads, fundings and trades:
   fund              100
   trade                 100
 
-Some trades must be refused, since they ask for more than there is.
+Some trades deliberately exceed a balance and must be rejected.
 
 Exit code: 0 everything is equal, 1 something differs, 2 wrong usage, 4 edge or
 database cannot be reached.`,
@@ -65,16 +65,16 @@ database cannot be reached.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.Mix, "mix", "balanced", "what is sent: "+strings.Join(Mixes(), ", "))
-	flags.IntVar(&f.Runners, "runners", 8, "how many send at the same time")
-	flags.IntVar(&f.Count, "count", 1000, "how many requests are sent in all")
-	flags.IntVar(&f.Characters, "characters", 100, "with how many characters")
-	flags.Uint64Var(&f.Seed, "seed", 0, "decides what is sent (default: another one each time)")
-	flags.StringVar(&f.Edge, "edge", "", "where the edge serves gRPC, host:port (default: "+envEdge+", else that of an embedded run in this folder, "+platform.DefaultGRPCAddr+")")
+	flags.StringVar(&f.Mix, "mix", "balanced", "request mix: "+strings.Join(Mixes(), ", "))
+	flags.IntVar(&f.Runners, "runners", 8, "number of concurrent clients")
+	flags.IntVar(&f.Count, "count", 1000, "total number of requests")
+	flags.IntVar(&f.Characters, "characters", 100, "number of characters to create")
+	flags.Uint64Var(&f.Seed, "seed", 0, "random seed for the requests (default: different for each run)")
+	flags.StringVar(&f.Edge, "edge", "", "gRPC address of the edge, host:port (default: "+envEdge+", then an embedded run in this directory, then "+platform.DefaultGRPCAddr+")")
 	flags.StringArrayVar(&f.postgres, "postgres", nil, "a database to compare, postgres://user:password@host:port/name; may be repeated (default: "+platform.EnvPostgresDSN+")")
-	flags.StringVar(&f.readyFile, "ready-file", "", "take edge and database from the file that \"run --ready-file\" wrote")
-	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "deadline of a request")
-	flags.DurationVar(&f.Wait, "wait", 30*time.Second, "how long edge and databases may be away or behind")
+	flags.StringVar(&f.readyFile, "ready-file", "", "read the edge and database addresses from a file written by \"run --ready-file\"")
+	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "timeout for each request")
+	flags.DurationVar(&f.Wait, "wait", 30*time.Second, "how long to wait for the edge and databases to become available or catch up")
 	flags.BoolVar(&f.json, "json", false, "print the result as JSON")
 	_ = cmd.RegisterFlagCompletionFunc("mix", cobra.FixedCompletions(Mixes(), cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -84,8 +84,8 @@ func usagef(format string, args ...any) error {
 	return &platform.ExitError{Code: platform.ExitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// servers returns all addresses: from flags, the ready file, variables, or the embedded run in the
-// current folder, in this order.
+// servers resolves the edge and database addresses. In order of precedence, they come from flags,
+// the ready file, environment variables, or an embedded run in the current directory.
 func (f *flags) servers() error {
 	var at platform.Addresses
 	if f.readyFile+f.Edge+os.Getenv(envEdge) == "" {
@@ -159,7 +159,7 @@ func (f *flags) write(w io.Writer, r *Result) error {
 	return r.Write(w)
 }
 
-// progress tells how far the load has come, in ten lines.
+// progress returns a callback that prints a line for every 10% of the requests completed.
 func progress(w io.Writer, total int) (tell func(done int)) {
 	var mu sync.Mutex
 	shown, start := 0, time.Time{}

@@ -19,11 +19,11 @@ type Config struct {
 	// Edge is the gRPC address of the edge, host:port.
 	Edge      string
 	Databases []Database
-	// Mappings of the Concerns to tables.
+	// Mappings are the storage mappings used to read the databases.
 	Mappings []storage.Mapping
 	// Mix is one of Mixes.
 	Mix string
-	// Runners send Count requests in total, in parallel.
+	// Runners is the number of concurrent clients. Count is the total number of requests.
 	Runners, Count int
 	// Characters is the number of characters in the game.
 	Characters int
@@ -31,14 +31,13 @@ type Config struct {
 	Seed uint64
 	// Timeout is the deadline of one request.
 	Timeout time.Duration
-	// Wait is how long to wait for edge and databases at the start, at the end, and when they are
-	// unavailable.
+	// Wait limits how long to wait for the edge and databases to become available or catch up.
 	Wait time.Duration
-	// Progress gets the number of finished requests.
+	// Progress, if not nil, is called concurrently with the number of finished requests.
 	Progress func(done int)
 }
 
-// Validate returns all errors of the configuration.
+// Validate reports all errors in the configuration.
 func (c Config) Validate() error {
 	var faults []error
 	if _, _, err := net.SplitHostPort(c.Edge); err != nil {
@@ -48,16 +47,16 @@ func (c Config) Validate() error {
 		faults = append(faults, err)
 	}
 	if c.Runners < 1 || c.Runners > 10_000 {
-		faults = append(faults, fmt.Errorf("%d runners; 1 to 10000 are possible", c.Runners))
+		faults = append(faults, fmt.Errorf("%d runners; must be between 1 and 10000", c.Runners))
 	}
 	if c.Count < 1 {
-		faults = append(faults, fmt.Errorf("count is %d; at least 1 is needed", c.Count))
+		faults = append(faults, fmt.Errorf("count is %d; must be at least 1", c.Count))
 	}
 	if c.Characters < 2 || c.Characters > 1_000_000 {
-		faults = append(faults, fmt.Errorf("%d characters; 2 to 1000000 are possible", c.Characters))
+		faults = append(faults, fmt.Errorf("%d characters; must be between 2 and 1000000", c.Characters))
 	}
 	if c.Timeout <= 0 || c.Wait <= 0 {
-		faults = append(faults, errors.New("timeout and wait are more than 0"))
+		faults = append(faults, errors.New("timeout and wait must be positive"))
 	}
 	return errors.Join(faults...)
 }

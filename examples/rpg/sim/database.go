@@ -32,7 +32,7 @@ func openAll(cfg Config) ([]*database, func(), error) {
 		}
 	}
 	for _, d := range cfg.Databases {
-		// A timeout as long as that of a request: tables may be large.
+		// Allow as much time as for a request, because tables may be large.
 		target, err := postgres.Open(postgres.Config{DSN: d.DSN, Mappings: cfg.Mappings, LoadTimeout: cfg.Timeout})
 		if err != nil {
 			closeAll()
@@ -78,10 +78,10 @@ func (d *database) caughtUp(ctx context.Context, want state, wait time.Duration)
 	}
 }
 
-// read reads all players and characters of the model.
+// read loads the players and characters listed in want.
 func (d *database) read(ctx context.Context, want state) (state, error) {
 	out := newState()
-	const most = 1000 // in one statement
+	const most = 1000 // keys per statement
 	for keys := range slices.Chunk(slices.Sorted(maps.Keys(want.players)), most) {
 		found, err := d.target.Load(ctx, rpgv1.PlayerConcern, keys)
 		if err != nil {

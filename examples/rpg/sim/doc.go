@@ -1,12 +1,12 @@
-// Package sim puts load on an edge of the game and then checks that nothing was lost or doubled. It
-// keeps a model of the expected state and compares it with the answers of the processors and with
-// every database.
+// Package sim generates load on the game's edge and then checks that no update was lost or
+// duplicated. It keeps a model of the expected state and compares it with the processors' responses
+// and with every database.
 //
-//	choose ► send ► model: ok counts, refused does not, unknown may
+//	choose ► send ► model: ok applies, rejected does not, unknown may
 //	                  │
-//	        at the end ├► read everything through the edge: which of the unknown took effect?
+//	        at the end ├► read everything through the edge, resolve unknown outcomes
 //	                  └► wait for the databases, read every row ► differences
 //
-// During the load, each answer must be possible: no less than what was acknowledged before the
-// request, and no more than what was started before the answer.
+// Every response is also checked during the load. It must reflect all operations acknowledged
+// before the request, and only operations started before the response.
 package sim

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// mix says how often each kind of request is sent, in percent.
+// mix holds the percentage of each kind of request.
 type mix struct {
 	name              string
 	read, fund, trade int
@@ -32,12 +32,12 @@ func Mixes() []string {
 func mixNamed(name string) (mix, error) {
 	at := slices.IndexFunc(mixes, func(m mix) bool { return m.name == name })
 	if at < 0 {
-		return mix{}, fmt.Errorf("mix %q is not known; known are %s", name, strings.Join(Mixes(), ", "))
+		return mix{}, fmt.Errorf("mix %q is not known; choose one of %s", name, strings.Join(Mixes(), ", "))
 	}
 	return mixes[at], nil
 }
 
-// The requests.
+// Request kinds.
 const (
 	requestRead  = "read"
 	requestFund  = "fund"
@@ -48,12 +48,13 @@ const (
 // owners.
 type plan struct {
 	request  string
-	lhs, rhs int // accounts; a read, and a fund, is of lhs
+	lhs, rhs int // account indexes; reads and funds use only lhs
 	player   bool
-	// what lhs gets (fund) or gives (trade), and what rhs gives.
+	// lhsGives is the amount that lhs receives (fund) or gives (trade). rhsGives is the amount that
+	// rhs gives in a trade.
 	lhsGives, rhsGives money
 	item               bool
-	// tooMuch: lhs cannot afford it.
+	// tooMuch is true if lhs cannot afford the trade.
 	tooMuch bool
 }
 
@@ -61,7 +62,7 @@ type plan struct {
 const tooMuch = 1 << 60
 
 func (m mix) plan(seed uint64, number, characters int) plan {
-	rng := rand.New(rand.NewPCG(seed, uint64(number)+1)) //nolint:gosec // to be repeatable
+	rng := rand.New(rand.NewPCG(seed, uint64(number)+1)) //nolint:gosec // must be reproducible
 	p := plan{lhs: rng.IntN(characters), rhs: rng.IntN(characters - 1)}
 	if p.rhs >= p.lhs {
 		p.rhs++

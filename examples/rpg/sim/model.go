@@ -16,7 +16,7 @@ const (
 	unknown
 )
 
-// part is what an operation does to one account.
+// part is an operation's effect on one account.
 type part struct {
 	account int
 	in, out money
@@ -29,7 +29,7 @@ type operation struct {
 	number int
 	what   string
 	parts  []part
-	// item moves between the accounts from and to; nil: none does.
+	// item, if not nil, moves from account from to account to.
 	item     *item
 	from, to int
 }
@@ -39,11 +39,11 @@ func (o *operation) String() string { return fmt.Sprintf("operation %d (%s)", o.
 
 // account is the expected state of a character.
 type account struct {
-	character *rpgv1.Character // as it was created
+	character *rpgv1.Character // initial state
 	// settled is the expected money, without operations with an unknown outcome.
 	settled money
-	// in and out are sums over operations that were begun and not refused,
-	// ackIn and ackOut over those that were acknowledged.
+	// in and out sum the operations that were started and not rejected. ackIn and ackOut sum the
+	// operations that were acknowledged.
 	in, out, ackIn, ackOut money
 }
 
@@ -51,7 +51,7 @@ type account struct {
 type item struct {
 	thing *rpgv1.Item
 	owner int
-	// busy: an operation that moves it is in progress, or its outcome is unknown.
+	// busy is true while an operation that moves the item is in progress or has an unknown outcome.
 	busy bool
 }
 
@@ -62,8 +62,8 @@ type model struct {
 	accounts []*account
 	items    []*item
 	unknown  []*operation
-	faults   []string // what cannot be, as seen on the way
-	more     int      // faults that are not in the list
+	faults   []string // inconsistencies observed so far
+	more     int      // number of further inconsistencies, beyond maxFaults
 }
 
 // begin records that an operation is about to be sent.
@@ -76,7 +76,7 @@ func (m *model) begin(o *operation) {
 	}
 }
 
-// end records its outcome.
+// end records an operation's outcome.
 func (m *model) end(o *operation, how outcome) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -97,7 +97,7 @@ func (m *model) end(o *operation, how outcome) {
 	}
 }
 
-// settle applies an operation. mu is locked.
+// settle applies an operation to the model. The caller must hold mu.
 func (m *model) settle(o *operation) {
 	for _, p := range o.parts {
 		a := m.accounts[p.account]
@@ -109,8 +109,8 @@ func (m *model) settle(o *operation) {
 	}
 }
 
-// take returns an item that an account has and lends it to the caller's
-// operation; nil if there is none.
+// take reserves one of an account's items for the caller's operation. It returns nil if no item is
+// available.
 func (m *model) take(owner int) *item {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -123,11 +123,11 @@ func (m *model) take(owner int) *item {
 	return nil
 }
 
-// moment is what was acknowledged at some time.
+// moment is a snapshot of an account's acknowledged totals.
 type moment struct{ in, out money }
 
-// now returns what is acknowledged of an account. It is called before a
-// request, for check to be called with after the answer.
+// now returns an account's acknowledged totals. Call it before a request, and pass the result to
+// check with the response.
 func (m *model) now(at int) moment {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -135,7 +135,7 @@ func (m *model) now(at int) moment {
 	return moment{a.ackIn, a.ackOut}
 }
 
-// check compares an answer with the possible values.
+// check records an inconsistency if a response is outside the range of possible values.
 func (m *model) check(at int, before moment, got *rpgv1.Character) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,21 +145,21 @@ func (m *model) check(at int, before moment, got *rpgv1.Character) {
 	high := initial.plus(a.in).minus(before.out)
 	low = money{max(low[0], 0), max(low[1], 0), max(low[2], 0), max(low[3], 0)}
 	if has := moneyOf(got.GetCurrency()); !has.within(low, high) {
-		m.fault("character %s was answered with %v, when at least %v and at most %v was possible", a.character.GetId(), has, low, high)
+		m.fault("character %s was returned with %v, outside the possible range %v to %v", a.character.GetId(), has, low, high)
 	}
 	if got.GetId() != a.character.GetId() || got.GetFullname() != a.character.GetFullname() || got.GetPlayerId() != a.character.GetPlayerId() {
-		m.fault("character %s was answered as %q of player %s with the id %s", a.character.GetId(), got.GetFullname(), got.GetPlayerId(), got.GetId())
+		m.fault("character %s was returned as %q of player %s with the id %s", a.character.GetId(), got.GetFullname(), got.GetPlayerId(), got.GetId())
 	}
 }
 
-// wrong records a fault.
+// wrong records an inconsistency.
 func (m *model) wrong(format string, args ...any) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.fault(format, args...)
 }
 
-// maxFaults limits the number of listed faults.
+// maxFaults limits the number of inconsistencies listed.
 const maxFaults = 100
 
 func (m *model) fault(format string, args ...any) {

@@ -16,7 +16,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// seen returns what an edge would answer if the model were right.
+// seen returns the state that an edge would report if the model were correct.
 func seen(m *model) map[string]*rpgv1.Character {
 	out := map[string]*rpgv1.Character{}
 	for id, c := range m.state().characters {
@@ -25,7 +25,7 @@ func seen(m *model) map[string]*rpgv1.Character {
 	return out
 }
 
-// give changes what is seen of an account.
+// give changes an account's observed balance.
 func give(m *model, have map[string]*rpgv1.Character, at int, amount money) {
 	c := have[m.accounts[at].character.GetId()]
 	c.Currency = moneyOf(c.GetCurrency()).plus(amount).currency()
@@ -93,7 +93,7 @@ func TestModelMovesItems(t *testing.T) {
 	}
 }
 
-// Answers are held against what is possible while other operations run.
+// Responses are checked against the range that concurrent operations allow.
 func TestModelBoundsAnswers(t *testing.T) {
 	answer := func(m *model, gold int64) *rpgv1.Character {
 		c := proto.Clone(m.accounts[0].character).(*rpgv1.Character)
@@ -171,8 +171,8 @@ func TestUnknownOutcomeIsToldByItsItem(t *testing.T) {
 	}
 }
 
-// What no choice explains is a difference: half of a trade, a lost or doubled
-// effect.
+// A state that no combination of outcomes explains is a difference: half a trade, or a lost or
+// duplicated effect.
 func TestUnexplainedStateIsADifference(t *testing.T) {
 	for name, change := range map[string]func(*model, map[string]*rpgv1.Character, *operation){
 		"half a trade": func(m *model, have map[string]*rpgv1.Character, o *operation) { give(m, have, 0, o.parts[0].delta()) },
@@ -196,7 +196,7 @@ func TestUnexplainedStateIsADifference(t *testing.T) {
 	}
 }
 
-// Very many unknown operations on one character end the search, loudly.
+// With too many unknown operations on one character, the search gives up and says so.
 func TestResolveIsBounded(t *testing.T) {
 	m := people(2)
 	for i := range 200 {

@@ -7,7 +7,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// money is an amount of each kind.
+// money holds an amount of each currency.
 type money [4]int64
 
 var kinds = [...]string{"gold", "faction_0", "faction_1", "faction_2"}
@@ -34,7 +34,7 @@ func (m money) minus(o money) money {
 	return m
 }
 
-// within reports whether every amount lies between those of low and high.
+// within reports whether every amount is between the corresponding amounts of low and high.
 func (m money) within(low, high money) bool {
 	for i := range m {
 		if m[i] < low[i] || m[i] > high[i] {

@@ -10,11 +10,11 @@ import (
 // maxChoices limits the search in choose.
 const maxChoices = 1_000_000
 
-// resolve derives from the final state which operations with an unknown outcome took effect, and
-// applies them to the model. It returns their number. If no combination explains the state, it
-// reports a fault.
+// resolve infers from the final state which operations with an unknown outcome took effect, applies
+// them to the model, and returns their number. If no combination explains the state, it records an
+// inconsistency.
 //
-// Call it when nothing runs any more and no operation can still take effect.
+// Call it only after the load has stopped and no operation can still take effect.
 func (m *model) resolve(seen map[string]*rpgv1.Character) int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -22,7 +22,7 @@ func (m *model) resolve(seen map[string]*rpgv1.Character) int {
 	var open []*operation
 	applied := 0
 	for _, o := range m.unknown {
-		// An item is only in one place.
+		// An item's location shows whether the operation that moved it took effect.
 		switch {
 		case o.item == nil:
 			open = append(open, o)
@@ -90,7 +90,7 @@ func (m *model) groups(ops []*operation) [][]*operation {
 // the difference.
 func (m *model) choose(ops []*operation, seen map[string]*rpgv1.Character) ([]*operation, error) {
 	missing := map[int]money{}
-	up, down := map[int]money{}, map[int]money{} // what those that are left can add and take away
+	up, down := map[int]money{}, map[int]money{} // the most that the remaining operations can add and subtract
 	reach := func(o *operation, sign int64) {
 		for _, p := range o.parts {
 			u, d, delta := up[p.account], down[p.account], p.delta()
@@ -113,7 +113,7 @@ func (m *model) choose(ops []*operation, seen map[string]*rpgv1.Character) ([]*o
 	}
 	for at, want := range missing {
 		if !want.within(down[at], up[at]) {
-			return nil, fmt.Errorf("character %s has %v more than what is certain, which none of them explains",
+			return nil, fmt.Errorf("character %s has %v more than its confirmed balance, which none of them explains",
 				m.accounts[at].character.GetId(), want)
 		}
 	}
@@ -125,7 +125,7 @@ func (m *model) choose(ops []*operation, seen map[string]*rpgv1.Character) ([]*o
 			return false
 		}
 		if i == len(ops) {
-			return true // what is left is nothing, and that is what is missing
+			return true // no operations remain, so the difference must be zero
 		}
 		o := ops[i]
 		reach(o, -1)
@@ -160,5 +160,5 @@ func (m *model) choose(ops []*operation, seen map[string]*rpgv1.Character) ([]*o
 	if tried > maxChoices {
 		return nil, fmt.Errorf("%d of them touch the same characters, too many to find out which took effect", len(ops))
 	}
-	return nil, fmt.Errorf("no choice among %v explains what the characters have", ops)
+	return nil, fmt.Errorf("no combination of %v explains the final balances", ops)
 }

@@ -14,7 +14,7 @@ type Result struct {
 	Seed       uint64 `json:"seed"`
 	Runners    int    `json:"runners"`
 	Characters int    `json:"characters"`
-	// OK, Refused and Unknown count requests by outcome. UnknownApplied counts those with an
+	// OK, Refused and Unknown count requests by outcome. UnknownApplied counts the requests with an
 	// unknown outcome that took effect.
 	OK             int `json:"ok"`
 	Refused        int `json:"refused"`
@@ -30,7 +30,7 @@ type Result struct {
 	// Differences between the model and the actual state; empty if all is well.
 	Differences []string `json:"differences"`
 
-	named int // databases that were to be compared
+	named int // number of databases configured
 }
 
 func (r *Result) count(t tally, took time.Duration) {

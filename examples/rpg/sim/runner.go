@@ -72,7 +72,7 @@ func (r *runner) read(ctx context.Context, p plan) outcome {
 		want := r.model.players[p.lhs/perPlayer]
 		got, err := r.client.ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: want.GetId()})
 		if err == nil && !r.model.samePlayer(got, want, p.lhs/perPlayer) {
-			r.model.wrong("player %s was answered as %v", want.GetId(), got)
+			r.model.wrong("player %s was returned as %v", want.GetId(), got)
 		}
 		return r.readOutcome("player "+want.GetId(), err)
 	}
@@ -122,7 +122,7 @@ func (r *runner) trade(ctx context.Context, number int, p plan) outcome {
 		}
 	}
 	if p.tooMuch {
-		// It must be refused, so the model does not expect an effect.
+		// The trade must be rejected, so the model expects no effect.
 		o.parts = nil
 	}
 	r.model.begin(o)
@@ -143,7 +143,7 @@ func (r *runner) trade(ctx context.Context, number int, p plan) outcome {
 func (r *runner) end(ctx context.Context, o *operation, err error) outcome {
 	how := outcomeOf(err)
 	if missing(err) {
-		r.model.wrong("%v was refused, since something was not found: %v", o, err)
+		r.model.wrong("%v was rejected because an instance was not found: %v", o, err)
 	}
 	if how == unknown {
 		if until, is := ctx.Deadline(); is {
@@ -157,7 +157,7 @@ func (r *runner) end(ctx context.Context, o *operation, err error) outcome {
 	return how
 }
 
-// samePlayer compares player number n, with characters, with the model.
+// samePlayer reports whether player n and its characters match the model.
 func (m *model) samePlayer(got *rpgv1.PlayerView, want *rpgv1.Player, n int) bool {
 	have := map[string]string{}
 	for _, c := range got.GetCharacters() {

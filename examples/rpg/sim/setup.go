@@ -21,8 +21,8 @@ const (
 	itemsEach = 2
 )
 
-// people creates players and characters. Their ids are different in each run, so runs with the same
-// seed do not conflict.
+// people returns a model with new players and characters. Their ids differ in each run, so runs
+// with the same seed do not conflict.
 func people(characters int) *model {
 	m := &model{}
 	run := txn.NewKey()
@@ -45,11 +45,11 @@ func people(characters int) *model {
 	return m
 }
 
-// createAll creates them, players first.
+// createAll creates the model's players and then its characters.
 func (s *simulation) createAll(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Wait+time.Duration(s.cfg.Characters)*time.Second/100)
 	defer cancel()
-	// One alone first, so that an unavailable edge is reported once.
+	// Create the first player alone, so that an unavailable edge is reported only once.
 	err := s.create(ctx, "player", func(ctx context.Context) error {
 		_, err := s.client.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: s.model.players[0]})
 		return err
@@ -83,8 +83,8 @@ func (s *simulation) createAll(ctx context.Context) error {
 	return characters.Wait()
 }
 
-// create retries until the instance exists. Nobody else uses these ids, so an existing instance
-// comes from an earlier try.
+// create retries until the instance exists. The ids are unique to this run, so AlreadyExists means
+// that an earlier attempt succeeded.
 func (s *simulation) create(ctx context.Context, what string, call func(context.Context) error) error {
 	return s.insist(ctx, "create a "+what, func(ctx context.Context) error {
 		err := call(ctx)
@@ -95,8 +95,8 @@ func (s *simulation) create(ctx context.Context, what string, call func(context.
 	})
 }
 
-// insist repeats a call until it succeeds, is refused for good, or ctx ends. Errors contain the
-// exit code.
+// insist retries a call until it succeeds, fails permanently, or ctx ends. Errors carry an exit
+// code.
 func (s *simulation) insist(ctx context.Context, what string, call func(context.Context) error) error {
 	for pause := 20 * time.Millisecond; ; pause = min(2*pause, time.Second) {
 		once, cancel := context.WithTimeout(ctx, s.cfg.Timeout)

@@ -52,7 +52,7 @@ func application() platform.Application {
 	return app
 }
 
-// game runs the whole game in this process and returns where it is.
+// game runs the whole game in this process and returns its addresses.
 func game(t *testing.T) (readyFile, dsn string) {
 	t.Helper()
 	app := application()
@@ -91,7 +91,7 @@ func game(t *testing.T) (readyFile, dsn string) {
 	}
 }
 
-// command runs "rpg sim" and returns its exit code and what it wrote.
+// command runs "rpg sim" and returns its exit code and output.
 func command(t *testing.T, args ...string) (code int, out, errOut string) {
 	t.Helper()
 	root := platform.Command(func() platform.Application {
@@ -140,7 +140,7 @@ func TestSimulation(t *testing.T) {
 		}
 	})
 
-	// A database that changes what it is told to store, in one row.
+	// The database corrupts one row.
 	t.Run("corrupted row", func(t *testing.T) {
 		execute(t, dsn, `
 			CREATE FUNCTION corrupt() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -161,7 +161,7 @@ func TestSimulation(t *testing.T) {
 		execute(t, dsn, "DROP TRIGGER corrupt ON character")
 	})
 
-	// A row that is not stored at all.
+	// The database drops one row.
 	t.Run("lost row", func(t *testing.T) {
 		execute(t, dsn, `
 			CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -212,7 +212,7 @@ func TestWrongUsageAndAway(t *testing.T) {
 		want string
 	}{
 		{"mix", []string{"--mix", "everything"}, 2, "known are heavy-read, balanced, fund, trade"},
-		{"runners", []string{"--runners", "0"}, 2, "0 runners; 1 to 10000 are possible"},
+		{"runners", []string{"--runners", "0"}, 2, "0 runners; must be between 1 and 10000"},
 		{"count", []string{"--count", "-1"}, 2, "count is -1"},
 		{"characters", []string{"--characters", "1"}, 2, "1 characters"},
 		{"edge", []string{"--edge", "nowhere"}, 2, `edge "nowhere" is not host:port`},

@@ -27,12 +27,12 @@ type simulation struct {
 
 	next, done atomic.Int64
 	mu         sync.Mutex
-	open       time.Time // until then what is unknown may take effect
+	open       time.Time // latest deadline of an operation with an unknown outcome
 }
 
-// Run sends the requests and checks their effects. When ctx ends, it sends no more requests and
-// checks the previous ones. Errors contain the exit code. If a database cannot be reached, Run
-// returns both an error and the result of the others.
+// Run sends the requests and checks their effects. If ctx ends, it stops sending and checks the
+// requests already sent. Errors carry an exit code. If a database is unreachable, Run returns both
+// an error and the result for the other databases.
 func Run(ctx context.Context, cfg Config) (*Result, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, &platform.ExitError{Code: platform.ExitUsage, Err: err}
@@ -57,7 +57,7 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	there := s.load(ctx, r)
 	if !there {
 		return nil, &platform.ExitError{Code: platform.ExitUnavailable, Err: fmt.Errorf(
-			"the edge at %s was away for %v; %d requests were ok before, of which nothing was checked", cfg.Edge, cfg.Wait, r.OK)}
+			"the edge at %s was unavailable for %v; %d earlier requests succeeded but were not checked", cfg.Edge, cfg.Wait, r.OK)}
 	}
 	// An interrupt does not stop the checks; they have a time limit.
 	ctx = context.WithoutCancel(ctx)
@@ -69,7 +69,7 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	return r, s.compare(ctx, r, cache, databases)
 }
 
-// load sends all requests.
+// load sends all requests and reports whether the edge stayed available.
 func (s *simulation) load(ctx context.Context, r *Result) (there bool) {
 	runners := make([]*runner, s.cfg.Runners)
 	var wg sync.WaitGroup
@@ -92,7 +92,7 @@ func (s *simulation) load(ctx context.Context, r *Result) (there bool) {
 	return !away.Load()
 }
 
-// note records until when an operation with an unknown outcome may take effect.
+// note records the deadline of an operation with an unknown outcome.
 func (s *simulation) note(until time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -101,10 +101,10 @@ func (s *simulation) note(until time.Time) {
 	}
 }
 
-// missing reports that something was not found, although it exists.
+// missing reports whether err is a NotFound error.
 func missing(err error) bool { return status.Code(err) == codes.NotFound }
 
-// wait returns when no operation can take effect any more: shortly after the last deadline.
+// wait blocks until shortly after the last deadline, when no operation can still take effect.
 func (s *simulation) wait() {
 	if until := time.Until(s.open); until > -time.Second {
 		<-time.After(until + 2*time.Second)

@@ -115,7 +115,7 @@ func (s state) fields(kind, id string) []string {
 	for i, amount := range moneyOf(c.GetCurrency()) {
 		out = append(out, fmt.Sprintf("%s: %d", kinds[i], amount))
 	}
-	var things []string // the order says when each came
+	var things []string // sorted below, because the stored order depends on timing
 	for _, i := range c.GetItems() {
 		things = append(things, fmt.Sprintf("%s (%s)", i.GetId(), i.GetDescription()))
 	}

@@ -14,7 +14,7 @@ import (
 // tally contains the counts of one runner, or of all.
 type tally struct {
 	outcomes  [3]int
-	latencies map[string][]time.Duration // by request, of those that are ok
+	latencies map[string][]time.Duration // successful requests only, by kind
 }
 
 func (t *tally) add(request string, how outcome, took time.Duration) {
@@ -54,21 +54,21 @@ func latency(l []time.Duration) Latency {
 	}
 	slices.Sort(l)
 	at := func(percent int) float64 {
-		// The smallest value that percent of all values do not exceed.
+		// Use the nearest-rank percentile.
 		i := max((len(l)*percent+99)/100, 1) - 1
 		return float64(l[i].Microseconds()) / 1000
 	}
 	return Latency{Count: len(l), P50: at(50), P90: at(90), P99: at(99), Max: at(100)}
 }
 
-// outcomeOf returns the outcome of an answer. It is refused only if the operation certainly had no
-// effect and never will.
+// outcomeOf classifies a response. It returns refused only if the operation certainly had no effect
+// and never will.
 func outcomeOf(err error) outcome {
 	if err == nil {
 		return ok
 	}
 	s := status.Convert(err)
-	said := false // the platform itself said something
+	said := false // whether the error came from the platform, not from the client library
 	for _, d := range s.Details() {
 		info, is := d.(*errdetails.ErrorInfo)
 		if is && info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {

@@ -90,7 +90,7 @@ func itemTable() storage.ChildTable {
 				if err != nil {
 					return err
 				}
-				c.Items = append(c.Items, m.(*rpgv1.Item)) //nolint:forcetypeassert // the codec makes nothing else
+				c.Items = append(c.Items, m.(*rpgv1.Item)) //nolint:forcetypeassert // the codec returns only Items
 			}
 			return nil
 		},
@@ -100,7 +100,7 @@ func itemTable() storage.ChildTable {
 func character(m proto.Message) (*rpgv1.Character, error) {
 	c, ok := m.(*rpgv1.Character)
 	if !ok {
-		return nil, fmt.Errorf("a %T is no character", m)
+		return nil, fmt.Errorf("%T is not a character", m)
 	}
 	return c, nil
 }

@@ -71,7 +71,7 @@ func rows(t *testing.T, dsn string) (out []string) {
 	return out
 }
 
-// What a character has is in character_item, in its order, and comes back.
+// A character's items are stored in character_item and loaded in the same order.
 func TestItems(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	if _, err := postgres.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
@@ -117,7 +117,7 @@ func TestItems(t *testing.T) {
 		t.Error(got)
 	}
 	put(hero("sword"))
-	// The message that was encoded is as it was.
+	// Encoding must not modify the message.
 	c := hero("sword")
 	if _, err := store.CharacterMapping().Encode(c); err != nil || !proto.Equal(c, hero("sword")) {
 		t.Errorf("%v, %v", c, err)

@@ -7,8 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Checkout implements shopv1.ShopServiceServer. It is a saga, which locks nothing while the customer
-// pays: if a step is refused, the steps before it are undone.
+// Checkout implements shopv1.ShopServiceServer. It is a saga, so it holds no locks while the
+// customer pays. If a step is rejected, the earlier steps are undone.
 func (s *service) Checkout(ctx context.Context, in *shopv1.CheckoutRequest) (*shopv1.Order, error) {
 	b := txn.New()
 	read := txn.Add(b, shopv1.CartRead(in.GetCartId()))
@@ -22,7 +22,7 @@ func (s *service) Checkout(ctx context.Context, in *shopv1.CheckoutRequest) (*sh
 	}
 
 	b = txn.Saga()
-	// Who takes the cart makes the order: a second checkout of the same cart finds none.
+	// Delete the cart first, so that a second checkout of the same cart fails.
 	taken := txn.Add(b, shopv1.CartDelete(cart.GetId()))
 	txn.Unchanged(b, taken, result.Version(0))
 	order := &shopv1.Order{Id: b.NewKey(), Email: in.GetEmail(), Items: cart.GetItems()}

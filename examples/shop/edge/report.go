@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// MakeReport implements shopv1.ShopServiceServer. The sum is exact while orders go on: the query sees
-// one moment of the whole shop, with everything that was answered before.
+// MakeReport implements shopv1.ShopServiceServer. The sum is exact even while orders arrive: the
+// query reads a consistent snapshot that includes every transaction acknowledged before it.
 func (s *service) MakeReport(ctx context.Context, in *shopv1.MakeReportRequest) (*shopv1.Report, error) {
 	at := cmp.Or(in.GetAt(), timestamppb.Now())
 	report := &shopv1.Report{Id: at.AsTime().Format(time.RFC3339)}

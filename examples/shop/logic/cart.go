@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 )
 
-// MaxItems is how many different products a cart can have.
+// MaxItems is the maximum number of different products in a cart.
 const MaxItems = 100
 
 // Cart implements the commands of a cart.
@@ -23,7 +23,7 @@ func (Cart) Put(_ concern.Context, c *shopv1.Cart, in *shopv1.Item) (*shopv1.Car
 		c.Items = append(c.Items, in)
 	}
 	if len(c.GetItems()) > MaxItems {
-		return nil, invalid("product_id", "a cart has %d different products at most", MaxItems)
+		return nil, invalid("product_id", "a cart can hold at most %d different products", MaxItems)
 	}
 	return c, nil
 }

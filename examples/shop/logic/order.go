@@ -16,25 +16,25 @@ type Order struct {
 	Payments partner.Client
 }
 
-// ValidateCreate refuses an order of nothing, or by nobody.
+// ValidateCreate rejects an order without items or without an email address.
 func (Order) ValidateCreate(_ concern.Context, in *shopv1.Order) error {
 	switch {
 	case len(in.GetItems()) == 0:
 		return txn.Errorf(errcode.FailedPrecondition, "the cart is empty")
 	case !strings.Contains(in.GetEmail(), "@"):
-		return invalid("email", "%q is no email address", in.GetEmail())
+		return invalid("email", "%q is not an email address", in.GetEmail())
 	}
 	return nil
 }
 
-// Pay implements shopv1.OrderHandler. It runs outside of the transaction: it may take long, and is
-// called again with the same idempotency key until there is an answer.
+// Pay implements shopv1.OrderHandler. It is an external call: it may block, and is retried with the
+// same idempotency key until the provider responds.
 func (o Order) Pay(ctx concern.Call, order *shopv1.Order, in *shopv1.Card) (*shopv1.Payment, error) {
 	id, err := o.Payments.Charge(ctx, ctx.IdempotencyKey(), partner.Charge{Order: order.GetId(), Amount: order.GetTotal(), Card: in.GetToken()})
 	return &shopv1.Payment{Id: id}, err
 }
 
-// Refund implements shopv1.OrderHandler. It also runs if nobody knows whether the card was charged.
+// Refund implements shopv1.OrderHandler. It also runs if the outcome of the charge is unknown.
 func (o Order) Refund(ctx concern.Call, _ *shopv1.Order, _ *shopv1.Card) (*shopv1.Payment, error) {
 	return &shopv1.Payment{}, o.Payments.Refund(ctx, ctx.Undoes())
 }

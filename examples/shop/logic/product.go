@@ -8,7 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// The highest price in cents, and the most of one product in a cart. A total cannot overflow.
+// Limits on the price (in cents) and the quantity of a cart item. They keep totals from
+// overflowing.
 const (
 	MaxPrice    = 100_000_000
 	MaxQuantity = 1000
@@ -17,7 +18,7 @@ const (
 // Product implements the commands of a product. Its stock is never negative.
 type Product struct{}
 
-// ValidateCreate refuses a product without a name, a price or a stock that makes sense.
+// ValidateCreate rejects a product with no name, or with an invalid price or stock.
 func (Product) ValidateCreate(_ concern.Context, in *shopv1.Product) error {
 	switch {
 	case in.GetName() == "":

@@ -1,5 +1,5 @@
-// Package partner calls the services of others that the shop needs: a payment provider and a mail
-// service. Fake stands in for both.
+// Package partner is a client for the third-party services that the shop uses: a payment provider
+// and a mail service. Fake simulates both.
 package partner
 
 import (
@@ -14,51 +14,51 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Client calls the partners at a URL. Every request has an idempotency key: however often it is
-// repeated, it takes effect once.
+// Client calls the partner services at URL. Every request has an idempotency key, so it takes
+// effect only once even if it is retried.
 type Client struct{ URL string }
 
-// Charge is what a card is charged with.
+// Charge is a request to charge a card.
 type Charge struct {
 	Order  string `json:"order"`
 	Amount int64  `json:"amount"`
 	Card   string `json:"card"`
 }
 
-// Charge charges a card and returns the number of the payment. A card that is refused has
-// errcode.FailedPrecondition; after any other error it is worth asking again.
+// Charge charges a card and returns the payment ID. A declined card fails with
+// errcode.FailedPrecondition; any other error can be retried.
 func (c Client) Charge(ctx context.Context, key string, in Charge) (payment string, err error) {
 	return c.call(ctx, http.MethodPost, "/charges", key, in)
 }
 
-// Refund gives back what was charged with a key, and makes sure that nothing will be.
+// Refund refunds the charge made with key. If that charge has not arrived yet, it will be declined.
 func (c Client) Refund(ctx context.Context, key string) error {
 	_, err := c.call(ctx, http.MethodDelete, "/charges", key, nil)
 	return err
 }
 
-// Mail is a mail.
+// Mail is an email message.
 type Mail struct {
 	Order string `json:"order"`
 	To    string `json:"to"`
 	Text  string `json:"text"`
 }
 
-// Send sends a mail.
+// Send sends an email.
 func (c Client) Send(ctx context.Context, key string, in Mail) error {
 	_, err := c.call(ctx, http.MethodPost, "/mails", key, in)
 	return err
 }
 
-// answer is what the partners answer.
+// answer is the response body of the partner services.
 type answer struct {
 	ID  string `json:"id"`
 	Key string `json:"key"`
-	// Refused says why it is not done, and never will be.
+	// Refused, if not empty, is the reason why the request was permanently rejected.
 	Refused string `json:"refused"`
 }
 
-// partners answer within seconds, or not at all.
+// partners is the HTTP client for the partner services. Its timeout abandons requests that hang.
 var partners = &http.Client{Timeout: 5 * time.Second}
 
 func (c Client) call(ctx context.Context, method, path, key string, in any) (id string, err error) {
@@ -84,8 +84,8 @@ func (c Client) call(ctx context.Context, method, path, key string, in any) (id 
 		return "", fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	switch {
-	case out.Key != key: // the answer to another request, which came twice
-		return "", fmt.Errorf("%s %s: the answer is for %q, not %q", method, path, out.Key, key)
+	case out.Key != key: // a duplicate response to an earlier request
+		return "", fmt.Errorf("%s %s: the response is for %q, not %q", method, path, out.Key, key)
 	case out.Refused != "":
 		return "", txn.Errorf(errcode.FailedPrecondition, "%s", out.Refused)
 	}

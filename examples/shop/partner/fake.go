@@ -9,17 +9,17 @@ import (
 	"sync"
 )
 
-// Faults says in which share of its answers, from 0 to 1, Fake misbehaves.
+// Faults holds the probability, from 0 to 1, of each fault that Fake injects.
 type Faults struct {
-	// Fail: nothing is done, and the answer is an error.
+	// Fail makes a request return an error without taking effect.
 	Fail float64 `json:"fail"`
-	// Hang: it is done, but no answer comes.
+	// Hang makes a request take effect but never get a response.
 	Hang float64 `json:"hang"`
-	// Twice: the answer comes twice, so the next request may get it.
+	// Twice sends the response twice, so the next request may receive the duplicate.
 	Twice float64 `json:"twice"`
 }
 
-// Done is what Fake did for a request.
+// Done records the effect of a request.
 type Done struct {
 	ID       string  `json:"id"`
 	Charge   *Charge `json:"charge,omitempty"`
@@ -27,28 +27,28 @@ type Done struct {
 	Mail     *Mail   `json:"mail,omitempty"`
 }
 
-// Fake is a payment provider and a mail service that misbehave on request, and remember what they did.
-// Safe for concurrent use.
+// Fake is a payment provider and mail service that injects faults on demand and records the effect
+// of each request. It is safe for concurrent use.
 //
-//	PUT /faults {"fail": 0.5}   misbehave from now on
-//	GET /done                   what was done, by service and idempotency key
-//	POST /charges               charge a card; the card "empty" is refused
-//	DELETE /charges             refund it, or refuse it if it comes later
-//	POST /mails                 send a mail
+//	PUT /faults {"fail": 0.5}   set the fault probabilities
+//	GET /done                   list effects by service and idempotency key
+//	POST /charges               charge a card; the card "empty" is declined
+//	DELETE /charges             refund a charge, or decline it if it arrives later
+//	POST /mails                 send an email
 type Fake struct {
 	mu     sync.Mutex
 	faults Faults
 	done   map[string]Done
 }
 
-// Done returns what was done, by service and idempotency key.
+// Done returns the recorded effects, by service and idempotency key.
 func (f *Fake) Done() map[string]Done {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.done)
 }
 
-// SetFaults makes the partners misbehave, or behave.
+// SetFaults sets the fault probabilities for subsequent requests.
 func (f *Fake) SetFaults(faults Faults) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -67,7 +67,7 @@ func (f *Fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case !ok:
 		http.NotFound(w, r)
 	case json.NewDecoder(r.Body).Decode(into) != nil:
-		http.Error(w, "this is not the JSON that is expected", http.StatusBadRequest)
+		http.Error(w, "invalid JSON body", http.StatusBadRequest)
 	case request == "PUT /faults":
 		f.SetFaults(faults)
 	default:
@@ -76,10 +76,10 @@ func (f *Fake) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// answer does what a request asks for, and answers as well as the faults allow.
+// answer executes a request and writes the response, injecting faults at random.
 func (f *Fake) answer(w http.ResponseWriter, r *http.Request, d Done) {
 	f.mu.Lock()
-	faults, luck := f.faults, rand.Float64() //nolint:gosec // no secret
+	faults, luck := f.faults, rand.Float64() //nolint:gosec // not security-sensitive
 	f.mu.Unlock()
 	if luck < faults.Fail {
 		http.Error(w, "out of order", http.StatusServiceUnavailable)
@@ -106,7 +106,7 @@ func (f *Fake) answer(w http.ResponseWriter, r *http.Request, d Done) {
 	}
 }
 
-// do charges, refunds or sends, unless that was done before.
+// do executes a charge, refund or mail request, at most once per key.
 func (f *Fake) do(service, key string, d Done) answer {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,7 +114,7 @@ func (f *Fake) do(service, key string, d Done) answer {
 	before, known := f.done[at]
 	switch {
 	case d.Refunded:
-		d.ID, d.Charge = before.ID, before.Charge // none if the charge is still on its way
+		d.ID, d.Charge = before.ID, before.Charge // empty if the charge has not arrived yet
 	case before.Refunded || d.Charge != nil && d.Charge.Card == "empty":
 		return answer{Key: key, Refused: "the card was refused"}
 	case known:

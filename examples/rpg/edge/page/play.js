@@ -6,9 +6,9 @@ const $ = (id) => document.getElementById(id);
 const service = "rpg.v1.RpgService/", push = "rkcy.edge.v1.PushService/";
 
 let socket, known = false, key = "", again, next = 0, pause = 250;
-// What waits for an answer, by request id.
+// Pending requests, by request id.
 const waiting = new Map();
-// What is asked again on a new connection.
+// Requests to resend after reconnecting.
 const lasting = new Set();
 
 function connected(yes, text) {
@@ -16,8 +16,8 @@ function connected(yes, text) {
   $("connection").className = yes ? "on" : "";
 }
 
-// askForKey does so if that is why the edge does not let this page in, which a
-// WebSocket does not tell.
+// askForKey prompts for an API key if the edge rejects this page's credentials. A failed
+// WebSocket handshake does not reveal the reason.
 async function askForKey() {
   const answer = await fetch("/v1/cluster/nodes").catch(() => null);
   if (answer?.status !== 401) return;
@@ -72,7 +72,7 @@ function uuidV7() {
   return `${time.slice(0, 8)}-${time.slice(8)}-7${random.slice(0, 3)}-8${random.slice(3, 6)}-${random.slice(6)}`;
 }
 
-// call sends a request that takes effect once, however often the connection breaks.
+// call sends a request that takes effect once, even across reconnects.
 function call(method, body, accepted = () => {}) {
   const key = uuidV7();
   return new Promise((resolve, reject) => {
@@ -85,12 +85,12 @@ function call(method, body, accepted = () => {}) {
   });
 }
 
-// follow keeps a stream going, from its last position on, until stopped or ended.
+// follow resumes a stream from its last position until it is stopped or ends.
 function follow(method, body, part, ended = () => {}) {
   const l = {
     id: "",
     begin() {
-      if (socket.readyState !== WebSocket.OPEN) return; // onopen does
+      if (socket.readyState !== WebSocket.OPEN) return; // onopen will start it
       l.id = send({ method: push + method, body }, {
         part(event) {
           if (event.position) body.after = event.position;
@@ -99,7 +99,7 @@ function follow(method, body, part, ended = () => {}) {
         answered() { lasting.delete(l); ended(); },
         failed(e) {
           if (!lasting.has(l)) return;
-          if (e.code === 11) delete body.after; // out of range: begin with what is now
+          if (e.code === 11) delete body.after; // out of range: restart from the current state
           else if (e.code !== 14) { lasting.delete(l); return ended(e.message); }
           setTimeout(l.begin, 500);
         },
@@ -115,7 +115,7 @@ function follow(method, body, part, ended = () => {}) {
   return l;
 }
 
-// What is shown of each side: the key, the name, and the stream that tells.
+// Each side of the trade: its key, its name, and the stream of its changes.
 const shown = {};
 
 function showGold(side) {
@@ -139,14 +139,14 @@ const nameOf = (step) => Object.values(shown).find((s) => s.key === step.key)?.n
 function showStep(event, step, after) {
   const li = $("steps").children[step.index] ?? $("steps").appendChild(document.createElement("li"));
   const state = { STEP_DONE: step.skipped ? "skipped" : "done", STEP_UNDONE: "undone" }[event.kind];
-  if (!state && li.className) return; // its outcome says no more of it
+  if (!state && li.className) return; // keep the state already shown
   const note = document.createElement("small");
   if (state) note.textContent = ` ${state}${Number(step.version) ? `, version ${step.version}` : ""}, after ${after} ms`;
   li.replaceChildren(`${nameOf(step)}: ${step.command}`, note);
   li.className = state ?? "";
 }
 
-// dropStep marks what was done for a transaction that took no effect.
+// dropStep marks a step of a transaction that had no effect.
 function dropStep(li) {
   li.className = "skipped";
   li.querySelector("small").textContent = " without effect";
@@ -172,7 +172,7 @@ function showTrade(id, begun) {
   }, (why) => { if (why) showOutcome(why, "bad"); });
 }
 
-// refuse shows why there is no transaction.
+// refuse shows why the request was rejected.
 function refuse(error) {
   $("txn").textContent = "";
   $("steps").replaceChildren();
@@ -181,7 +181,7 @@ function refuse(error) {
 
 $("trade").onsubmit = (event) => {
   event.preventDefault();
-  let followed = false; // then its watch says how it ended, and not its answer, too
+  let followed = false; // if set, the watch reports the outcome instead of the response
   const begun = performance.now();
   call("Trade", {
     mode: $("mode").value,

@@ -503,7 +503,7 @@ func (x *FundCharacterRequest) GetItems() []*Item {
 	return nil
 }
 
-// TradeSide is what a character gives.
+// TradeSide is one character's offer in a trade.
 type TradeSide struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	CharacterId   string                 `protobuf:"bytes,1,opt,name=character_id,json=characterId,proto3" json:"character_id,omitempty"`

@@ -46,8 +46,8 @@ type RpgServiceClient interface {
 	UpdatePlayer(ctx context.Context, in *UpdatePlayerRequest, opts ...grpc.CallOption) (*Player, error)
 	// Deletes a player without characters, and returns it.
 	DeletePlayer(ctx context.Context, in *DeletePlayerRequest, opts ...grpc.CallOption) (*Player, error)
-	// Creates a character. Its player must exist and may have a limited number of characters. The id
-	// is optional.
+	// Creates a character. Its player must exist and be below its character limit. The id is
+	// optional.
 	CreateCharacter(ctx context.Context, in *CreateCharacterRequest, opts ...grpc.CallOption) (*Character, error)
 	// Returns a character.
 	ReadCharacter(ctx context.Context, in *ReadCharacterRequest, opts ...grpc.CallOption) (*Character, error)
@@ -183,8 +183,8 @@ type RpgServiceServer interface {
 	UpdatePlayer(context.Context, *UpdatePlayerRequest) (*Player, error)
 	// Deletes a player without characters, and returns it.
 	DeletePlayer(context.Context, *DeletePlayerRequest) (*Player, error)
-	// Creates a character. Its player must exist and may have a limited number of characters. The id
-	// is optional.
+	// Creates a character. Its player must exist and be below its character limit. The id is
+	// optional.
 	CreateCharacter(context.Context, *CreateCharacterRequest) (*Character, error)
 	// Returns a character.
 	ReadCharacter(context.Context, *ReadCharacterRequest) (*Character, error)

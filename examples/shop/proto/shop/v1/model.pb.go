@@ -71,14 +71,14 @@ func (Status) EnumDescriptor() ([]byte, []int) {
 	return file_shop_v1_model_proto_rawDescGZIP(), []int{0}
 }
 
-// Product is what the shop sells.
+// Product is an article that the shop sells.
 type Product struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Name  string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// In cents, as every amount of money.
+	// In cents, like all amounts of money.
 	Price int64 `protobuf:"varint,3,opt,name=price,proto3" json:"price,omitempty"`
-	// How many can still be sold.
+	// Number of units available for sale.
 	Stock         int64 `protobuf:"varint,4,opt,name=stock,proto3" json:"stock,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -211,7 +211,7 @@ func (x *Item) GetQuantity() int64 {
 	return 0
 }
 
-// Cart is what a customer wants to buy.
+// Cart holds the items that a customer intends to buy.
 type Cart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -264,7 +264,7 @@ func (x *Cart) GetItems() []*Item {
 	return nil
 }
 
-// Order is what a customer has bought. One that cannot be paid is deleted.
+// Order is a customer's purchase. It is deleted if payment fails.
 type Order struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Id     string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -272,7 +272,7 @@ type Order struct {
 	Items  []*Item                `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
 	Total  int64                  `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
 	Status Status                 `protobuf:"varint,5,opt,name=status,proto3,enum=shop.v1.Status" json:"status,omitempty"`
-	// The provider's number of the payment.
+	// The payment ID assigned by the provider.
 	PaymentId     string `protobuf:"bytes,6,opt,name=payment_id,json=paymentId,proto3" json:"payment_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -350,7 +350,7 @@ func (x *Order) GetPaymentId() string {
 	return ""
 }
 
-// Card is what a customer pays with: a token that the provider made of the card.
+// Card identifies a payment card by a token from the payment provider.
 type Card struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"`
@@ -439,10 +439,10 @@ func (x *Payment) GetId() string {
 	return ""
 }
 
-// Report sums up all orders that were paid until it was made.
+// Report summarizes all orders paid before it was created.
 type Report struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When it was due, as in 2026-12-31T02:00:00Z.
+	// The scheduled time of the report, such as 2026-12-31T02:00:00Z.
 	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Orders        int64  `protobuf:"varint,2,opt,name=orders,proto3" json:"orders,omitempty"`
 	Revenue       int64  `protobuf:"varint,3,opt,name=revenue,proto3" json:"revenue,omitempty"`

@@ -1,6 +1,6 @@
 package shopv1
 
-import _ "embed" // for the document
+import _ "embed" // for go:embed
 
 // OpenAPI describes the HTTP mapping of ShopService.
 //

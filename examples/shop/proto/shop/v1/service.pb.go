@@ -228,7 +228,7 @@ func (x *PutItemRequest) GetQuantity() int64 {
 type CheckoutRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	CartId string                 `protobuf:"bytes,1,opt,name=cart_id,json=cartId,proto3" json:"cart_id,omitempty"`
-	// Where the receipt goes.
+	// The address for the receipt.
 	Email string `protobuf:"bytes,2,opt,name=email,proto3" json:"email,omitempty"`
 	// The token of the card, from the payment provider.
 	Card          string `protobuf:"bytes,3,opt,name=card,proto3" json:"card,omitempty"`
@@ -333,7 +333,7 @@ func (x *ReadOrderRequest) GetId() string {
 
 type MakeReportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// When it was due. Default: now.
+	// The scheduled time of the report. Default: now.
 	At            *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=at,proto3" json:"at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -34,22 +34,22 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Lists with filters come with the platform: GET /v1/instances/order?filter=email="ann*"
+// The platform provides filtered lists: GET /v1/instances/order?filter=email="ann*"
 type ShopServiceClient interface {
 	// Adds a product. The id is optional.
 	CreateProduct(ctx context.Context, in *CreateProductRequest, opts ...grpc.CallOption) (*Product, error)
-	// Puts a delivery into stock.
+	// Adds a delivery to a product's stock.
 	Restock(ctx context.Context, in *RestockRequest, opts ...grpc.CallOption) (*Product, error)
-	// Makes an empty cart. The id is optional.
+	// Creates an empty cart. The id is optional.
 	CreateCart(ctx context.Context, in *CreateCartRequest, opts ...grpc.CallOption) (*Cart, error)
-	// Sets how many of a product are in a cart.
+	// Sets the quantity of a product in a cart.
 	PutItem(ctx context.Context, in *PutItemRequest, opts ...grpc.CallOption) (*Cart, error)
-	// Makes an order of a cart: reserves the goods, charges the card, and confirms. If that fails, the
-	// cart is there again and the card is not charged.
+	// Turns a cart into an order: reserves the goods, charges the card, and confirms. On failure, the
+	// cart is restored and any charge is refunded.
 	Checkout(ctx context.Context, in *CheckoutRequest, opts ...grpc.CallOption) (*Order, error)
 	// Returns an order.
 	ReadOrder(ctx context.Context, in *ReadOrderRequest, opts ...grpc.CallOption) (*Order, error)
-	// Sums up all orders. A schedule calls this every night.
+	// Summarizes all paid orders. A schedule calls this every night.
 	MakeReport(ctx context.Context, in *MakeReportRequest, opts ...grpc.CallOption) (*Report, error)
 }
 
@@ -135,22 +135,22 @@ func (c *shopServiceClient) MakeReport(ctx context.Context, in *MakeReportReques
 // All implementations must embed UnimplementedShopServiceServer
 // for forward compatibility.
 //
-// Lists with filters come with the platform: GET /v1/instances/order?filter=email="ann*"
+// The platform provides filtered lists: GET /v1/instances/order?filter=email="ann*"
 type ShopServiceServer interface {
 	// Adds a product. The id is optional.
 	CreateProduct(context.Context, *CreateProductRequest) (*Product, error)
-	// Puts a delivery into stock.
+	// Adds a delivery to a product's stock.
 	Restock(context.Context, *RestockRequest) (*Product, error)
-	// Makes an empty cart. The id is optional.
+	// Creates an empty cart. The id is optional.
 	CreateCart(context.Context, *CreateCartRequest) (*Cart, error)
-	// Sets how many of a product are in a cart.
+	// Sets the quantity of a product in a cart.
 	PutItem(context.Context, *PutItemRequest) (*Cart, error)
-	// Makes an order of a cart: reserves the goods, charges the card, and confirms. If that fails, the
-	// cart is there again and the card is not charged.
+	// Turns a cart into an order: reserves the goods, charges the card, and confirms. On failure, the
+	// cart is restored and any charge is refunded.
 	Checkout(context.Context, *CheckoutRequest) (*Order, error)
 	// Returns an order.
 	ReadOrder(context.Context, *ReadOrderRequest) (*Order, error)
-	// Sums up all orders. A schedule calls this every night.
+	// Summarizes all paid orders. A schedule calls this every night.
 	MakeReport(context.Context, *MakeReportRequest) (*Report, error)
 	mustEmbedUnimplementedShopServiceServer()
 }
