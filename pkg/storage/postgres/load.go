@@ -21,11 +21,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Load returns the instances that exist, of one Concern, with one read. It ends
-// within LoadTimeout. Errors are *txn.Error: errcode.Unavailable while the database
-// is away, errcode.Unimplemented for a Concern without a mapping, errcode.Internal if
-// tables or rows are not what the mapping needs. If only some rows are unreadable, it returns the
-// other instances and the errors.Join of one error per row, each with the detail errdetail.Key.
+// Load reads the instances of one Concern with the given keys, omitting keys that do not exist. It
+// returns within LoadTimeout. Errors are of type *txn.Error: errcode.Unavailable if the database is
+// unavailable, errcode.Unimplemented if the Concern has no mapping, and errcode.Internal if the
+// tables or rows do not match the mapping. If only some rows are unreadable, Load returns the other
+// instances and the errors.Join of one error per row, each with the detail errdetail.Key.
 func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	tbl := t.tables[concern]
 	if tbl == nil {
@@ -176,7 +176,7 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 	return out, unreadable, nil
 }
 
-// bisect is read for keys of which at least one causes the scanError cause.
+// bisect isolates the keys whose rows caused a scanError, and reads the others.
 func (t *Target) bisect(ctx context.Context, tbl *table, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
 	out = map[string]*rkcyv1.Instance{}
 	if len(keys) == 1 {
