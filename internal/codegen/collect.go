@@ -17,7 +17,7 @@ import (
 
 // collector builds models from the options in .proto files and accumulates errors.
 type collector struct {
-	faults []error
+	errs []error
 	// concerns and tables map each name in use, across all files, to the element that declared it.
 	concerns map[string]protoreflect.Descriptor
 	tables   map[string]protoreflect.Descriptor
@@ -39,22 +39,22 @@ func collect(files []*protogen.File) ([]*fileModel, error) {
 	}
 	var models []*fileModel
 	for _, f := range files {
-		known := len(c.faults)
+		known := len(c.errs)
 		model := c.file(f)
 		if !f.Generate {
-			c.faults = c.faults[:known] // reported when that file is generated
+			c.errs = c.errs[:known] // reported when that file is generated
 			continue
 		}
 		if len(model.concerns) > 0 {
 			models = append(models, model)
 		}
 	}
-	return models, errors.Join(c.faults...)
+	return models, errors.Join(c.errs...)
 }
 
-// refuse records an error, prefixed with the position and name of the offending element.
-func (c *collector) refuse(d protoreflect.Descriptor, format string, args ...any) {
-	c.faults = append(c.faults, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
+// errorf records an error, prefixed with the position and name of the offending element.
+func (c *collector) errorf(d protoreflect.Descriptor, format string, args ...any) {
+	c.errs = append(c.errs, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
 }
 
 func position(d protoreflect.Descriptor) string {
@@ -129,7 +129,7 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 	c.fields(concern)
 	c.lists(concern, options.GetList())
 	if err := column.CheckConstraints(m.Desc); err != nil {
-		c.refuse(m.Desc, "option (rkcy.v1.concern).check: %s", err)
+		c.errorf(m.Desc, "option (rkcy.v1.concern).check: %s", err)
 	}
 	return concern
 }
@@ -152,7 +152,7 @@ func (c *collector) lists(concern *concernModel, lists []string) {
 			}
 		}
 		if err != nil {
-			c.refuse(concern.message.Desc, "option (rkcy.v1.concern).list: %s", err)
+			c.errorf(concern.message.Desc, "option (rkcy.v1.concern).list: %s", err)
 			continue
 		}
 		concern.indexes = append(concern.indexes, column.Index(order))
@@ -162,10 +162,10 @@ func (c *collector) lists(concern *concernModel, lists []string) {
 func (c *collector) names(concern *concernModel) {
 	d := concern.message.Desc
 	if !validConcern.MatchString(concern.name) {
-		c.refuse(d, "the Concern's name %q must match %s; set it with option (rkcy.v1.concern).name", concern.name, validConcern)
+		c.errorf(d, "the Concern's name %q must match %s; set it with option (rkcy.v1.concern).name", concern.name, validConcern)
 	}
 	if other := c.concerns[concern.name]; other != nil {
-		c.refuse(d, "the Concern's name %q is taken by %s (%s); set another with option (rkcy.v1.concern).name",
+		c.errorf(d, "the Concern's name %q is taken by %s (%s); set another with option (rkcy.v1.concern).name",
 			concern.name, describe(other), position(other))
 	} else {
 		c.concerns[concern.name] = d
@@ -182,15 +182,15 @@ func (c *collector) tableName(concern *concernModel) {
 	case concern.existing && c.tables[name] == nil:
 		c.tables[name] = d
 	case concern.schema != "" && !concern.existing:
-		c.refuse(d, "schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing")
+		c.errorf(d, "schema is allowed only for existing tables, because migrations create tables in the first schema of the search path; remove schema, or set existing")
 	case !validIdentifier.MatchString(concern.table):
-		c.refuse(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
+		c.errorf(d, "the table's name %q must match %s; set it with option (rkcy.v1.concern).table", concern.table, validIdentifier)
 	case strings.HasPrefix(concern.table, platformPrefix), strings.HasPrefix(concern.table, "pg_"):
-		c.refuse(d, "the table's name %q is reserved (%s*, pg_*); set another with option (rkcy.v1.concern).table",
+		c.errorf(d, "the table's name %q is reserved (%s*, pg_*); set another with option (rkcy.v1.concern).table",
 			concern.table, platformPrefix)
 	case c.tables[concern.table] != nil:
 		other := c.tables[concern.table]
-		c.refuse(d, "table %q is taken by %s (%s); set another with option (rkcy.v1.concern).table",
+		c.errorf(d, "table %q is taken by %s (%s); set another with option (rkcy.v1.concern).table",
 			concern.table, describe(other), position(other))
 	default:
 		c.tables[concern.table] = d
@@ -201,7 +201,7 @@ func (c *collector) tableName(concern *concernModel) {
 func (c *collector) nested(m *protogen.Message) {
 	for _, n := range m.Messages {
 		if proto.HasExtension(n.Desc.Options(), rkcyv1.E_Concern) {
-			c.refuse(n.Desc, "a Concern must be a message at the top level of its file; move it out of %s", m.Desc.Name())
+			c.errorf(n.Desc, "a Concern must be a message at the top level of its file; move it out of %s", m.Desc.Name())
 		} else {
 			c.strayFields(n)
 		}
@@ -213,7 +213,7 @@ func (c *collector) nested(m *protogen.Message) {
 func (c *collector) strayFields(m *protogen.Message) {
 	for _, f := range m.Fields {
 		if proto.HasExtension(f.Desc.Options(), rkcyv1.E_Field) {
-			c.refuse(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it")
+			c.errorf(f.Desc, "option (rkcy.v1.field) is valid only in a Concern; mark the message with option (rkcy.v1.concern) = {}, or remove it")
 		}
 	}
 }

@@ -21,11 +21,11 @@ func (c *collector) fields(concern *concernModel) {
 			c.key(concern, f, options)
 		}
 		if options.GetUnique() && !options.GetKey() {
-			c.shown(f)
+			c.rejectRedaction(f)
 		}
 		if options.GetTransient() {
 			if options.GetIndex() {
-				c.refuse(f.Desc, "a transient field has no column, so it cannot have an index; remove index or transient")
+				c.errorf(f.Desc, "a transient field has no column, so it cannot have an index; remove index or transient")
 			}
 			continue
 		}
@@ -36,55 +36,55 @@ func (c *collector) fields(concern *concernModel) {
 			continue
 		}
 		if err := column.CheckDescribed(f.Desc); err != nil {
-			c.refuse(f.Desc, "option (rkcy.v1.field).column: %s", err)
+			c.errorf(f.Desc, "option (rkcy.v1.field).column: %s", err)
 			continue
 		}
 		if len(options.GetColumn()) > 1 && !concern.existing {
-			c.refuse(f.Desc, "only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)")
+			c.errorf(f.Desc, "only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)")
 		}
 		for _, col.described = range column.Described(f.Desc) {
 			concern.columns = append(concern.columns, col)
 		}
 	}
 	if concern.key == nil {
-		c.refuse(concern.message.Desc, "a Concern needs a key; %s", keyHint)
+		c.errorf(concern.message.Desc, "a Concern needs a key; %s", keyHint)
 	}
 }
 
 func (c *collector) key(concern *concernModel, f *protogen.Field, options *rkcyv1.FieldOptions) {
 	if concern.key != nil {
-		c.refuse(f.Desc, "a Concern has one key, and field %s is already marked as the key; remove one", concern.key.Desc.Name())
+		c.errorf(f.Desc, "a Concern has one key, and field %s is already marked as the key; remove one", concern.key.Desc.Name())
 	} else {
 		concern.key = f
 	}
 	switch {
 	case f.Desc.IsMap():
-		c.refuse(f.Desc, "the key is a map; %s", keyHint)
+		c.errorf(f.Desc, "the key is a map; %s", keyHint)
 	case f.Desc.IsList():
-		c.refuse(f.Desc, "the key is repeated; %s", keyHint)
+		c.errorf(f.Desc, "the key is repeated; %s", keyHint)
 	case f.Desc.Kind() != protoreflect.StringKind:
-		c.refuse(f.Desc, "the key is of kind %s; %s", f.Desc.Kind(), keyHint)
+		c.errorf(f.Desc, "the key is of kind %s; %s", f.Desc.Kind(), keyHint)
 	case f.Oneof != nil && !f.Oneof.Desc.IsSynthetic():
-		c.refuse(f.Desc, "the key is a member of oneof %s, but every instance has a key; %s", f.Oneof.Desc.Name(), keyHint)
+		c.errorf(f.Desc, "the key is a member of oneof %s, but every instance has a key; %s", f.Oneof.Desc.Name(), keyHint)
 	case f.Desc.HasPresence():
-		c.refuse(f.Desc, "the key is optional, but every instance has a key; "+
+		c.errorf(f.Desc, "the key is optional, but every instance has a key; "+
 			"remove optional (in proto2 and editions: use features.field_presence = IMPLICIT)")
 	}
 	if options.GetTransient() {
-		c.refuse(f.Desc, "the key is transient, but a row needs its key; remove transient")
+		c.errorf(f.Desc, "the key is transient, but a row needs its key; remove transient")
 	}
-	c.shown(f)
+	c.rejectRedaction(f)
 }
 
-// shown rejects redaction options on a field whose value is used as a key. It must check the same
+// rejectRedaction rejects redaction options on a field whose value is used as a key. It must check the same
 // options as sensitive.Field.
-func (c *collector) shown(f *protogen.Field) {
+func (c *collector) rejectRedaction(f *protogen.Field) {
 	const reason = "keys and unique values appear in logs and tools, and cannot be redacted; remove "
 	if fieldOptions(f).GetSensitive() {
-		c.refuse(f.Desc, reason+"sensitive")
+		c.errorf(f.Desc, reason+"sensitive")
 	}
 	if f.Desc.Options().(*descriptorpb.FieldOptions).GetDebugRedact() {
-		c.refuse(f.Desc, reason+"debug_redact")
+		c.errorf(f.Desc, reason+"debug_redact")
 	}
 }
 
@@ -92,13 +92,13 @@ func (c *collector) column(f *protogen.Field) {
 	name := string(f.Desc.Name())
 	switch {
 	case strings.HasPrefix(name, platformPrefix):
-		c.refuse(f.Desc, "the column prefix %s is reserved for the platform; rename the field, or mark it transient", platformPrefix)
+		c.errorf(f.Desc, "the column prefix %s is reserved for the platform; rename the field, or mark it transient", platformPrefix)
 	case systemColumns[name]:
-		c.refuse(f.Desc, "every PostgreSQL table has a system column %s; rename the field, or mark it transient", name)
+		c.errorf(f.Desc, "every PostgreSQL table has a system column %s; rename the field, or mark it transient", name)
 	case !validIdentifier.MatchString(name):
-		c.refuse(f.Desc, "the name of a column must match %s; rename the field, or mark it transient", validIdentifier)
+		c.errorf(f.Desc, "the name of a column must match %s; rename the field, or mark it transient", validIdentifier)
 	}
 	if oneString(f) && f.ResolvedFeatures.GetUtf8Validation() == descriptorpb.FeatureSet_NONE {
-		c.refuse(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes")
+		c.errorf(f.Desc, "a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes")
 	}
 }

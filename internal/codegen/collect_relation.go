@@ -43,23 +43,23 @@ func (c *collector) relations(concern *concernModel, file *fileModel, byMessage 
 		options := fieldOptions(f)
 		if options.GetRefersTo() == "" {
 			if len(options.GetCopy()) > 0 {
-				c.refuse(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy")
+				c.errorf(f.Desc, "option (rkcy.v1.field).copy requires refers_to; add refers_to, or remove copy")
 			}
 			continue
 		}
 		parent := byMessage[options.GetRefersTo()]
 		switch {
 		case parent == nil:
-			c.refuse(f.Desc, "option (rkcy.v1.field).refers_to is %q, but must name a Concern message of the same file; %s",
+			c.errorf(f.Desc, "option (rkcy.v1.field).refers_to is %q, but must name a Concern message of the same file; %s",
 				options.GetRefersTo(), file.knownConcerns())
 		case parent.config:
-			c.refuse(f.Desc, "refers_to names %s, a config Concern, which cannot have children; remove refers_to", options.GetRefersTo())
+			c.errorf(f.Desc, "refers_to names %s, a config Concern, which cannot have children; remove refers_to", options.GetRefersTo())
 		case !oneString(f):
-			c.refuse(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
+			c.errorf(f.Desc, "a field with refers_to holds a key and must be a single string, but this field is %s; remove refers_to", kindOf(f))
 		case options.GetTransient():
-			c.refuse(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient")
+			c.errorf(f.Desc, "a transient field is not stored, so the child could never be removed from its parent; remove refers_to or transient")
 		case parents[parent] != nil:
-			c.refuse(f.Desc, "only one field may refer to each parent, and field %s refers to %s already; remove refers_to from one",
+			c.errorf(f.Desc, "only one field may refer to each parent, and field %s refers to %s already; remove refers_to from one",
 				parents[parent].Desc.Name(), options.GetRefersTo())
 		default:
 			parents[parent] = f
@@ -78,16 +78,16 @@ func (c *collector) copies(concern *concernModel, f *protogen.Field, names []str
 	for _, name := range names {
 		i := slices.IndexFunc(concern.message.Fields, func(o *protogen.Field) bool { return string(o.Desc.Name()) == name })
 		if i < 0 {
-			c.refuse(f.Desc, "copy names %q, but %s has no such field", name, concern.message.Desc.Name())
+			c.errorf(f.Desc, "copy names %q, but %s has no such field", name, concern.message.Desc.Name())
 			continue
 		}
 		switch other := concern.message.Fields[i]; {
 		case other == concern.key:
-			c.refuse(f.Desc, "copy names %q, the key, which is always copied; remove it", name)
+			c.errorf(f.Desc, "copy names %q, the key, which is always copied; remove it", name)
 		case slices.Contains(out, other):
-			c.refuse(f.Desc, "copy names %q twice; remove one", name)
+			c.errorf(f.Desc, "copy names %q twice; remove one", name)
 		case fieldOptions(other).GetTransient():
-			c.refuse(f.Desc, "copy names %q, which is transient, so its copy could be lost; remove it", name)
+			c.errorf(f.Desc, "copy names %q, which is transient, so its copy could be lost; remove it", name)
 		default:
 			out = append(out, other)
 		}
@@ -105,18 +105,18 @@ func (c *collector) unique(concern *concernModel) {
 		options := fieldOptions(f)
 		if !options.GetUnique() {
 			if options.GetNormalize() {
-				c.refuse(f.Desc, "normalize applies only to unique fields; remove normalize, or add unique")
+				c.errorf(f.Desc, "normalize applies only to unique fields; remove normalize, or add unique")
 			}
 			continue
 		}
 		u := uniqueModel{field: f, label: string(f.Desc.Name()), index: concern.name + "_" + string(f.Desc.Name())}
 		switch {
 		case options.GetKey():
-			c.refuse(f.Desc, "a key is always unique; remove unique")
+			c.errorf(f.Desc, "a key is always unique; remove unique")
 		case !oneString(f):
-			c.refuse(f.Desc, "a unique field must be a single string, but this field is %s; remove unique", kindOf(f))
+			c.errorf(f.Desc, "a unique field must be a single string, but this field is %s; remove unique", kindOf(f))
 		case options.GetTransient():
-			c.refuse(f.Desc, "a transient field is not stored, so its unique value could never be released; remove unique or transient")
+			c.errorf(f.Desc, "a transient field is not stored, so its unique value could never be released; remove unique or transient")
 		default:
 			c.values(concern, u, f.Desc, "rename the field")
 		}
@@ -128,7 +128,7 @@ func (c *collector) unique(concern *concernModel) {
 		}
 		for _, col := range concern.columns {
 			if slices.Contains(u.GetColumn(), col.name()) {
-				c.shown(col.field)
+				c.rejectRedaction(col.field)
 			}
 		}
 		c.values(concern, uniqueModel{i: i, label: strings.Join(u.GetColumn(), ", "), index: name}, concern.message.Desc, "set name in option unique")
@@ -139,14 +139,14 @@ func (c *collector) unique(concern *concernModel) {
 func (c *collector) values(concern *concernModel, u uniqueModel, d protoreflect.Descriptor, hint string) {
 	switch {
 	case !validConcern.MatchString(u.index) || !validIdentifier.MatchString(u.index):
-		c.refuse(d, "the values of a unique field are in a Concern and a table that are both called %q, which must match %s; %s", u.index, validIdentifier, hint)
+		c.errorf(d, "the values of a unique field are in a Concern and a table that are both called %q, which must match %s; %s", u.index, validIdentifier, hint)
 	case c.concerns[u.index] != nil:
 		other := c.concerns[u.index]
-		c.refuse(d, "the values of a unique field are in a Concern called %q, and that name is taken by %s (%s); rename one of the two",
+		c.errorf(d, "the values of a unique field are in a Concern called %q, and that name is taken by %s (%s); rename one of the two",
 			u.index, describe(other), position(other))
 	case c.tables[u.index] != nil:
 		other := c.tables[u.index]
-		c.refuse(d, "the values of a unique field are in table %q, and that name is taken by %s (%s); rename one of the two",
+		c.errorf(d, "the values of a unique field are in table %q, and that name is taken by %s (%s); rename one of the two",
 			u.index, describe(other), position(other))
 	default:
 		c.concerns[u.index], c.tables[u.index] = d, d
@@ -167,7 +167,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 			}
 		}
 		if keys == 0 || keys != len(r.GetColumn()) {
-			c.refuse(concern.message.Desc, "option reference names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
+			c.errorf(concern.message.Desc, "option reference names %q, which must be a Concern in this file whose key has %d columns", r.GetConcern(), len(r.GetColumn()))
 			continue
 		}
 		concern.references = append(concern.references, parent)
@@ -178,7 +178,7 @@ func (c *collector) references(concern *concernModel, byMessage map[string]*conc
 func (c *collector) configConcern(concern *concernModel) {
 	c.names(concern)
 	if concern.table != "" {
-		c.refuse(concern.message.Desc, "a config Concern has no table; remove table")
+		c.errorf(concern.message.Desc, "a config Concern has no table; remove table")
 	}
 	for _, f := range concern.message.Fields {
 		options := fieldOptions(f)
@@ -198,11 +198,11 @@ func (c *collector) configConcern(concern *concernModel) {
 			{"sensitive", options.GetSensitive() && !options.GetKey()},
 		} {
 			if o.used {
-				c.refuse(f.Desc, "a config Concern has no table and takes no part in transactions; remove %s", o.name)
+				c.errorf(f.Desc, "a config Concern has no table and takes no part in transactions; remove %s", o.name)
 			}
 		}
 	}
 	if concern.key == nil {
-		c.refuse(concern.message.Desc, "a Concern needs a key; %s", keyHint)
+		c.errorf(concern.message.Desc, "a Concern needs a key; %s", keyHint)
 	}
 }

@@ -15,12 +15,12 @@ func (c *collector) compensations(concern *concernModel) {
 		name := cmd.options.GetCompensation()
 		switch {
 		case name == "" && cmd.options.GetNoCompensation() && cmd.readOnly:
-			c.refuse(cmd.method.Desc, "a read-only command needs no compensation; remove no_compensation")
+			c.errorf(cmd.method.Desc, "a read-only command needs no compensation; remove no_compensation")
 		case name == "":
 		case cmd.readOnly:
-			c.refuse(cmd.method.Desc, "a read-only command needs no compensation; remove compensation")
+			c.errorf(cmd.method.Desc, "a read-only command needs no compensation; remove compensation")
 		case cmd.options.GetNoCompensation():
-			c.refuse(cmd.method.Desc, "compensation and no_compensation are mutually exclusive; remove one")
+			c.errorf(cmd.method.Desc, "compensation and no_compensation are mutually exclusive; remove one")
 		default:
 			c.compensation(concern, cmd, name)
 		}
@@ -41,18 +41,18 @@ func (c *collector) compensation(concern *concernModel, cmd *commandModel, name 
 	}
 	switch d := cmd.method.Desc; {
 	case undo == nil:
-		c.refuse(d, "compensation %q is not a command of %s; it has %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
+		c.errorf(d, "compensation %q is not a command of %s; it has %s", name, concern.message.Desc.Name(), strings.Join(writing, ", "))
 	case undo.readOnly:
-		c.refuse(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
+		c.errorf(d, "compensation %s is read-only, so it undoes nothing; name one of %s", name, strings.Join(writing, ", "))
 	case undo.outside != nil && cmd.outside == nil:
-		c.refuse(d, "compensation %s makes external calls, so it can only undo a command that also does; mark %s as outside, or name another compensation",
+		c.errorf(d, "compensation %s makes external calls, so it can only undo a command that also does; mark %s as outside, or name another compensation",
 			name, cmd.method.Desc.Name())
 	case undo.method.Input.Desc.FullName() == cmd.method.Input.Desc.FullName():
 		cmd.compensation = ".CompensatedBy(" + quoteGo(name) + ")"
 	case undo.method.Input.Desc.FullName() == cmd.method.Output.Desc.FullName():
 		cmd.compensation = ".CompensatedByResult(" + quoteGo(name) + ")"
 	default:
-		c.refuse(d, "compensation %s takes a %s, but must take what %s takes (%s) or returns (%s)",
+		c.errorf(d, "compensation %s takes a %s, but must take what %s takes (%s) or returns (%s)",
 			name, typeName(undo.method.Input), cmd.method.Desc.Name(), typeName(cmd.method.Input), typeName(cmd.method.Output))
 	}
 }

@@ -26,7 +26,7 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 	if !proto.HasExtension(s.Desc.Options(), rkcyv1.E_Commands) {
 		for _, m := range s.Methods {
 			if proto.HasExtension(m.Desc.Options(), rkcyv1.E_Command) {
-				c.refuse(m.Desc, "option (rkcy.v1.command) is valid only in a command service; "+
+				c.errorf(m.Desc, "option (rkcy.v1.command) is valid only in a command service; "+
 					"mark the service with option (rkcy.v1.commands).concern, or remove it")
 			}
 		}
@@ -36,17 +36,17 @@ func (c *collector) service(s *protogen.Service, file *fileModel, byMessage map[
 	concern := byMessage[options.GetConcern()]
 	switch {
 	case concern == nil:
-		c.refuse(s.Desc, "option (rkcy.v1.commands).concern is %q, but must name a Concern message of the same file; %s",
+		c.errorf(s.Desc, "option (rkcy.v1.commands).concern is %q, but must name a Concern message of the same file; %s",
 			options.GetConcern(), file.knownConcerns())
 		return
 	case concern.config:
-		c.refuse(s.Desc, "%s is a config Concern, which is read-only and has no commands; remove the option", options.GetConcern())
+		c.errorf(s.Desc, "%s is a config Concern, which is read-only and has no commands; remove the option", options.GetConcern())
 		return
 	}
 	for _, m := range s.Methods {
 		c.method(m, concern)
 		if slices.Contains(options.GetRetired(), string(m.Desc.Name())) {
-			c.refuse(m.Desc, "a command of this name is retired; choose another name")
+			c.errorf(m.Desc, "a command of this name is retired; choose another name")
 		}
 	}
 }
@@ -70,15 +70,15 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 	name := string(m.Desc.Name())
 	switch {
 	case m.Desc.IsStreamingClient() || m.Desc.IsStreamingServer():
-		c.refuse(m.Desc, "a command takes one message and returns one; remove stream")
+		c.errorf(m.Desc, "a command takes one message and returns one; remove stream")
 	case providedCommands[strings.ToLower(name)]:
-		c.refuse(m.Desc, "create, read, update and delete are provided for every Concern; choose another name")
+		c.errorf(m.Desc, "create, read, update and delete are provided for every Concern; choose another name")
 	case rules[m.GoName]:
-		c.refuse(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are optional rules of a handler; choose another name")
+		c.errorf(m.Desc, "ValidateCreate, ValidateUpdate and ValidateDelete are optional rules of a handler; choose another name")
 	}
 	for _, other := range concern.commands {
 		if other.method.GoName == m.GoName {
-			c.refuse(m.Desc, "the handler's method %s is already generated for rpc %s.%s (%s); choose another name",
+			c.errorf(m.Desc, "the handler's method %s is already generated for rpc %s.%s (%s); choose another name",
 				m.GoName, other.method.Parent.Desc.Name(), other.method.Desc.Name(), position(other.method.Desc))
 			return
 		}
@@ -99,18 +99,18 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 		return nil
 	}
 	if options.GetReadOnly() {
-		c.refuse(m.Desc, "a command that makes external calls never changes the instance; remove read_only")
+		c.errorf(m.Desc, "a command that makes external calls never changes the instance; remove read_only")
 	}
 	duration := func(name, text string) time.Duration {
 		d, err := time.ParseDuration(text)
 		if text != "" && (err != nil || d < time.Millisecond || d > txn.MaxTimeout) {
-			c.refuse(m.Desc, "outside.%s is %q, but must be a duration from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
+			c.errorf(m.Desc, "outside.%s is %q, but must be a duration from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
 		}
 		return d
 	}
 	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetParallel()}
 	if within := cmp.Or(out.within, txn.DefaultWithin); out.timeout > within {
-		c.refuse(m.Desc, "outside.timeout (per call) must not exceed outside.within (%v for all attempts)", within)
+		c.errorf(m.Desc, "outside.timeout (per call) must not exceed outside.within (%v for all attempts)", within)
 	}
 	return out
 }

@@ -19,9 +19,9 @@ var update = flag.Bool("update", false, "write the golden files")
 
 const golden = "testdata/golden"
 
-func generate(t *testing.T, folder string, names ...string) ([]compile.File, error) {
+func generate(t *testing.T, dir string, names ...string) ([]compile.File, error) {
 	t.Helper()
-	request, err := compile.Compile(context.Background(), []string{folder}, names...)
+	request, err := compile.Compile(context.Background(), []string{dir}, names...)
 	if err != nil {
 		t.Fatal(err)
 	}

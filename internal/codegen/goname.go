@@ -58,25 +58,25 @@ func (n goNames) addFile(f *protogen.File) {
 // addConcern adds the names generated for a Concern and reports conflicts.
 func (n goNames) addConcern(c *collector, concern *concernModel) {
 	message := concern.message
-	claim := func(d protoreflect.Descriptor, name, what, hint string) {
+	reserve := func(d protoreflect.Descriptor, name, what, hint string) {
 		if other, taken := n[name]; taken {
-			c.refuse(d, "the Go name %s, %s, is taken by %s; %s", name, what, other, hint)
+			c.errorf(d, "the Go name %s, %s, is taken by %s; %s", name, what, other, hint)
 			return
 		}
 		n[name] = fmt.Sprintf("%s of %s (%s)", what, describe(message.Desc), position(message.Desc))
 	}
 	names := concern.goNames()
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		claim(message.Desc, name, names[name], "rename one of the two")
+		reserve(message.Desc, name, names[name], "rename one of the two")
 	}
 	for _, child := range concern.children { // two children may have the same plural
-		claim(message.Desc, concern.childrenName(child), "the accessor for children of type "+child.message.GoIdent.GoName, "rename one of the two")
+		reserve(message.Desc, concern.childrenName(child), "the accessor for children of type "+child.message.GoIdent.GoName, "rename one of the two")
 	}
 	for _, cmd := range concern.commands {
 		if providedCommands[strings.ToLower(cmd.method.GoName)] {
 			continue // already reported
 		}
-		claim(cmd.method.Desc, message.GoIdent.GoName+cmd.method.GoName, "the constructor of the step", "rename the rpc")
+		reserve(cmd.method.Desc, message.GoIdent.GoName+cmd.method.GoName, "the constructor of the step", "rename the rpc")
 	}
 }
 

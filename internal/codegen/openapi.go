@@ -228,13 +228,13 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 		}
 		responses[code] = ref("responses", failure)
 	}
-	told, asked := []string{"Traceparent", "RateLimit", "RateLimit-Policy"}, []string{"Grpc-Timeout", "Traceparent"}
+	responseHeaders, requestHeaders := []string{"Traceparent", "RateLimit", "RateLimit-Policy"}, []string{"Grpc-Timeout", "Traceparent"}
 	if !ofPlatform {
-		told, asked = append(told, "ETag", "Rkcy-Txn-Id"), append(asked, "If-Match", "If-None-Match")
+		responseHeaders, requestHeaders = append(responseHeaders, "ETag", "Rkcy-Txn-Id"), append(requestHeaders, "If-Match", "If-None-Match")
 		if reads {
 			responses["304"] = object{"description": "The response matches an entity tag in If-None-Match.", "headers": headerRefs("ETag", "Traceparent")}
 		} else {
-			asked = append(asked, "Idempotency-Key", "Prefer")
+			requestHeaders = append(requestHeaders, "Idempotency-Key", "Prefer")
 			responses["202"] = object{
 				"description": "The transaction is in the log, and the client asked not to wait for its outcome.",
 				"headers":     headerRefs("Location", "Preference-Applied", "Rkcy-Txn-Id", "Traceparent"),
@@ -242,10 +242,10 @@ func finishOperation(doc, operation object, reads bool, source protoreflect.File
 			}
 		}
 	}
-	maps.Copy(member(responses, "200", "headers"), headerRefs(told...))
+	maps.Copy(member(responses, "200", "headers"), headerRefs(responseHeaders...))
 	list, _ := operation["parameters"].([]any)
-	slices.Sort(asked)
-	for _, name := range asked {
+	slices.Sort(requestHeaders)
+	for _, name := range requestHeaders {
 		list = append(list, ref("parameters", name))
 	}
 	operation["parameters"] = list

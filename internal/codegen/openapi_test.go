@@ -28,11 +28,11 @@ func TestOpenAPI(t *testing.T) {
 		{"an example that is no JSON", `{"first_name"`, `"/a":{"post":` + operation("S_Make") + `}`, "POST /a: invalid example"},
 		{"an operation twice", "", `"/a/{inner.id}":{"post":` + operation("S_Make") + `},"/a/{name}":{"post":` + operation("S_Make_1") + `}`, "is also described as"},
 	} {
-		folder := t.TempDir()
-		if err := os.WriteFile(filepath.Join(folder, "a.proto"), []byte(strings.ReplaceAll(source, "EXAMPLE", c.example)), 0o600); err != nil {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, "a.proto"), []byte(strings.ReplaceAll(source, "EXAMPLE", c.example)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		request, err := compile.Compile(t.Context(), []string{folder}, "a.proto")
+		request, err := compile.Compile(t.Context(), []string{dir}, "a.proto")
 		if err != nil {
 			t.Fatal(err)
 		}

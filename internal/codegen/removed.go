@@ -25,14 +25,14 @@ import (
 // plugin's files with the descriptors embedded in the previously generated code, so no separate
 // history is needed. A removed command must be listed in the option (rkcy.v1.commands).retired. A
 // removed field or enum value of a stored message must be reserved.
-func CheckRemoved(plugin *protogen.Plugin, folder string) error {
-	before, err := generatedWith(folder)
+func CheckRemoved(plugin *protogen.Plugin, dir string) error {
+	before, err := generatedWith(dir)
 	if err != nil || len(before.GetFile()) == 0 {
 		return err
 	}
 	old, err := protodesc.FileOptions{AllowUnresolvable: true}.NewFiles(before)
 	if err != nil {
-		return fmt.Errorf("the code in %s: %w", folder, err)
+		return fmt.Errorf("the code in %s: %w", dir, err)
 	}
 	r := &removal{now: map[protoreflect.FullName]*concernCommands{}, seen: map[protoreflect.FullName]bool{}}
 	for _, f := range plugin.Files {
@@ -51,17 +51,17 @@ func CheckRemoved(plugin *protogen.Plugin, folder string) error {
 		}
 		return true
 	})
-	if len(r.faults) == 0 {
+	if len(r.errs) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.faults...), folder)
+	return fmt.Errorf("%w\nThese checks protect stored data. If there is none yet, delete the *.pb.go files in %s and generate again", errors.Join(r.errs...), dir)
 }
 
 // removal finds removed commands, fields and enum values.
 type removal struct {
-	now    map[protoreflect.FullName]*concernCommands
-	seen   map[protoreflect.FullName]bool
-	faults []error
+	now  map[protoreflect.FullName]*concernCommands
+	seen map[protoreflect.FullName]bool
+	errs []error
 }
 
 // concernCommands holds a Concern's current and retired commands.
@@ -71,8 +71,8 @@ type concernCommands struct {
 	retired map[string]bool
 }
 
-func (r *removal) refuse(d protoreflect.Descriptor, format string, args ...any) {
-	r.faults = append(r.faults, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
+func (r *removal) errorf(d protoreflect.Descriptor, format string, args ...any) {
+	r.errs = append(r.errs, fmt.Errorf("%s: %s: %s", position(d), describe(d), fmt.Sprintf(format, args...)))
 }
 
 // known records the Concerns in a file and their commands.
@@ -119,12 +119,12 @@ func (r *removal) service(s protoreflect.ServiceDescriptor) {
 			r.message(m.Input(), next.Input())
 			r.message(m.Output(), next.Output())
 		case !now.retired[string(m.Name())]:
-			r.refuse(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then write retired: %[1]q in option (rkcy.v1.commands)", m.Name())
+			r.errorf(now.message, "the command %[1]s was removed, but delayed transactions may still use it. Keep it until they have finished; then write retired: %[1]q in option (rkcy.v1.commands)", m.Name())
 		}
 	}
 	for _, name := range retired {
 		if !now.retired[name] && now.methods[protoreflect.Name(name)] == nil {
-			r.refuse(now.message, "the command %s must stay retired so that its name is not reused; write retired: %[1]q in option (rkcy.v1.commands) again", name)
+			r.errorf(now.message, "the command %s must stay retired so that its name is not reused; write retired: %[1]q in option (rkcy.v1.commands) again", name)
 		}
 	}
 }
@@ -140,10 +140,10 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		is := now.Fields().ByNumber(was.Number())
 		switch {
 		case is == nil && !now.ReservedRanges().Has(was.Number()):
-			r.refuse(now, "field %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the message", was.Name(), was.Number())
+			r.errorf(now, "field %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the message", was.Name(), was.Number())
 		case is == nil:
 		case wireKind(was) != wireKind(is) || was.IsList() != is.IsList() || was.IsMap() != is.IsMap():
-			r.refuse(is, "number %d was %s, and stored data still has that type; give the field a new number, and write reserved %[1]d; in the message", was.Number(), kindText(was))
+			r.errorf(is, "number %d was %s, and stored data still has that type; give the field a new number, and write reserved %[1]d; in the message", was.Number(), kindText(was))
 		case was.Enum() != nil && is.Enum() != nil:
 			r.enum(was.Enum(), is.Enum())
 		case was.Message() != nil && is.Message() != nil:
@@ -154,7 +154,7 @@ func (r *removal) message(old, now protoreflect.MessageDescriptor) {
 		from, to := old.ReservedRanges().Get(i)[0], old.ReservedRanges().Get(i)[1]
 		for n := from; n < to; n++ {
 			if !now.ReservedRanges().Has(n) {
-				r.refuse(now, "number %d was reserved because stored data may contain it; write reserved %[1]d; in the message again", n)
+				r.errorf(now, "number %d was reserved because stored data may contain it; write reserved %[1]d; in the message again", n)
 				break
 			}
 			if to-from > 1000 {
@@ -172,7 +172,7 @@ func (r *removal) enum(old, now protoreflect.EnumDescriptor) {
 	for i := range old.Values().Len() {
 		v := old.Values().Get(i)
 		if now.Values().ByNumber(v.Number()) == nil && !now.ReservedRanges().Has(v.Number()) {
-			r.refuse(now, "value %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the enum", v.Name(), v.Number())
+			r.errorf(now, "value %s = %d was removed, but stored data may still contain it; write reserved %[2]d; in the enum", v.Name(), v.Number())
 		}
 	}
 }
@@ -204,10 +204,10 @@ func kindText(f protoreflect.FieldDescriptor) string {
 }
 
 // generatedWith returns the file descriptors embedded in the generated code in a directory tree.
-func generatedWith(folder string) (*descriptorpb.FileDescriptorSet, error) {
+func generatedWith(dir string) (*descriptorpb.FileDescriptorSet, error) {
 	set := &descriptorpb.FileDescriptorSet{}
 	known := map[string]bool{}
-	err := filepath.WalkDir(folder, func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() || !strings.HasSuffix(path, ".pb.go") {
 			return err
 		}

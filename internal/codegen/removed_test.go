@@ -56,19 +56,19 @@ service Shop { rpc Look(Seen) returns (Seen); }
 		"a Concern, which is refused": {[]string{before[strings.Index(before, "message Cart"):strings.Index(before, "enum State")], "message Cart {}\n", before[strings.Index(before, "service CartCommands"):strings.Index(before, "service Shop")], ""}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			folder := t.TempDir()
+			dir := t.TempDir()
 			run := func(source string, generate func(*protogen.Plugin) error) ([]compile.File, error) {
 				t.Helper()
-				if err := os.WriteFile(filepath.Join(folder, "shop.proto"), []byte(source), 0o600); err != nil {
+				if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(source), 0o600); err != nil {
 					t.Fatal(err)
 				}
-				request, err := compile.Compile(t.Context(), []string{folder}, "shop.proto")
+				request, err := compile.Compile(t.Context(), []string{dir}, "shop.proto")
 				if err != nil {
 					t.Fatal(err)
 				}
 				return compile.Function("paths=source_relative", generate)(t.Context(), request)
 			}
-			check := func(plugin *protogen.Plugin) error { return codegen.CheckRemoved(plugin, folder) }
+			check := func(plugin *protogen.Plugin) error { return codegen.CheckRemoved(plugin, dir) }
 			if _, err := run(before, check); err != nil {
 				t.Errorf("nothing was generated yet, but: %v", err)
 			}
@@ -81,7 +81,7 @@ service Shop { rpc Look(Seen) returns (Seen); }
 				return nil
 			})
 			if err == nil {
-				err = compile.Write(folder, files)
+				err = compile.Write(dir, files)
 			}
 			if err != nil {
 				t.Fatal(err)

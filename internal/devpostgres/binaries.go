@@ -203,11 +203,11 @@ func fetch(ctx context.Context, dir string) error {
 	if _, missing := os.Stat(filepath.Join(home, "bin", "postgres")); missing != nil || !strings.Contains(err.Error(), obstacle) {
 		return err
 	}
-	return openUp(home)
+	return makeWorldReadable(home)
 }
 
-// openUp makes a directory tree readable by all users.
-func openUp(dir string) error {
+// makeWorldReadable makes a directory tree readable by all users.
+func makeWorldReadable(dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err

@@ -17,7 +17,7 @@ func TestOpenUp(t *testing.T) {
 		os.WriteFile(filepath.Join(bin, "sample.conf"), nil, 0o600),
 		os.WriteFile(outside, nil, 0o600),
 		os.Symlink(outside, filepath.Join(bin, "link")),
-		openUp(filepath.Join(dir, "home")),
+		makeWorldReadable(filepath.Join(dir, "home")),
 	} {
 		if err != nil {
 			t.Fatal(err)

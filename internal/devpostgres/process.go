@@ -91,7 +91,7 @@ func (s *Server) launch(ctx context.Context, addr string) (*process, error) {
 	cmd := s.command(context.WithoutCancel(ctx), "postgres", args...)
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	endWithParent(cmd.SysProcAttr)
-	keepFiles()
+	closeFilesOnExec()
 	p := &process{cmd: cmd, dataDir: s.dataDir(), done: make(chan struct{})}
 	if err := p.start(); err != nil {
 		return nil, err

@@ -14,9 +14,9 @@ import (
 // exits.
 func endWithParent(a *syscall.SysProcAttr) { a.Pdeathsig = syscall.SIGINT }
 
-// keepFiles marks this process's file descriptors close-on-exec. librdkafka's pipes are
+// closeFilesOnExec marks this process's file descriptors close-on-exec. librdkafka's pipes are
 // inheritable, and PostgreSQL refuses to start if it inherits hundreds of them.
-func keepFiles() {
+func closeFilesOnExec() {
 	files, err := os.ReadDir("/proc/self/fd")
 	if err != nil {
 		return

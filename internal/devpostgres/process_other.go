@@ -13,7 +13,7 @@ import (
 // and the next start reports it.
 func endWithParent(*syscall.SysProcAttr) {}
 
-func keepFiles() {}
+func closeFilesOnExec() {}
 
 func zombie(int) bool { return false }
 

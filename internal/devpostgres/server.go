@@ -64,14 +64,14 @@ func (c Config) WithDefaults() Config {
 
 // Validate reports all errors in the configuration.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	host, _, err := net.SplitHostPort(c.Addr)
 	if err != nil {
-		faults = append(faults, fmt.Errorf("address %q: %w", c.Addr, err))
+		errs = append(errs, fmt.Errorf("address %q: %w", c.Addr, err))
 	} else if ip := net.ParseIP(host); host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-		faults = append(faults, fmt.Errorf("address %q is not on the loopback interface", c.Addr))
+		errs = append(errs, fmt.Errorf("address %q is not on the loopback interface", c.Addr))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // Server is a running PostgreSQL server. Only its accessors, such as Addr and DSN, are safe for

@@ -81,12 +81,12 @@ func (c Config) write(ctx context.Context, file string, stdout io.Writer) error 
 	if len(refusals) > 0 {
 		return refuse("nothing was written, because some tables cannot be imported as they are\n\t%s", strings.Join(refusals, "\n\t"))
 	}
-	folder := path.Dir(filepath.ToSlash(c.Out))
-	parts := strings.Split(folder, "/")
-	if folder == "." {
+	protoDir := path.Dir(filepath.ToSlash(c.Out))
+	parts := strings.Split(protoDir, "/")
+	if protoDir == "." {
 		parts = []string{strings.TrimSuffix(path.Base(c.Out), ".proto")}
 	}
-	goPackage := path.Join(modfile.ModulePath(raw), filepath.ToSlash(c.Protos), folder) + ";" + strings.Join(parts, "")
+	goPackage := path.Join(modfile.ModulePath(raw), filepath.ToSlash(c.Protos), protoDir) + ";" + strings.Join(parts, "")
 	text := Proto(messages, strings.Join(parts, "."), goPackage)
 	if err := compile.Write(filepath.Join(c.Dir, c.Protos), []compile.File{{Name: c.Out, Content: text}}); err != nil {
 		return err
@@ -109,13 +109,13 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 		return err
 	}
 	defer target.Close()
-	faults := 0
+	mismatches := 0
 	for _, c := range concerns {
 		found, err := target.Verify(ctx, c.Mapping.Concern, c.Fit)
 		if err != nil {
 			return err
 		}
-		faults += found.Faults
+		mismatches += found.Faults
 		if _, err := fmt.Fprintf(stdout, "%s: %d rows, %d would change\n", c.Mapping.Table, found.Rows, found.Faults); err != nil {
 			return err
 		}
@@ -125,8 +125,8 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 			}
 		}
 	}
-	if faults > 0 {
-		return refuse("%d rows would change when written back; fix the rows or the fields in %s, and run this command again with --verify and without --table", faults, file)
+	if mismatches > 0 {
+		return refuse("%d rows would change when written back; fix the rows or the fields in %s, and run this command again with --verify and without --table", mismatches, file)
 	}
 	return nil
 }

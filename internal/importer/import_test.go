@@ -110,15 +110,15 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	if m = Decide(tables, Choices{Accept: refusals})[0]; len(m.Refused) > 0 || len(m.Checks) != len(known) {
 		t.Fatalf("%d of %d constraints are checked; refused: %s", len(m.Checks), len(known), strings.Join(m.Refused, "\n"))
 	}
-	folder := t.TempDir()
-	file := filepath.Join(folder, "it.proto")
+	protoDir := t.TempDir()
+	file := filepath.Join(protoDir, "it.proto")
 	all := m.Checks
 	for _, c := range all {
 		m.Checks = []Constraint{c}
 		if err := os.WriteFile(file, []byte(Proto([]Message{m}, "it", "example.com/it")), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		concerns, err := Load(t.Context(), folder, file)
+		concerns, err := Load(t.Context(), protoDir, file)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -285,12 +285,12 @@ func TestRealTables(t *testing.T) {
 	if len(imported)*100 < len(all)*95 {
 		t.Errorf("%d of %d tables can be imported", len(imported), len(all))
 	}
-	folder := t.TempDir()
-	file := filepath.Join(folder, "tables.proto")
+	protoDir := t.TempDir()
+	file := filepath.Join(protoDir, "tables.proto")
 	if err := os.WriteFile(file, []byte(Proto(imported, "tables", "example.com/tables")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	concerns, err := Load(t.Context(), folder, file)
+	concerns, err := Load(t.Context(), protoDir, file)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -66,12 +66,12 @@ func runPlugins(ctx context.Context, includes, plugins, files []string) error {
 		if !ok {
 			return fmt.Errorf("plugin %q: want PROGRAM:OUTDIR[:PARAMETER]", plugin)
 		}
-		folder, parameter, _ := strings.Cut(rest, ":")
+		dir, parameter, _ := strings.Cut(rest, ":")
 		out, err := compile.Program(program, parameter)(ctx, request)
 		if err != nil {
 			return err
 		}
-		if err := compile.Write(folder, out); err != nil {
+		if err := compile.Write(dir, out); err != nil {
 			return err
 		}
 	}

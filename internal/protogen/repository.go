@@ -22,9 +22,9 @@ func all(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		removed, err := compile.Replace(filepath.Join(root, filepath.FromSlash(t.folder)), files)
+		removed, err := compile.Replace(filepath.Join(root, filepath.FromSlash(t.dir)), files)
 		for _, name := range removed {
-			fmt.Fprintln(os.Stderr, "protogen: removed", path.Join(t.folder, name))
+			fmt.Fprintln(os.Stderr, "protogen: removed", path.Join(t.dir, name))
 		}
 		if err != nil {
 			return err
@@ -39,7 +39,7 @@ func verify(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var faults []string
+	var problems []string
 	for _, t := range targets() {
 		files, err := t.generate(ctx, root)
 		if err != nil {
@@ -49,10 +49,10 @@ func verify(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		faults = append(faults, found...)
+		problems = append(problems, found...)
 	}
-	if len(faults) > 0 {
-		return fmt.Errorf("generated code is out of date; run make generate\n\t%s", strings.Join(faults, "\n\t"))
+	if len(problems) > 0 {
+		return fmt.Errorf("generated code is out of date; run make generate\n\t%s", strings.Join(problems, "\n\t"))
 	}
 	return nil
 }
@@ -66,9 +66,9 @@ func prepare(ctx context.Context) (root string, err error) {
 
 // compare returns a message for each of the target's files that is stale, missing or left over.
 func (t target) compare(root string, files []compile.File) ([]string, error) {
-	faults, err := compile.Compare(filepath.Join(root, filepath.FromSlash(t.folder)), files)
-	for i, fault := range faults {
-		faults[i] = path.Join(t.folder, fault)
+	problems, err := compile.Compare(filepath.Join(root, filepath.FromSlash(t.dir)), files)
+	for i, fault := range problems {
+		problems[i] = path.Join(t.dir, fault)
 	}
-	return faults, err
+	return problems, err
 }

@@ -16,7 +16,7 @@ import (
 
 // target is a directory of .proto files. Generated code is written next to them.
 type target struct {
-	folder     string
+	dir        string
 	generators []string
 }
 
@@ -73,27 +73,27 @@ func buildOwn(ctx context.Context, root string) error {
 
 // generate returns the target's generated files.
 func (t target) generate(ctx context.Context, root string) ([]compile.File, error) {
-	folder := filepath.Join(root, filepath.FromSlash(t.folder))
-	names, err := compile.Find(folder)
+	dir := filepath.Join(root, filepath.FromSlash(t.dir))
+	names, err := compile.Find(dir)
 	if err != nil {
 		return nil, err
 	}
-	request, err := compile.Compile(ctx, []string{folder, filepath.Join(root, "proto")}, names...)
+	request, err := compile.Compile(ctx, []string{dir, filepath.Join(root, "proto")}, names...)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", t.folder, err)
+		return nil, fmt.Errorf("%s: %w", t.dir, err)
 	}
 	var files []compile.File
 	for _, name := range t.generators {
-		out, err := runGenerator(ctx, root, folder, name, request)
+		out, err := runGenerator(ctx, root, dir, name, request)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", t.folder, err)
+			return nil, fmt.Errorf("%s: %w", t.dir, err)
 		}
 		files = append(files, out...)
 	}
 	return files, nil
 }
 
-func runGenerator(ctx context.Context, root, folder, name string, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
+func runGenerator(ctx context.Context, root, dir, name string, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
 	const relative = "paths=source_relative"
 	program := filepath.Join(root, "build", "tools", "protoc-gen-"+name)
 	switch name {
@@ -101,7 +101,7 @@ func runGenerator(ctx context.Context, root, folder, name string, request *plugi
 		if err := buildOwn(ctx, root); err != nil {
 			return nil, err
 		}
-		return compile.Program(program, relative+",against="+folder)(ctx, request)
+		return compile.Program(program, relative+",against="+dir)(ctx, request)
 	case "go":
 		return compile.Program(program, relative)(ctx, request)
 	}

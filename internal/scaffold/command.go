@@ -82,9 +82,9 @@ func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
 		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run there: %s", err, p.dir, how)
 	}
 	// Resolve the generator tools first. Use -e because the generated packages do not exist yet.
-	var told bytes.Buffer
-	if _, err := goCommand(ctx, p.dir, &told, "mod", "tidy", "-e"); err != nil {
-		return again(fmt.Errorf("%w\n%s", err, bytes.TrimSpace(told.Bytes())), "go mod tidy -e && go tool rkcy gen && go mod tidy")
+	var output bytes.Buffer
+	if _, err := goCommand(ctx, p.dir, &output, "mod", "tidy", "-e"); err != nil {
+		return again(fmt.Errorf("%w\n%s", err, bytes.TrimSpace(output.Bytes())), "go mod tidy -e && go tool rkcy gen && go mod tidy")
 	}
 	code, err := generate(ctx, p.dir, "proto", stderr)
 	if err != nil {
@@ -155,19 +155,19 @@ func gen(cmd *cobra.Command, dir, protos string, verify bool) error {
 	if err != nil {
 		return refused(err)
 	}
-	folder := filepath.Join(dir, protos)
+	protoDir := filepath.Join(dir, protos)
 	if verify {
-		faults, err := compile.Compare(folder, files)
+		errs, err := compile.Compare(protoDir, files)
 		if err != nil {
 			return err
 		}
-		if len(faults) > 0 {
-			return refused(fmt.Errorf("generated code is out of date; run %s without --verify\n\t%s", cmd.CommandPath(), strings.Join(faults, "\n\t")))
+		if len(errs) > 0 {
+			return refused(fmt.Errorf("generated code is out of date; run %s without --verify\n\t%s", cmd.CommandPath(), strings.Join(errs, "\n\t")))
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "%d generated files are up to date\n", len(files))
 		return err
 	}
-	removed, err := compile.Replace(folder, files)
+	removed, err := compile.Replace(protoDir, files)
 	for _, name := range removed {
 		if _, err := fmt.Fprintln(cmd.OutOrStdout(), "removed", name); err != nil {
 			return err

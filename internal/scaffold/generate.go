@@ -32,15 +32,15 @@ type tool struct{ name, parameter string }
 // generate returns the code generated from the .proto files under protos, which is relative to the
 // project directory dir.
 func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]compile.File, error) {
-	folder := filepath.Join(dir, protos)
-	names, err := compile.Find(folder)
+	protoDir := filepath.Join(dir, protos)
+	names, err := compile.Find(protoDir)
 	if err != nil {
 		return nil, err
 	}
 	if len(names) == 0 {
-		return nil, fmt.Errorf("no .proto files found in %s", folder)
+		return nil, fmt.Errorf("no .proto files found in %s", protoDir)
 	}
-	request, err := compile.Compile(ctx, []string{folder}, names...)
+	request, err := compile.Compile(ctx, []string{protoDir}, names...)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func generate(ctx context.Context, dir, protos string, stderr io.Writer) ([]comp
 		return nil, err
 	}
 	own, err := compile.Function(relative, func(plugin *protogen.Plugin) error {
-		if err := codegen.CheckRemoved(plugin, folder); err != nil {
+		if err := codegen.CheckRemoved(plugin, protoDir); err != nil {
 			return err
 		}
 		return codegen.Generate(plugin)

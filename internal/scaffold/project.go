@@ -50,15 +50,15 @@ const maxName = 30
 
 // newProject validates the user's arguments. It does not write any files.
 func newProject(ctx context.Context, name, modulePath, dir, replace string) (*project, error) {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf(format, args...)) }
+	var errs []error
+	errorf := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	switch {
 	case !utf8.ValidString(name) || !validName.MatchString(name):
-		fault("the name %q is not allowed; use lowercase letters, digits and single hyphens, starting with a letter, e.g. ticket-shop", name)
+		errorf("the name %q is not allowed; use lowercase letters, digits and single hyphens, starting with a letter, e.g. ticket-shop", name)
 	case len(name) > maxName:
-		fault("the name %q has %d characters; at most %d are allowed", name, len(name), maxName)
+		errorf("the name %q has %d characters; at most %d are allowed", name, len(name), maxName)
 	case name == "rkcy" || name == "main" || name == "internal" || name == "vendor" || name == "google":
-		fault("the name %q is reserved; choose another", name)
+		errorf("the name %q is reserved; choose another", name)
 	}
 	p := &project{
 		Name: name, Module: modulePath, dir: dir, ProtoPackage: strings.ReplaceAll(name, "-", "_"), GoPackage: strings.ReplaceAll(name, "-", "") + "v1",
@@ -73,27 +73,27 @@ func newProject(ctx context.Context, name, modulePath, dir, replace string) (*pr
 	if p.Module == "" {
 		p.Module = name
 	}
-	if len(faults) == 0 {
+	if len(errs) == 0 {
 		if err := module.CheckImportPath(p.Module); err != nil {
-			fault("--module: %w", err)
+			errorf("--module: %w", err)
 		} else if p.Module == "std" || p.Module == "cmd" || strings.HasPrefix(p.Module, "cmd/") {
-			fault("--module: %q is reserved by Go", p.Module)
+			errorf("--module: %q is reserved by Go", p.Module)
 		} else if taken, err := standard(ctx, p.Module); err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		} else if taken {
-			fault("--module: %q is a standard library package; choose another path, e.g. --module example.com/%s", p.Module, name)
+			errorf("--module: %q is a standard library package; choose another path, e.g. --module example.com/%s", p.Module, name)
 		}
 	}
 	if p.dir == "" {
 		p.dir = name
 	}
 	if err := checkEmpty(p.dir); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	if err := p.findPlatform(replace); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
-	return p, errors.Join(faults...)
+	return p, errors.Join(errs...)
 }
 
 // standard reports whether path is the import path of a standard library package.

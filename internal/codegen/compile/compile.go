@@ -32,13 +32,13 @@ import (
 // Compile compiles files and their imports. File names are relative to one of the given
 // directories. Imports not found there are resolved against the descriptors linked into this
 // program: google/protobuf, google/api, google/rpc/status, rkcy/v1 and rkcy/edge/v1.
-func Compile(ctx context.Context, folders []string, files ...string) (*pluginpb.CodeGeneratorRequest, error) {
+func Compile(ctx context.Context, dirs []string, files ...string) (*pluginpb.CodeGeneratorRequest, error) {
 	if len(files) == 0 {
 		return nil, errors.New("compile: no .proto files given")
 	}
 	compiler := protocompile.Compiler{
 		Resolver: protocompile.CompositeResolver{
-			&protocompile.SourceResolver{ImportPaths: folders},
+			&protocompile.SourceResolver{ImportPaths: dirs},
 			protocompile.ResolverFunc(linked),
 		},
 		SourceInfoMode: protocompile.SourceInfoStandard,
@@ -88,13 +88,13 @@ func add(request *pluginpb.CodeGeneratorRequest, seen map[string]bool, fd protor
 }
 
 // Find returns the sorted, relative names of the .proto files in a directory tree.
-func Find(folder string) ([]string, error) {
+func Find(dir string) ([]string, error) {
 	var files []string
-	err := filepath.WalkDir(folder, func(path string, entry fs.DirEntry, err error) error {
+	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() || !strings.HasSuffix(path, ".proto") {
 			return err
 		}
-		name, err := filepath.Rel(folder, path)
+		name, err := filepath.Rel(dir, path)
 		files = append(files, filepath.ToSlash(name))
 		return err
 	})

@@ -83,10 +83,10 @@ func content(response *pluginpb.CodeGeneratorResponse) ([]File, error) {
 
 // Write writes files to a directory. It skips files whose content is unchanged, to avoid triggering
 // rebuilds.
-func Write(folder string, files []File) error {
-	var faults []error
+func Write(dir string, files []File) error {
+	var errs []error
 	for _, f := range files {
-		path := filepath.Join(folder, filepath.FromSlash(f.Name))
+		path := filepath.Join(dir, filepath.FromSlash(f.Name))
 		if old, err := os.ReadFile(path); err == nil && string(old) == f.Content {
 			continue
 		}
@@ -94,7 +94,7 @@ func Write(folder string, files []File) error {
 		if err == nil {
 			err = os.WriteFile(path, []byte(f.Content), 0o644) //nolint:gosec // source files
 		}
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

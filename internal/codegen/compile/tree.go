@@ -17,13 +17,13 @@ func Suffixes() []string {
 
 // LeftOver returns the relative names of the generated files in a directory tree that are not in
 // files. It ignores hand-written files and the output of other generators.
-func LeftOver(folder string, files []File) ([]string, error) {
+func LeftOver(dir string, files []File) ([]string, error) {
 	current := map[string]bool{}
 	for _, f := range files {
 		current[f.Name] = true
 	}
 	var old []string
-	tree := os.DirFS(folder)
+	tree := os.DirFS(dir)
 	err := fs.WalkDir(tree, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() || current[name] || !slices.ContainsFunc(Suffixes(), func(s string) bool { return strings.HasSuffix(name, s) }) {
 			return err
@@ -60,38 +60,38 @@ func generated(name, content string) bool {
 }
 
 // Compare returns a message for each file in a directory tree that is stale, missing or left over.
-func Compare(folder string, files []File) ([]string, error) {
-	var faults []string
+func Compare(dir string, files []File) ([]string, error) {
+	var errs []string
 	for _, f := range files {
-		have, err := os.ReadFile(filepath.Join(folder, filepath.FromSlash(f.Name)))
+		have, err := os.ReadFile(filepath.Join(dir, filepath.FromSlash(f.Name)))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			faults = append(faults, f.Name+" is missing")
+			errs = append(errs, f.Name+" is missing")
 		case err != nil:
 			return nil, err
 		case string(have) != f.Content:
-			faults = append(faults, f.Name+" is stale")
+			errs = append(errs, f.Name+" is stale")
 		}
 	}
-	old, err := LeftOver(folder, files)
+	old, err := LeftOver(dir, files)
 	for _, name := range old {
-		faults = append(faults, name+" is left over")
+		errs = append(errs, name+" is left over")
 	}
-	return faults, err
+	return errs, err
 }
 
 // Replace writes files to a directory and removes leftover generated files. It returns the names of
 // the removed files.
-func Replace(folder string, files []File) (removed []string, err error) {
-	if err := Write(folder, files); err != nil {
+func Replace(dir string, files []File) (removed []string, err error) {
+	if err := Write(dir, files); err != nil {
 		return nil, err
 	}
-	old, err := LeftOver(folder, files)
+	old, err := LeftOver(dir, files)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range old {
-		if err := os.Remove(filepath.Join(folder, filepath.FromSlash(name))); err != nil {
+		if err := os.Remove(filepath.Join(dir, filepath.FromSlash(name))); err != nil {
 			return removed, err
 		}
 		removed = append(removed, name)

@@ -18,14 +18,14 @@ type check struct {
 	typ string
 	// constant is true if the expression can be evaluated without a row.
 	constant bool
-	eval     func(*checked) any
+	eval     func(*evalContext) any
 }
 
-// checked is the context for evaluating a check against one instance.
-type checked struct {
+// evalContext is the context for evaluating a check against one instance.
+type evalContext struct {
 	column func(name string) (any, error)
-	// fault is set if PostgreSQL would raise an error instead of returning a result.
-	fault error
+	// evalErr is set if PostgreSQL would raise an error instead of returning a result.
+	evalErr error
 }
 
 const unknown = "unknown"
@@ -109,7 +109,7 @@ func (p *checkParser) binary(level int) (check, error) {
 		if err == nil && c.typ != Boolean {
 			err = unsupported("NOT of a " + c.typ)
 		}
-		return c.then(Boolean, func(v any, _ *checked) any { return v == false }), err
+		return c.then(Boolean, func(v any, _ *evalContext) any { return v == false }), err
 	}
 	left, err := p.binary(level + 1)
 	for err == nil {
@@ -134,8 +134,8 @@ func (p *checkParser) binary(level int) (check, error) {
 }
 
 // then returns a check of type typ that applies f to the value of c. NULL stays NULL.
-func (c check) then(typ string, f func(v any, at *checked) any) check {
-	return check{typ, c.constant, func(at *checked) any {
+func (c check) then(typ string, f func(v any, at *evalContext) any) check {
+	return check{typ, c.constant, func(at *evalContext) any {
 		if v := c.eval(at); v != nil {
 			return f(v, at)
 		}
@@ -148,7 +148,7 @@ func (p *checkParser) is(c check) (check, error) {
 	var want any
 	switch {
 	case p.take("NULL"):
-		return check{Boolean, false, func(at *checked) any { return (c.eval(at) == nil) != not }}, nil
+		return check{Boolean, false, func(at *evalContext) any { return (c.eval(at) == nil) != not }}, nil
 	case c.typ == Boolean && p.take("TRUE"):
 		want = true
 	case c.typ == Boolean && p.take("FALSE"):
@@ -156,7 +156,7 @@ func (p *checkParser) is(c check) (check, error) {
 	default:
 		return check{}, unsupported("IS " + p.next())
 	}
-	return check{Boolean, false, func(at *checked) any { return (c.eval(at) == want) != not }}, nil
+	return check{Boolean, false, func(at *evalContext) any { return (c.eval(at) == want) != not }}, nil
 }
 
 // list parses the array in = ANY (ARRAY[…]) or <> ALL (ARRAY[…]), which is how PostgreSQL prints IN
@@ -170,7 +170,7 @@ func (p *checkParser) list(left check, operator string) (check, error) {
 	if err != nil {
 		return check{}, err
 	}
-	all := check{Boolean, true, func(*checked) any { return joined == "AND" }}
+	all := check{Boolean, true, func(*evalContext) any { return joined == "AND" }}
 	for _, item := range items {
 		if item, err = combine(operator, left, item); err != nil {
 			return check{}, err
@@ -279,7 +279,7 @@ func unquote(token string) string {
 }
 
 func literal(typ string, value any) check {
-	return check{typ, true, func(*checked) any { return value }}
+	return check{typ, true, func(*evalContext) any { return value }}
 }
 
 func (p *checkParser) primary() (check, error) {
@@ -330,11 +330,11 @@ func (p *checkParser) primary() (check, error) {
 	}
 	typ = baseType(typ)
 	numeric := kindOf(typ) == "numeric"
-	return check{typ: typ, eval: func(at *checked) any {
+	return check{typ: typ, eval: func(at *evalContext) any {
 		v, err := at.column(name)
 		switch {
 		case err != nil:
-			at.fault = err
+			at.evalErr = err
 			return nil
 		case numeric && v != nil:
 			return numberIn(v)
@@ -353,7 +353,7 @@ func (p *checkParser) function(name string) (check, error) {
 	}
 	switch {
 	case name == "num_nulls", name == "num_nonnulls":
-		return check{Integer, false, func(at *checked) any {
+		return check{Integer, false, func(at *evalContext) any {
 			n := 0
 			for _, a := range args {
 				if (a.eval(at) == nil) == (name == "num_nulls") {
@@ -368,7 +368,7 @@ func (p *checkParser) function(name string) (check, error) {
 				return check{}, err
 			}
 		}
-		return check{args[0].typ, false, func(at *checked) any {
+		return check{args[0].typ, false, func(at *evalContext) any {
 			for _, a := range args {
 				if v := a.eval(at); v != nil {
 					return v
@@ -378,11 +378,11 @@ func (p *checkParser) function(name string) (check, error) {
 		}}, nil
 	case len(args) != 1 || kindOf(args[0].typ) != Text:
 	case name == "length", name == "char_length", name == "character_length":
-		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
+		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(utf8.RuneCountInString(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
 	case name == "octet_length" && args[0].typ != "character":
-		return args[0].then(Integer, func(v any, _ *checked) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
+		return args[0].then(Integer, func(v any, _ *evalContext) any { return numberOf(strconv.Itoa(len(v.(string)))) }), nil //nolint:forcetypeassert // the operand is text
 	case name == "btrim":
-		return args[0].then(Text, func(v any, _ *checked) any { return strings.Trim(v.(string), " ") }), nil //nolint:forcetypeassert // the operand is text
+		return args[0].then(Text, func(v any, _ *evalContext) any { return strings.Trim(v.(string), " ") }), nil //nolint:forcetypeassert // the operand is text
 	}
 	return check{}, unsupported("function " + name)
 }

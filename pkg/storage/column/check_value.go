@@ -109,7 +109,7 @@ func (c check) as(to string) (check, error) {
 		return c, nil
 	case kindOf(from) != "numeric" || kindOf(base) != "numeric" || base != to || from == Real && base == "numeric" || from == Double && base != Double:
 	case base == Double || base == Real:
-		return c.then(base, func(v any, _ *checked) any {
+		return c.then(base, func(v any, _ *evalContext) any {
 			n := v.(number) //nolint:forcetypeassert // guaranteed by the operand type
 			if n.rat == nil {
 				return n
@@ -181,8 +181,8 @@ func combine(operator string, a, b check) (check, error) {
 	if err != nil {
 		return check{}, err
 	}
-	both := func(typ string, f func(x, y any, at *checked) any) check {
-		return check{typ, a.constant && b.constant, func(at *checked) any {
+	both := func(typ string, f func(x, y any, at *evalContext) any) check {
+		return check{typ, a.constant && b.constant, func(at *evalContext) any {
 			x, y := a.eval(at), b.eval(at)
 			if x == nil || y == nil {
 				return nil
@@ -200,7 +200,7 @@ func combine(operator string, a, b check) (check, error) {
 			break
 		}
 		decides := operator == "OR"
-		return check{Boolean, a.constant && b.constant, func(at *checked) any {
+		return check{Boolean, a.constant && b.constant, func(at *evalContext) any {
 			x, y := a.eval(at), b.eval(at)
 			switch {
 			case x == decides || y == decides:
@@ -223,12 +223,12 @@ func combine(operator string, a, b check) (check, error) {
 			return check{}, errors.New("this regular expression is not supported, because Go and PostgreSQL may interpret it differently")
 		}
 		compiled, err := regexp.Compile("(?s)" + pattern)
-		return a.then(Boolean, func(v any, _ *checked) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err //nolint:forcetypeassert // the operand is text
+		return a.then(Boolean, func(v any, _ *evalContext) any { return compiled.MatchString(v.(string)) == (operator == "~") }), err //nolint:forcetypeassert // the operand is text
 	case "=", "<>", "!=":
 		if strings.HasSuffix(kind, "]") || kind == "json" || kind == JSONB || kind == Bytea || kind == "public.citext" {
 			break
 		}
-		return both(Boolean, func(x, y any, _ *checked) any {
+		return both(Boolean, func(x, y any, _ *evalContext) any {
 			same := x == y
 			if n, ok := x.(number); ok {
 				same = n.compare(y.(number)) == 0 //nolint:forcetypeassert // both operands have the same kind
@@ -245,7 +245,7 @@ func combine(operator string, a, b check) (check, error) {
 		default:
 			return check{}, fmt.Errorf("the order of %s depends on the database; %s is not supported", a.typ, operator)
 		}
-		return both(Boolean, func(x, y any, _ *checked) any {
+		return both(Boolean, func(x, y any, _ *evalContext) any {
 			n := compare(x, y)
 			return n == 0 && strings.HasSuffix(operator, "=") || n < 0 && operator[0] == '<' || n > 0 && operator[0] == '>'
 		}), nil
@@ -267,12 +267,12 @@ func sortable(v any) string {
 
 // calculate returns the result type and implementation of an arithmetic operator whose operands
 // have types a and b.
-func calculate(operator, a, b string) (string, func(x, y any, at *checked) any) {
+func calculate(operator, a, b string) (string, func(x, y any, at *evalContext) any) {
 	typ := a
 	if bits[b] == 0 || bits[a] > 0 && bits[b] > bits[a] {
 		typ = b
 	}
-	return typ, func(x, y any, at *checked) any {
+	return typ, func(x, y any, at *evalContext) any {
 		m, n := x.(number), y.(number) //nolint:forcetypeassert // guaranteed by the operand type
 		if m.rat == nil || n.rat == nil {
 			return number{float: approximate(operator, m, n)}
@@ -287,7 +287,7 @@ func calculate(operator, a, b string) (string, func(x, y any, at *checked) any) 
 			out.Mul(m.rat, n.rat)
 		}
 		if size := bits[typ]; size > 0 && !out.Num().IsInt64() || size > 0 && size < 64 && out.Num().Int64()>>(size-1) != out.Num().Int64()>>63 {
-			at.fault = fmt.Errorf("a result does not fit into %d bits", size)
+			at.evalErr = fmt.Errorf("a result does not fit into %d bits", size)
 		}
 		return number{rat: out}
 	}

@@ -64,7 +64,7 @@ func (c *Codec) plan() {
 			}
 		}
 	}
-	known.settle()
+	known.propagate()
 	for i, f := range c.planned {
 		if f.message != nil && !f.message.plain {
 			c.planned[i] = plannedField{}

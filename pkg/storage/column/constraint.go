@@ -76,16 +76,16 @@ func columnOf(r protoreflect.Message, fd protoreflect.FieldDescriptor, d *descri
 func CheckConstraints(desc protoreflect.MessageDescriptor) error {
 	options := optionsOf(desc)
 	_, err := checksOf(desc)
-	faults := []error{err}
+	errs := []error{err}
 	for _, u := range options.GetUnique() {
 		_, err := joined(desc, u.GetColumn(), u.GetWhere(), true)
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	for _, r := range options.GetReference() {
 		_, err := joined(desc, r.GetColumn(), "", false)
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func checksOf(desc protoreflect.MessageDescriptor) (all []constraint, err error) {
@@ -106,9 +106,9 @@ func checksOf(desc protoreflect.MessageDescriptor) (all []constraint, err error)
 
 // result evaluates the constraint for r. It returns true, false or nil (NULL).
 func (c constraint) result(r protoreflect.Message) (any, error) {
-	at := &checked{column: func(name string) (any, error) { return c.columns.values[name](r) }}
+	at := &evalContext{column: func(name string) (any, error) { return c.columns.values[name](r) }}
 	result := c.eval(at)
-	return result, at.fault
+	return result, at.evalErr
 }
 
 func (c constraint) holds(r protoreflect.Message) error {

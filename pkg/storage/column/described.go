@@ -40,8 +40,8 @@ type described struct {
 	columns []*rkcyv1.Column
 	// forms has one entry per column if the columns are transferred as text, and is nil otherwise.
 	forms []Form
-	// moment is true if the field is a google.protobuf.Timestamp.
-	moment bool
+	// isTime is true if the field is a google.protobuf.Timestamp.
+	isTime bool
 	key    bool
 }
 
@@ -51,7 +51,7 @@ func isTimestamp(fd protoreflect.FieldDescriptor) bool {
 
 // describe parses and validates a field's column option. It returns nil if there is none.
 func describe(fd protoreflect.FieldDescriptor) (*described, error) {
-	d := &described{fd: fd, columns: Described(fd), moment: isTimestamp(fd)}
+	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd)}
 	if d.columns == nil {
 		return nil, nil //nolint:nilnil // an ordinary field
 	}
@@ -68,10 +68,10 @@ func describe(fd protoreflect.FieldDescriptor) (*described, error) {
 			return nil, errors.New("a key column never changes; remove read_only")
 		case c.GetNotNull() && !Nullable(fd):
 			return nil, errors.New("the field always has a value; remove not_null")
-		case c.GetDefault() != "" && (d.key || !single || d.moment != (c.GetDefault() == "now") || !d.moment && fd.Kind() != protoreflect.StringKind):
+		case c.GetDefault() != "" && (d.key || !single || d.isTime != (c.GetDefault() == "now") || !d.isTime && fd.Kind() != protoreflect.StringKind):
 			return nil, errors.New("default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields")
 		case single && fd.Kind() == protoreflect.StringKind && (c.GetType() != Text || len(d.columns) > 1),
-			d.moment && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
+			d.isTime && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
 			f, err := FormOf(c.GetType(), c.GetLabels())
 			if err != nil {
 				return nil, err
@@ -100,7 +100,7 @@ func Textual(fd protoreflect.FieldDescriptor) bool {
 
 // encode returns one string per column.
 func (d *described) encode(v protoreflect.Value) ([]any, error) {
-	if d.moment {
+	if d.isTime {
 		text, err := d.timeText(v)
 		return []any{text}, err
 	}
@@ -140,7 +140,7 @@ func (d *described) decode(r protoreflect.Message, row []any) error {
 			return fmt.Errorf("a %T is not text", v)
 		}
 	}
-	if !d.moment {
+	if !d.isTime {
 		r.Set(d.fd, protoreflect.ValueOfString(txn.JoinKey(texts...)))
 		return nil
 	}
@@ -223,7 +223,7 @@ func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Co
 			return first, errors.New("the number does not fit into 16 bits")
 		}
 		return nil, nil //nolint:nilnil // any value fits
-	case d.moment:
+	case d.isTime:
 		text, err := d.timeText(v)
 		if err != nil {
 			return first, err

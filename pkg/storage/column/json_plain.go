@@ -59,7 +59,7 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 		return p
 	}
 	// Assume that a recursive type is plain until all its fields have been examined. If it is not,
-	// settle corrects the types that relied on the assumption.
+	// propagate corrects the types that relied on the assumption.
 	p := &plan{plain: m.FullName().Parent() != "google.protobuf" && m.ExtensionRanges().Len() == 0}
 	ps[m.FullName()] = p
 	for i := range m.Fields().Len() {
@@ -70,8 +70,8 @@ func (ps plans) of(m protoreflect.MessageDescriptor) *plan {
 	return p
 }
 
-// settle clears plain for every type that contains a type that is not plain.
-func (ps plans) settle() {
+// propagate clears plain for every type that contains a type that is not plain.
+func (ps plans) propagate() {
 	for again := true; again; {
 		again = false
 		for _, p := range ps {

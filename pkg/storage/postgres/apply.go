@@ -29,15 +29,15 @@ const (
 	endedTable = "rkcy_ended"
 
 	// opening is the number of statements that precede the watermark updates: BEGIN and
-	// endWhenQuiet.
+	// setWriterSession.
 	opening = 2
-	// endWhenQuiet makes the server abort the transaction if the client freezes, dies or becomes
+	// setWriterSession makes the server abort the transaction if the client freezes, dies or becomes
 	// unreachable. Otherwise its locks would prevent other writers from taking over. The idle
 	// timeout covers clients that stall between statements. The TCP settings and
 	// transaction_timeout (PostgreSQL 17 and later) cover clients that stall during a statement.
 	// They are set per transaction, because connection poolers reject some of them as connection
 	// parameters.
-	endWhenQuiet = `SELECT set_config('` + guardSetting + `', 'on', true), set_config('idle_in_transaction_session_timeout', '5s', true),
+	setWriterSession = `SELECT set_config('` + guardSetting + `', 'on', true), set_config('idle_in_transaction_session_timeout', '5s', true),
 set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interval', '1', true), set_config('tcp_keepalives_count', '5', true),
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
@@ -57,14 +57,14 @@ JOIN ` + watermarkTable + ` AS w USING (concern, generation, partition)`
 	maxStatementBytes = 16 << 20
 )
 
-// located is a change together with its position in a batch.
-type located struct {
+// batchChange is a change together with its position in a batch.
+type batchChange struct {
 	batch  *storage.Batch
 	index  int
 	change *rkcyv1.Change
 }
 
-func (l located) fail(err error) error {
+func (l batchChange) fail(err error) error {
 	return &storage.ChangeError{
 		Partition: l.batch.Partition, Key: l.change.GetKey(), Index: l.index,
 		From: l.batch.From, Next: l.batch.Next, Err: err,
@@ -72,13 +72,13 @@ func (l located) fail(err error) error {
 }
 
 // refuse returns an error that rejects only this change.
-func (l located) refuse(err error) error {
+func (l batchChange) refuse(err error) error {
 	return l.fail(fmt.Errorf("%w: %w", storage.ErrRefused, err))
 }
 
 // row is a change encoded as column values.
 type row struct {
-	change located
+	change batchChange
 	values []any
 	// children has the rows of each child table.
 	children [][][]any
@@ -97,7 +97,7 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	slices.SortStableFunc(batches, func(a, b storage.Batch) int { return comparePartitions(a.Partition, b.Partition) })
 	work := &pgx.Batch{}
 	work.Queue("BEGIN")
-	work.Queue(endWhenQuiet, longest(ctx))
+	work.Queue(setWriterSession, transactionTimeout(ctx))
 	for _, b := range batches {
 		if b.From < 0 || b.Next < b.From {
 			return fmt.Errorf("postgres: %w: batch of %v from %d to %d", storage.ErrPermanent, b.Partition, b.From, b.Next)
@@ -124,9 +124,9 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	return nil
 }
 
-// longest returns the transaction_timeout setting for ctx, which expires slightly after the
+// transactionTimeout returns the transaction_timeout setting for ctx, which expires slightly after the
 // deadline of ctx.
-func longest(ctx context.Context) string {
+func transactionTimeout(ctx context.Context) string {
 	until, ok := ctx.Deadline()
 	if !ok {
 		return "0" // no limit
@@ -191,7 +191,7 @@ func closeAfter(results pgx.BatchResults) error {
 
 // queueRows adds the statements that write the last version of each key.
 func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
-	last := map[string]map[string]located{}
+	last := map[string]map[string]batchChange{}
 	for i := range batches {
 		b := &batches[i]
 		name := b.Partition.Concern
@@ -199,17 +199,17 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 			return fmt.Errorf("postgres: %w: no mapping for the Concern %q", storage.ErrPermanent, name)
 		}
 		if last[name] == nil {
-			last[name] = make(map[string]located, len(b.Changes))
+			last[name] = make(map[string]batchChange, len(b.Changes))
 		}
 		for j, c := range b.Changes {
 			if c.GetIdempotency() == nil {
-				last[name][c.GetKey()] = located{b, j, c}
+				last[name][c.GetKey()] = batchChange{b, j, c}
 			}
 		}
 	}
 	for i := range batches {
 		if b := &batches[i]; len(b.Parked) > 0 {
-			var aside []located
+			var aside []batchChange
 			for key := range b.Parked {
 				if l, ok := last[b.Partition.Concern][key]; ok && l.batch == b {
 					aside = append(aside, l)
@@ -240,7 +240,7 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 
 // queue adds the statements for one table. Rows are sorted by key, so that all writers lock them in
 // the same order.
-func (t *table) queue(work *pgx.Batch, last map[string]located) error {
+func (t *table) queue(work *pgx.Batch, last map[string]batchChange) error {
 	rows := make([]row, 0, len(last))
 	var gone []string
 	size := 0
@@ -297,7 +297,7 @@ func (t *table) queuePut(work *pgx.Batch, rows []row) error {
 	return nil
 }
 
-func (t *table) encode(l located) (row, error) {
+func (t *table) encode(l batchChange) (row, error) {
 	m := t.mapping.New()
 	if err := proto.Unmarshal(l.change.GetAfter().GetValue(), m); err != nil {
 		return row{}, l.refuse(fmt.Errorf("the instance cannot be decoded: %w", err))

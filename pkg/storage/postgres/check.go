@@ -48,19 +48,19 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 	if err != nil {
 		return schemaError(err)
 	}
-	var faults []error
+	var errs []error
 	for _, table := range platformTables {
 		if len(have[table]) == 0 {
-			faults = append(faults, fmt.Errorf("table %s is missing", table))
+			errs = append(errs, fmt.Errorf("table %s is missing", table))
 		}
 	}
 	for _, m := range t.cfg.Mappings {
 		for _, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
-				faults = append(faults, fmt.Errorf("table %s of %s is missing", w.table, m.Concern))
+				errs = append(errs, fmt.Errorf("table %s of %s is missing", w.table, m.Concern))
 				continue
 			}
-			faults = append(faults, w.differences(m.Concern, have[w.table], unique[w.table])...)
+			errs = append(errs, w.differences(m.Concern, have[w.table], unique[w.table])...)
 		}
 	}
 	silent, err := t.unwatched(ctx)
@@ -68,10 +68,10 @@ func (t *Target) CheckSchema(ctx context.Context) error {
 		return schemaError(err)
 	}
 	for _, m := range silent {
-		faults = append(faults, fmt.Errorf("table %s has no trigger %s, which records changes by other programs", nameOf(m), changedTable))
+		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs", nameOf(m), changedTable))
 	}
-	if len(faults) > 0 {
-		return fmt.Errorf("postgres: the schema is not what the mappings need; %s\n%w", migrateHint, errors.Join(faults...))
+	if len(errs) > 0 {
+		return fmt.Errorf("postgres: the schema is not what the mappings need; %s\n%w", migrateHint, errors.Join(errs...))
 	}
 	return nil
 }
@@ -149,9 +149,9 @@ func wanted(m storage.Mapping) []wantedTable {
 }
 
 func (w wantedTable) differences(concern string, have []found, unique [][]string) []error {
-	var faults []error
+	var errs []error
 	fault := func(format string, args ...any) {
-		faults = append(faults, fmt.Errorf("table %s: "+format, append([]any{w.table}, args...)...))
+		errs = append(errs, fmt.Errorf("table %s: "+format, append([]any{w.table}, args...)...))
 	}
 	wanted := map[string]bool{}
 	complete := true
@@ -178,7 +178,7 @@ func (w wantedTable) differences(concern string, have []found, unique [][]string
 			fault("column %s is NOT NULL without a default, and the mapping of %s does not know it", f.name, concern)
 		}
 	}
-	return faults
+	return errs
 }
 
 // fits reports whether a column of type have can stand in for type want. Integer and float columns

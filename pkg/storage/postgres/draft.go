@@ -29,7 +29,7 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", schemaError(err)
 	}
-	strangers, err := t.strangers(ctx)
+	orphanTables, err := t.orphanTables(ctx)
 	if err != nil {
 		return "", schemaError(err)
 	}
@@ -44,9 +44,9 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 		}
 		for i, w := range wanted(m) {
 			if len(have[w.table]) == 0 {
-				if i == 0 && len(strangers) > 0 {
+				if i == 0 && len(orphanTables) > 0 {
 					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, replace the following statement with\n--   ALTER TABLE … RENAME TO %s;\n",
-						byHand, w.table, strings.Join(strangers, " or "), w.table)
+						byHand, w.table, strings.Join(orphanTables, " or "), w.table)
 				}
 				if i == 0 {
 					createTable(&up, w.table, w.spelled(), "")
@@ -83,13 +83,13 @@ func (t *Target) Draft(ctx context.Context) (string, error) {
 	return "-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
 }
 
-// readStrangers lists the tables that have the platform's version column.
-const readStrangers = `SELECT c.relname::text FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
+// readOrphanTables lists the tables that have the platform's version column.
+const readOrphanTables = `SELECT c.relname::text FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
 WHERE c.oid = to_regclass(quote_ident(c.relname)) AND c.relkind IN ('r', 'p') AND a.attname = $1 AND NOT a.attisdropped ORDER BY 1`
 
-// strangers returns the tables that once belonged to a Concern but are in no current mapping.
-func (t *Target) strangers(ctx context.Context) ([]string, error) {
-	rows, err := t.pool.Query(ctx, readStrangers, storage.VersionColumn)
+// orphanTables returns the tables that once belonged to a Concern but are in no current mapping.
+func (t *Target) orphanTables(ctx context.Context) ([]string, error) {
+	rows, err := t.pool.Query(ctx, readOrphanTables, storage.VersionColumn)
 	if err != nil {
 		return nil, err
 	}

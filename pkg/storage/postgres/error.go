@@ -17,14 +17,14 @@ import (
 type class int
 
 const (
-	// classAway means that the server is unreachable or cannot serve requests now.
-	classAway class = iota
+	// classUnavailable means that the server is unreachable or cannot serve requests now.
+	classUnavailable class = iota
 	// classRetry means that the server is healthy and a retry may succeed.
 	classRetry
 	// classSchema means that a table or column does not match the mapping.
 	classSchema
-	// classRefused means that the server rejected the statement.
-	classRefused
+	// classRejected means that the server rejected the statement.
+	classRejected
 	// classRow means that the server rejected the values of a row.
 	classRow
 )
@@ -34,7 +34,7 @@ const (
 func classify(err error) class {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	if !ok {
-		return classAway
+		return classUnavailable
 	}
 	switch e.Code {
 	case "57014", // cancelled: by us after a time-out, or by an operator
@@ -46,13 +46,13 @@ func classify(err error) class {
 	}
 	switch e.Code[:min(2, len(e.Code))] {
 	case "08", "57", "58", "53", "28", "3D": // connection, shutdown, system, resources, authorization, no such database
-		return classAway
+		return classUnavailable
 	case "40", "25", "XX": // serialization and deadlock, a read-only standby, internal
 		return classRetry
 	case "22", "23", "27", "44", "54", "P0": // data, constraints, triggers, views with a check, limits of an index
 		return classRow
 	}
-	return classRefused
+	return classRejected
 }
 
 const migrateHint = "have the migrations been run?"
@@ -60,7 +60,7 @@ const migrateHint = "have the migrations been run?"
 // describe adds a remedy to an error, and the table, column and constraint that a server error
 // refers to. It adds no row values.
 func describe(err error) error {
-	if todo := refusal(err); todo != "" {
+	if todo := connectRemedy(err); todo != "" {
 		return fmt.Errorf("%w; %s", err, todo)
 	}
 	e, ok := errors.AsType[*pgconn.PgError](err)
@@ -87,9 +87,9 @@ func applyError(err error) error {
 	switch classify(err) {
 	case classRow:
 		return fmt.Errorf("postgres: %w: %w", storage.ErrRefused, describe(err))
-	case classRefused:
+	case classRejected:
 		return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, describe(err))
-	case classAway, classRetry, classSchema:
+	case classUnavailable, classRetry, classSchema:
 	}
 	return fmt.Errorf("postgres: %w", describe(err))
 }
@@ -97,7 +97,7 @@ func applyError(err error) error {
 // schemaError wraps an error from reading the schema, marking it for Unasked if it is transient.
 func schemaError(err error) error {
 	err = fmt.Errorf("postgres: read the schema: %w", describe(err))
-	if c := classify(err); c == classAway || c == classRetry {
+	if c := classify(err); c == classUnavailable || c == classRetry {
 		return unasked(err)
 	}
 	return err
@@ -106,9 +106,9 @@ func schemaError(err error) error {
 // loadError converts a read error into the error returned to the transactions that needed the read.
 func loadError(concern string, err error) *txn.Error {
 	switch classify(err) {
-	case classSchema, classRefused, classRow:
+	case classSchema, classRejected, classRow:
 		return txn.Errorf(errcode.Internal, "instances of %s cannot be read: %w", concern, describe(err))
-	case classAway, classRetry:
+	case classUnavailable, classRetry:
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return txn.Errorf(errcode.Unavailable, "the database did not respond in time; try again later: %w", err)

@@ -59,7 +59,7 @@ func TestServerLooksAfterClients(t *testing.T) {
 	defer func() { _ = tx.Rollback(t.Context()) }()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	if _, err := tx.Exec(t.Context(), endWhenQuiet, longest(ctx)); err != nil {
+	if _, err := tx.Exec(t.Context(), setWriterSession, transactionTimeout(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	user := "8000"
@@ -76,7 +76,7 @@ func TestServerLooksAfterClients(t *testing.T) {
 	}
 	for limit, want := range map[time.Duration]string{-time.Hour: "5000ms", 100 * time.Hour: "86405000ms"} {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
-		if got := longest(ctx); got != want {
+		if got := transactionTimeout(ctx); got != want {
 			t.Errorf("%v: %s, want %s", limit, got, want)
 		}
 		cancel()

@@ -100,7 +100,7 @@ func grantError(err error) error {
 		return err // created by Grant, not by the database
 	}
 	err = fmt.Errorf("postgres: grant: %w", describe(err))
-	if c := classify(err); c == classAway || c == classRetry {
+	if c := classify(err); c == classUnavailable || c == classRetry {
 		return unasked(err)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "%w", err)

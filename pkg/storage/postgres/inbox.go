@@ -38,18 +38,18 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		if err != nil {
 			return err
 		}
-		asked, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.Request, err error) {
+		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.Request, err error) {
 			err = row.Scan(&r.Number, &r.Transaction, &r.Concern, &r.Key, &r.Command, &r.Payload, &r.Begun)
 			if r.Begun.Equal(time.Unix(0, 0)) {
 				r.Begun = time.Time{}
 			}
 			return r, err
 		})
-		if err != nil || len(asked) == 0 {
+		if err != nil || len(requests) == 0 {
 			return err
 		}
-		numbers := make([]int64, len(asked))
-		for i, r := range asked {
+		numbers := make([]int64, len(requests))
+		for i, r := range requests {
 			numbers[i] = r.Number
 		}
 		// Record the start before any command can take effect. Use a separate connection, so that
@@ -59,7 +59,7 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		}
 		var results, codes, errors []string
 		numbers = numbers[:0]
-		for _, a := range run(ctx, asked) {
+		for _, a := range run(ctx, requests) {
 			numbers, results, codes, errors = append(numbers, a.Number), append(results, string(a.Result)), append(codes, a.Code), append(errors, a.Error)
 			if a.Code != "" {
 				answered++

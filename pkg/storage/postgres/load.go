@@ -79,7 +79,7 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 	switch {
 	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
 		t.breaker.leave(unknown)
-	case classify(err) == classAway || errors.Is(ctx.Err(), context.DeadlineExceeded):
+	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
 		// The pool's other connections may be equally dead. New ones can reach a server that has
 		// taken over.
 		t.pool.Reset()
@@ -117,7 +117,7 @@ func again(err error) bool {
 		return false
 	}
 	c := classify(err)
-	return c == classAway || c == classRetry
+	return c == classUnavailable || c == classRetry
 }
 
 // storable reports whether a text column can hold s. If not, no row contains s, and querying for it

@@ -31,13 +31,13 @@ WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOC
 	lockSome = `SELECT concern, key, generation, partition, change FROM ` + parkedTable + `
 WHERE (concern, key) IN (SELECT * FROM unnest($1::text[], $2::text[])) ORDER BY concern, key FOR UPDATE SKIP LOCKED`
 	// unpark removes the rejected changes of instances whose rows are being written.
-	unpark = `DELETE FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
-	blame  = `UPDATE ` + parkedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
+	unpark       = `DELETE FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+	updateReason = `UPDATE ` + parkedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
 )
 
 // queueParked adds the statement that stores rejected changes, sorted by key.
-func queueParked(work *pgx.Batch, b *storage.Batch, last []located) error {
-	slices.SortFunc(last, func(a, b located) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
+func queueParked(work *pgx.Batch, b *storage.Batch, last []batchChange) error {
+	slices.SortFunc(last, func(a, b batchChange) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
 	var keys, reasons pgtype.FlatArray[string]
 	var changes pgtype.FlatArray[[]byte]
 	for _, l := range last {
@@ -140,7 +140,7 @@ func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
 		return err
 	}
 	for i := range keys {
-		if _, err := t.pool.Exec(ctx, blame, concerns[i], keys[i], err.Error()); err != nil {
+		if _, err := t.pool.Exec(ctx, updateReason, concerns[i], keys[i], err.Error()); err != nil {
 			return fmt.Errorf("postgres: %w", describe(err))
 		}
 	}
@@ -151,7 +151,7 @@ func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
 // returns each change as a separate batch.
 func (t *Target) resume(ctx context.Context, lock string, args ...any) (all []storage.Batch, err error) {
 	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, endWhenQuiet, longest(ctx)); err != nil {
+		if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 			return err
 		}
 		rows, err := tx.Query(ctx, lock, args...)

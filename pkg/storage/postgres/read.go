@@ -65,29 +65,29 @@ func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail 
 	// Use a new connection. A pooled one may have cached plans that bypass the views.
 	conn, err := pgx.ConnectConfig(ctx, t.pool.Config().ConnConfig)
 	if err != nil {
-		return away(err)
+		return snapshotError(err)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	return readOnly(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 		marks, err := watermarks(ctx, tx, partitions) // the first query establishes the snapshot
 		if err != nil {
-			return away(err)
+			return snapshotError(err)
 		}
 		changes, err := tail(ctx, marks)
 		if err != nil {
 			return err
 		}
 		if err := t.shadow(ctx, tx, partitions, changes); err != nil {
-			return away(err)
+			return snapshotError(err)
 		}
 		if _, err := tx.Exec(ctx, "SET TRANSACTION READ ONLY"); err != nil {
-			return away(err)
+			return snapshotError(err)
 		}
 		return fn(tx)
 	})
 }
 
-func away(err error) error { return loadError("the platform", err) }
+func snapshotError(err error) error { return loadError("the platform", err) }
 
 // readOnly runs fn in a transaction that is always rolled back.
 func readOnly(ctx context.Context, db interface {
@@ -95,11 +95,11 @@ func readOnly(ctx context.Context, db interface {
 }, options pgx.TxOptions, fn func(pgx.Tx) error) error {
 	tx, err := db.BeginTx(ctx, options)
 	if err != nil {
-		return away(err)
+		return snapshotError(err)
 	}
 	err = fn(tx)
 	if end := tx.Rollback(context.WithoutCancel(ctx)); err == nil && end != nil && !errors.Is(end, pgx.ErrTxClosed) {
-		err = away(end)
+		err = snapshotError(end)
 	}
 	return err
 }
@@ -117,7 +117,7 @@ func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Par
 			return err
 		}
 		for i, c := range changes[name] {
-			last[c.GetKey()] = located{batch: &storage.Batch{Partition: storage.Partition{Concern: name}}, index: i, change: c}
+			last[c.GetKey()] = batchChange{batch: &storage.Batch{Partition: storage.Partition{Concern: name}}, index: i, change: c}
 		}
 		if len(last) == 0 {
 			continue
@@ -131,22 +131,22 @@ func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Par
 
 // parkedOf returns a Concern's rejected changes, which are committed even though the table lacks
 // them.
-func (t *Target) parkedOf(ctx context.Context, tx pgx.Tx, concern string) (map[string]located, error) {
+func (t *Target) parkedOf(ctx context.Context, tx pgx.Tx, concern string) (map[string]batchChange, error) {
 	rows, err := tx.Query(ctx, `SELECT key, change FROM `+parkedTable+` WHERE concern = $1`, concern)
 	if err != nil {
 		return nil, err
 	}
 	parked, err := collectParked(rows)
-	out := map[string]located{}
+	out := map[string]batchChange{}
 	for key, after := range parked {
-		out[key] = located{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: key, After: after}}
+		out[key] = batchChange{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: key, After: after}}
 	}
 	return out, err
 }
 
 // shadow creates a view that combines the latest changes of some instances with the table's other
 // rows.
-func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]located) error {
+func (t *table) shadow(ctx context.Context, tx pgx.Tx, n int, last map[string]batchChange) error {
 	var rows []row
 	var keys, gone []string
 	for _, key := range slices.Sorted(maps.Keys(last)) {

@@ -30,7 +30,7 @@ const (
 type scans struct {
 	mu    sync.Mutex
 	sizes map[string]tableSize
-	plans map[string]planned
+	plans map[string]cachedPlan
 }
 
 type tableSize struct {
@@ -38,7 +38,7 @@ type tableSize struct {
 	until       time.Time
 }
 
-type planned struct {
+type cachedPlan struct {
 	scans bool
 	until time.Time
 }
@@ -65,7 +65,7 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 		size.until = now.Add(planLife)
 		s.mu.Lock()
 		if s.sizes == nil {
-			s.sizes, s.plans = map[string]tableSize{}, map[string]planned{}
+			s.sizes, s.plans = map[string]tableSize{}, map[string]cachedPlan{}
 		}
 		s.sizes[name] = size
 		s.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, 
 			return "", err
 		}
 		top := explained[0].Plan
-		plan = planned{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
+		plan = cachedPlan{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
 		s.mu.Lock()
 		if len(s.plans) > plansMax {
 			clear(s.plans)

@@ -108,34 +108,34 @@ func (c Config) WithDefaults() Config {
 
 // Validate reports all errors in the configuration. The error text contains no passwords.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if _, err := parse(c.DSN); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ConnectTimeout < 0 || c.BreakerPause < 0 {
-		faults = append(faults, errors.New("MaxConns, LoadTimeout, ConnectTimeout and BreakerPause must not be negative"))
+		errs = append(errs, errors.New("MaxConns, LoadTimeout, ConnectTimeout and BreakerPause must not be negative"))
 	}
 	concerns, tables := map[string]bool{}, map[string]string{}
 	for _, m := range c.Mappings {
 		if err := m.Validate(); err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 			continue
 		}
 		if concerns[m.Concern] {
-			faults = append(faults, fmt.Errorf("two mappings of %s", m.Concern))
+			errs = append(errs, fmt.Errorf("two mappings of %s", m.Concern))
 		}
 		concerns[m.Concern] = true
 		check := func(table string, columns []storage.Column) { // table is quoted
 			if other, ok := tables[table]; ok {
-				faults = append(faults, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
+				errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
 			}
 			tables[table] = m.Concern
 			if slices.Contains(platformTables, table) || table == platformVersions || table == applicationVersions {
-				faults = append(faults, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
+				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
 			}
 			for _, col := range columns {
 				if arrayOf(col).make == nil {
-					faults = append(faults, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
+					errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
 				}
 			}
 		}
@@ -144,5 +144,5 @@ func (c Config) Validate() error {
 			check(column.Quote(c.Table), c.Columns)
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

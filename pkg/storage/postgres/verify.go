@@ -97,7 +97,7 @@ func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Tim
 				out.fault(m.KeyOf(values), err)
 				continue
 			}
-			again = append(again, row{change: located{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
+			again = append(again, row{change: batchChange{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
 		}
 		work := &pgx.Batch{}
 		if err := table.queueUpsert(work, again); err != nil {

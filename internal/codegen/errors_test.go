@@ -352,11 +352,11 @@ service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns 
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			folder := t.TempDir()
-			if err := os.WriteFile(filepath.Join(folder, "shop.proto"), []byte(header+c.source), 0o600); err != nil {
+			dir := t.TempDir()
+			if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(header+c.source), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			files, err := generate(t, folder, "shop.proto")
+			files, err := generate(t, dir, "shop.proto")
 			if err == nil {
 				t.Fatalf("not refused, but %d files generated", len(files))
 			}
@@ -370,16 +370,16 @@ service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns 
 // Errors in an imported file are reported only when that file is generated, but its names still
 // cause conflicts.
 func TestRefusedAcrossFiles(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	for name, source := range map[string]string{
 		"shop.proto":  header + cart + "message Note { string id = 1 [(rkcy.v1.field).key = true]; }",
 		"other.proto": `syntax = "proto3"; package other; import "rkcy/v1/options.proto"; import "shop.proto"; option go_package = "example.com/other";` + "\n" + cart + "message User { shop.Cart cart = 1; }",
 	} {
-		if err := os.WriteFile(filepath.Join(folder, name), []byte(source), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(source), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	_, err := generate(t, folder, "other.proto")
+	_, err := generate(t, dir, "other.proto")
 	const want = `other.proto:2: message Cart: the Concern's name "cart" is taken by message Cart (shop.proto:2); set another with option (rkcy.v1.concern).name
 other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2); set another with option (rkcy.v1.concern).table`
 	if err == nil || err.Error() != want {
@@ -399,11 +399,11 @@ func TestRefusedWithoutUTF8(t *testing.T) {
 		"the file": {"option features.utf8_validation = NONE;\n" + cart, "shop.proto:3: field Cart.id" + why},
 	} {
 		t.Run(name, func(t *testing.T) {
-			folder := t.TempDir()
-			if err := os.WriteFile(filepath.Join(folder, "shop.proto"), []byte(begin+"\n"+c.source), 0o600); err != nil {
+			dir := t.TempDir()
+			if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(begin+"\n"+c.source), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := generate(t, folder, "shop.proto"); err == nil || err.Error() != c.want {
+			if _, err := generate(t, dir, "shop.proto"); err == nil || err.Error() != c.want {
 				t.Errorf("refused with\n%v\nwant\n%s", err, c.want)
 			}
 		})
@@ -412,11 +412,11 @@ func TestRefusedWithoutUTF8(t *testing.T) {
 
 // A file without Concerns gets no code.
 func TestNothingToGenerate(t *testing.T) {
-	folder := t.TempDir()
-	if err := os.WriteFile(filepath.Join(folder, "shop.proto"), []byte(header+"message M {}\nservice S { rpc Get(M) returns (M); }"), 0o600); err != nil {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(header+"message M {}\nservice S { rpc Get(M) returns (M); }"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	files, err := generate(t, folder, "shop.proto")
+	files, err := generate(t, dir, "shop.proto")
 	if err != nil || len(files) != 0 {
 		t.Errorf("%v, %v", files, err)
 	}
@@ -424,16 +424,16 @@ func TestNothingToGenerate(t *testing.T) {
 
 // protoc invokes the plugin only if it declares support for the features in use.
 func TestPluginTakesEditions(t *testing.T) {
-	folder := t.TempDir()
+	dir := t.TempDir()
 	source := `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;` + "\n" + cart
-	if err := os.WriteFile(filepath.Join(folder, "shop.proto"), []byte(source), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(source), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	files, err := generate(t, folder, "shop.proto")
+	files, err := generate(t, dir, "shop.proto")
 	if err != nil || len(files) != 2 {
 		t.Errorf("%d files, %v", len(files), err)
 	}
-	request, err := compile.Compile(t.Context(), []string{folder}, "shop.proto")
+	request, err := compile.Compile(t.Context(), []string{dir}, "shop.proto")
 	if err != nil {
 		t.Fatal(err)
 	}

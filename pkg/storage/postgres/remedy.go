@@ -18,14 +18,14 @@ import (
 // no exported error type.
 const alertOp = "remote error"
 
-// refusal returns the remedy for an authentication or TLS failure, or "" for any other error.
-func refusal(err error) string {
+// connectRemedy returns the remedy for an authentication or TLS failure, or "" for any other error.
+func connectRemedy(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		switch e.Code {
 		case "28P01":
 			return "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
 		case "28000":
-			return barred(err)
+			return hbaRemedy(err)
 		}
 		return ""
 	}
@@ -47,9 +47,9 @@ func refusal(err error) string {
 	return ""
 }
 
-// barred returns the remedy when pg_hba.conf rejects a connection. The server's message is
+// hbaRemedy returns the remedy when pg_hba.conf rejects a connection. The server's message is
 // localized, so the cause is inferred from the connection's TLS settings.
-func barred(err error) string {
+func hbaRemedy(err error) string {
 	const says = "; see the server's pg_hba.conf for this role's requirements"
 	e, ok := errors.AsType[*pgconn.ConnectError](err)
 	switch {
@@ -73,7 +73,7 @@ func Unasked(err error) bool {
 // unasked wraps err so that Unasked reports true for it.
 func unasked(err error) error {
 	code := errcode.Unavailable
-	if refusal(err) != "" {
+	if connectRemedy(err) != "" {
 		code = errcode.Unauthenticated
 	}
 	return txn.Errorf(code, "%w", err)
@@ -84,16 +84,16 @@ func unasked(err error) error {
 // The server may therefore have sent an alert and closed the connection by the time of the first
 // write. In that case the write fails, and the alert is still waiting to be read.
 func newFrontend(r io.Reader, w io.Writer) *pgproto3.Frontend {
-	return pgproto3.NewFrontend(r, &farewell{Writer: w, from: r})
+	return pgproto3.NewFrontend(r, &alertWriter{Writer: w, from: r})
 }
 
-type farewell struct {
+type alertWriter struct {
 	io.Writer
 	from  io.Reader
 	later bool // the first message has been written
 }
 
-func (f *farewell) Write(p []byte) (int, error) {
+func (f *alertWriter) Write(p []byte) (int, error) {
 	n, err := f.Writer.Write(p)
 	if err != nil && !f.later {
 		_, said := f.from.Read(make([]byte, 1)) // the connection is closed, so this does not block
