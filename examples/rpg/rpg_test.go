@@ -105,7 +105,7 @@ func TestList(t *testing.T) {
 }
 
 // The total amount of gold stays constant during concurrent trades.
-func TestAllTheGold(t *testing.T) {
+func TestSnapshotSeesConstantTotalGold(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t), Processors: 2})
 	game := rpgv1.NewRpgServiceClient(p.Conn())
@@ -134,7 +134,7 @@ func TestAllTheGold(t *testing.T) {
 }
 
 // Concurrent callers each fund the character that is poorest at that moment.
-func TestThePoorest(t *testing.T) {
+func TestChooseFundsPoorestCharacter(t *testing.T) {
 	const characters, callers = 3, 6
 	p := platformtest.Start(t, platformtest.Config{Application: application(), DSN: platformtest.Database(t)})
 	cast(within(t), t, rpgv1.NewRpgServiceClient(p.Conn()), characters)
@@ -181,7 +181,7 @@ func TestThePoorest(t *testing.T) {
 
 // Trades continue while a processor is killed and a handler rejects some of them. No gold is lost
 // or created.
-func TestTradesSurvive(t *testing.T) {
+func TestTradesSurviveProcessorKill(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
 	client := rpgv1.NewRpgServiceClient(p.Conn())
@@ -212,13 +212,13 @@ func TestTradesSurvive(t *testing.T) {
 		t.Errorf("there are %d gold, not %d", got, 100*characters)
 	}
 	if done[codes.OK] == 0 || done[codes.FailedPrecondition] == 0 {
-		t.Errorf("nothing went right, or nothing wrong: %v", done)
+		t.Errorf("want both successes and failures: %v", done)
 	}
 }
 
 // Clients trade through two edges while one fails. Each trade takes effect once, whichever edge
 // responds.
-func TestAnEdgeIsLost(t *testing.T) {
+func TestTradesApplyOnceWhenEdgeFails(t *testing.T) {
 	p := platformtest.Start(t, platformtest.Config{Application: application()})
 	cast(within(t), t, rpgv1.NewRpgServiceClient(p.Conn()), 2)
 	one, two := p.StartEdge(), p.StartEdge()
@@ -246,7 +246,7 @@ func TestAnEdgeIsLost(t *testing.T) {
 }
 
 // A client can read its acknowledged writes while an owner is unavailable.
-func TestAnOwnerIsAway(t *testing.T) {
+func TestReadYourWritesWhenOwnerIsUnavailable(t *testing.T) {
 	const characters = 4
 	p := platformtest.Start(t, platformtest.Config{Application: application(), Processors: 2, SessionTimeout: time.Second})
 	c := edgetest.Client(t, client.Config{}, p.Clients())

@@ -84,7 +84,7 @@ func TestCheckout(t *testing.T) {
 		t.Errorf("with another card: %v, %v", order, err)
 	}
 	if _, _, err = buy(t, shop, stock, "visa"); status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("more than there is: %v", err)
+		t.Errorf("an order that exceeds the stock: %v", err)
 	}
 	report, err := shop.MakeReport(within(t), &shopv1.MakeReportRequest{})
 	if err != nil || report.GetOrders() != 2 || report.GetRevenue() != 5*price {
@@ -98,7 +98,7 @@ func TestCheckout(t *testing.T) {
 
 // Demand exceeds the stock, partners fail, hang and respond twice, and a processor is killed. No
 // customer is charged twice, no item is sold twice, and every buyer gets a receipt.
-func TestNothingIsDoneTwice(t *testing.T) {
+func TestCheckoutAppliesOnceUnderFaults(t *testing.T) {
 	p, shop, partners := open(t)
 	partners.SetFaults(partner.Faults{Fail: 0.2, Hang: 0.1, Twice: 0.3})
 	var wg sync.WaitGroup

@@ -18,7 +18,7 @@ const header = `syntax = "proto3"; package shop; import "rkcy/v1/options.proto";
 // cart is a Concern on one line.
 const cart = `message Cart { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }` + "\n"
 
-func TestRefused(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	const keyHint = "mark one plain string field with [(rkcy.v1.field).key = true]"
 	for name, c := range map[string]struct {
 		source string
@@ -369,7 +369,7 @@ service S { option (rkcy.v1.commands).concern = "Cart"; rpc Boxes(Cart) returns 
 
 // Errors in an imported file are reported only when that file is generated, but its names still
 // cause conflicts.
-func TestRefusedAcrossFiles(t *testing.T) {
+func TestNameConflictsAcrossFiles(t *testing.T) {
 	dir := t.TempDir()
 	for name, source := range map[string]string{
 		"shop.proto":  header + cart + "message Note { string id = 1 [(rkcy.v1.field).key = true]; }",
@@ -389,7 +389,7 @@ other.proto:2: message Cart: table "cart" is taken by message Cart (shop.proto:2
 
 // A field without UTF-8 validation could hold a value that a text column rejects, which would stall
 // its partition. jsonb columns fall back to the wire format instead.
-func TestRefusedWithoutUTF8(t *testing.T) {
+func TestTextFieldRequiresUTF8Validation(t *testing.T) {
 	const begin = `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;`
 	const why = ": a text column holds valid UTF-8 only; remove features.utf8_validation = NONE, or make the field bytes"
 	for name, c := range map[string]struct{ source, want string }{
@@ -423,7 +423,7 @@ func TestNothingToGenerate(t *testing.T) {
 }
 
 // protoc invokes the plugin only if it declares support for the features in use.
-func TestPluginTakesEditions(t *testing.T) {
+func TestPluginSupportsEditions(t *testing.T) {
 	dir := t.TempDir()
 	source := `edition = "2023"; package shop; import "rkcy/v1/options.proto"; option go_package = "example.com/shop"; option features.field_presence = IMPLICIT;` + "\n" + cart
 	if err := os.WriteFile(filepath.Join(dir, "shop.proto"), []byte(source), 0o600); err != nil {

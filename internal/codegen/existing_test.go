@@ -138,7 +138,7 @@ func TestExistingTables(t *testing.T) {
 
 // A value that does not fit its column is rejected before commit, with the column's name. Other
 // values are normalized to the column's output format.
-func TestColumnsRefuse(t *testing.T) {
+func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 	orders, seats := concerntest.Of(existing.NewOrder(nil)), concerntest.Of(existing.NewSeat(nil))
 	given := order()
 	given.CustomerId, given.Total, given.Tags, given.CreatedAt = strings.ToUpper(given.GetCustomerId()), "12.5", `{"a"}`, nil

@@ -161,7 +161,7 @@ func TestDefinitionsAndMappingsAreValid(t *testing.T) {
 		}
 		delete(tables, d.Name)
 		if a, b := d.New().ProtoReflect().Descriptor(), m.New().ProtoReflect().Descriptor(); a != b {
-			t.Errorf("Concern %s is made of %s, and its rows of %s", d.Name, a.FullName(), b.FullName())
+			t.Errorf("Concern %s has message type %s, but its mapping has %s", d.Name, a.FullName(), b.FullName())
 		}
 	}
 	if len(tables) > 0 {
@@ -170,7 +170,7 @@ func TestDefinitionsAndMappingsAreValid(t *testing.T) {
 }
 
 // The generated schema matches the schema derived from the mapping at run time.
-func TestSchemaIsThatOfTheMapping(t *testing.T) {
+func TestGeneratedSchemaMatchesMapping(t *testing.T) {
 	for name, list := range mappings() {
 		raw, err := os.ReadFile(filepath.Join(golden, name, name+".rkcy.sql"))
 		if err != nil {
@@ -281,7 +281,7 @@ type wrongRule struct{}
 
 func (wrongRule) ValidateDelete(*nested.Tree) error { return nil }
 
-func TestConstructorRefusesAtOnce(t *testing.T) {
+func TestConstructorPanicsOnInvalidHandler(t *testing.T) {
 	for name, c := range map[string]struct {
 		call func()
 		want string

@@ -119,7 +119,7 @@ func TestRowsOnPostgreSQL(t *testing.T) {
 }
 
 // The list of quoted keywords matches PostgreSQL's.
-func TestKeywordsArePostgreSQLs(t *testing.T) {
+func TestQuotedKeywordsMatchPostgreSQL(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), devpostgres.Test(t).DSN())
 	if err != nil {
 		t.Fatal(err)

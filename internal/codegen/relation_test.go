@@ -45,14 +45,14 @@ func TestRelations(t *testing.T) {
 			t.Errorf("%s: the parent of %v is %q, want %q", c.field, c.child, key, c.key)
 		}
 		if part := handler.Copy(c.child, r.Fields...); r.ParentKey(part) != c.key || !proto.Equal(r.Copy(part), c.seen) {
-			t.Errorf("%s: what the parent sees of %v is not compared", c.field, c.child)
+			t.Errorf("%s: the copied fields of %v are not compared", c.field, c.child)
 		}
 		if seen := r.Copy(c.child); !proto.Equal(seen, c.seen) {
 			t.Errorf("%s: the parent sees %v, want %v", c.field, seen, c.seen)
 		}
 	}
 	if !relation.CompanyMapping().Related || !relation.EmployeeMapping().Related || relation.SubsidiaryMapping().Related {
-		t.Error("the tables that have a column for children are not those of parents")
+		t.Error("exactly the parents' tables must have a column for children")
 	}
 	// The compiler checks the accessors' types. Only parents have accessors.
 	employees, err := relation.CompanyEmployees(concern.Context{})
@@ -66,7 +66,7 @@ func TestRelations(t *testing.T) {
 func TestUnique(t *testing.T) {
 	d := relation.NewCompany(nil)
 	if len(d.Unique) != 2 || len(plain.NewWallet(&wallets{}).Unique) != 0 {
-		t.Fatal("not every unique field is known, or one that is not")
+		t.Fatal("the definition has the wrong unique fields")
 	}
 	for i, want := range []struct{ field, index, value, none string }{{"name", "firm_name", "Acme", ""}, {"tax_number", "firm_tax_number", "7", ""}} {
 		u := d.Unique[i]
@@ -100,10 +100,10 @@ func TestConfigConcern(t *testing.T) {
 		t.Errorf("not refused: %v", err)
 	}
 	if relation.NewWagesConfig(nil).Validate != nil {
-		t.Error("a rule that nobody gave")
+		t.Error("Validate is set although no function was given")
 	}
 	if _, ok := relation.WagesOf(concern.Context{}, "a"); ok {
-		t.Error("an instance that nobody published")
+		t.Error("found an instance that was never published")
 	}
 }
 

@@ -89,7 +89,7 @@ service Shop { rpc Look(Seen) returns (Seen); }
 			after := before
 			for i := 0; i < len(c.change); i += 2 {
 				if !strings.Contains(after, c.change[i]) {
-					t.Fatalf("%q is not there", c.change[i])
+					t.Fatalf("%q not found", c.change[i])
 				}
 				after = strings.Replace(after, c.change[i], c.change[i+1], 1)
 			}

@@ -10,9 +10,9 @@ import (
 )
 
 // The PostgreSQL user cannot enter root's home, where a new user may well start the server.
-func TestDataOutOfReachIsKeptElsewhere(t *testing.T) {
+func TestUnreachableDataDirUsesFallback(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root has another user run PostgreSQL; nothing is tested here")
+		t.Skip("not root: PostgreSQL runs as this user, so there is nothing to test")
 	}
 	closed := filepath.Join(t.TempDir(), "closed")
 	if err := os.Mkdir(closed, 0o700); err != nil {
@@ -29,7 +29,7 @@ func TestDataOutOfReachIsKeptElsewhere(t *testing.T) {
 	told := ""
 	cfg := Config{DataDir: filepath.Join(closed, "postgres"), Progress: func(text string) { told += text }}
 	if _, err := Start(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "cannot traverse") {
-		t.Fatalf("without another folder: %v", err)
+		t.Fatalf("without a fallback directory: %v", err)
 	}
 	cfg.Elsewhere = elsewhere
 	for _, statement := range []string{"CREATE TABLE kept (n int)", "INSERT INTO kept VALUES (1)"} {
@@ -48,6 +48,6 @@ func TestDataOutOfReachIsKeptElsewhere(t *testing.T) {
 		}
 	}
 	if !strings.Contains(told, elsewhere) {
-		t.Errorf("nobody was told where the data is: %q", told)
+		t.Errorf("the data location was not reported: %q", told)
 	}
 }

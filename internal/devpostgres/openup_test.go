@@ -8,7 +8,7 @@ import (
 
 // Unpacked files become readable and executable by all users, and nothing outside the directory
 // changes.
-func TestOpenUp(t *testing.T) {
+func TestMakeWorldReadable(t *testing.T) {
 	dir, outside := t.TempDir(), filepath.Join(t.TempDir(), "outside")
 	bin := filepath.Join(dir, "home", "bin")
 	for _, err := range []error{

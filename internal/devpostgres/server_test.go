@@ -96,7 +96,7 @@ func TestTemporaryServer(t *testing.T) {
 	}
 }
 
-func TestDataStays(t *testing.T) {
+func TestDataSurvivesRestart(t *testing.T) {
 	dir := dataDir(t)
 	for run := range 3 {
 		s, err := Start(t.Context(), Config{DataDir: dir, Database: "app"})
@@ -129,7 +129,7 @@ func TestDataStays(t *testing.T) {
 	}
 }
 
-func TestInUse(t *testing.T) {
+func TestDataDirInUseIsRejected(t *testing.T) {
 	dir := dataDir(t)
 	s, err := Start(t.Context(), Config{DataDir: dir})
 	if err != nil {
@@ -137,7 +137,7 @@ func TestInUse(t *testing.T) {
 	}
 	defer func() { _ = s.Stop() }()
 	if _, err := Start(t.Context(), Config{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("a second server on the folder gave %v", err)
+		t.Errorf("a second server on the directory gave %v", err)
 	}
 	if _, err := query[int](t, s.DSN(), "SELECT 1"); err != nil {
 		t.Errorf("the first server after that: %v", err)
@@ -294,7 +294,7 @@ func TestInterruptedInit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Start(t.Context(), Config{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "not empty") {
-		t.Errorf("a folder with other things in it gave %v", err)
+		t.Errorf("a directory with unrelated files gave %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "lock"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -309,7 +309,7 @@ func TestInterruptedInit(t *testing.T) {
 	}
 }
 
-func TestOtherVersion(t *testing.T) {
+func TestDataOfOtherVersionIsRejected(t *testing.T) {
 	dir := dataDir(t)
 	s, err := Start(t.Context(), Config{DataDir: dir})
 	if err != nil {
@@ -326,9 +326,9 @@ func TestOtherVersion(t *testing.T) {
 	}
 }
 
-func TestUnreachableFolder(t *testing.T) {
+func TestUnreachableDataDirIsRejected(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Log("not root: the server runs as this user, so every folder can be reached")
+		t.Log("not root: the server runs as this user, so every directory is reachable")
 		return
 	}
 	dir := dataDir(t)
@@ -390,7 +390,7 @@ func BenchmarkStart(b *testing.B) {
 	})
 }
 
-func TestManyAtOnce(t *testing.T) {
+func TestConcurrentStarts(t *testing.T) {
 	var g errgroup.Group
 	for range 3 {
 		g.Go(func() error {

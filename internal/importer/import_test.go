@@ -142,7 +142,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 			t.Fatal(err)
 		}
 		if len(refused) == 0 || len(refused) == rows {
-			t.Logf("CHECK %s tells no rows apart", c.Expr)
+			t.Logf("CHECK %s has the same result for every row", c.Expr)
 		}
 		for key, instance := range have {
 			value := mapping.New()

@@ -24,7 +24,7 @@ func write(t *testing.T, root string, files map[string]string) {
 	}
 }
 
-func TestCompareNamesEveryFault(t *testing.T) {
+func TestCompareReportsEveryDifference(t *testing.T) {
 	root := t.TempDir()
 	write(t, root, map[string]string{
 		"p/a/same.pb.go":      "same",
@@ -136,7 +136,7 @@ func TestLeftOversAreFound(t *testing.T) {
 		err = filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 			name, _ := filepath.Rel(dir, path)
 			if slices.ContainsFunc(compile.Suffixes(), func(s string) bool { return strings.HasSuffix(name, s) }) && !slices.Contains(found, filepath.ToSlash(name)) {
-				t.Errorf("%s in %s would stay", name, target.dir)
+				t.Errorf("%s in %s would not be detected as a leftover", name, target.dir)
 			}
 			return err
 		})

@@ -33,7 +33,7 @@ func root(t *testing.T) string {
 	return at
 }
 
-func TestRefusals(t *testing.T) {
+func TestNewRejectsInvalidArguments(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -126,11 +126,11 @@ func TestReplaceIsQuoted(t *testing.T) {
 }
 
 // If the go command fails, its output is shown.
-func TestNewTellsWhatGoSaid(t *testing.T) {
+func TestNewShowsGoCommandOutput(t *testing.T) {
 	t.Setenv("GOFLAGS", "-nonsense")
 	err := execute(t, []string{"new", "shop"}, []string{"--dir", filepath.Join(t.TempDir(), "shop"), "--replace", root(t)})
 	if err == nil || !strings.Contains(err.Error(), "go mod tidy -e: exit status") || !strings.Contains(err.Error(), "-nonsense") {
-		t.Errorf("not told what is wrong: %v", err)
+		t.Errorf("the error does not name the problem: %v", err)
 	}
 }
 
@@ -177,7 +177,7 @@ func execute(t *testing.T, args, flags []string) error {
 	return nil
 }
 
-func TestGenRefusals(t *testing.T) {
+func TestGenRejectsInvalidProjects(t *testing.T) {
 	t.Chdir(t.TempDir())
 	wants := func(err error, code int, word string) {
 		t.Helper()
@@ -210,7 +210,7 @@ func TestGenRefusals(t *testing.T) {
 	must(execute(t, []string{"gen"}, nil))
 	must(execute(t, []string{"gen"}, []string{"--verify"}))
 	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
-		t.Error("a left-over is there still")
+		t.Error("a leftover file was not removed")
 	}
 	// Stored data may still contain a removed field.
 	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";

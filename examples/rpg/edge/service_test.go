@@ -31,7 +31,7 @@ func serve(t *testing.T, r txn.Runner) *edgetest.Edge {
 }
 
 // Invalid requests are rejected before a transaction is built.
-func TestRequests(t *testing.T) {
+func TestInvalidRequestsAreRejectedBeforeSubmission(t *testing.T) {
 	player := func(p *rpgv1.Player, mask ...string) func(rpgv1.RpgServiceClient) error {
 		in := &rpgv1.UpdatePlayerRequest{Player: p}
 		if mask != nil {
@@ -64,7 +64,7 @@ func TestRequests(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := &recorder{}
 			if err := c.call(rpgv1.NewRpgServiceClient(serve(t, r).GRPC())); err == nil {
-				t.Error("there is no answer to be had")
+				t.Error("this runner never responds")
 			}
 			if c.steps == 0 && len(r.steps) != 0 || c.steps != 0 && (len(r.steps) != 1 || r.steps[0] != c.steps) {
 				t.Errorf("transactions of %v steps were made, want %d", r.steps, c.steps)

@@ -63,7 +63,7 @@ func TestTrade(t *testing.T) {
 				Mode: mode,
 			})
 			if status.Code(err) != codes.FailedPrecondition {
-				t.Errorf("%v: a trade with money that is not there: %v", mode, err)
+				t.Errorf("%v: a trade with insufficient funds: %v", mode, err)
 			}
 			if after := concerntest.Text(r.Instance(rpgv1.CharacterConcern, "brock")); after != before {
 				t.Errorf("%v: brock was\n%sand is\n%s", mode, before, after)
@@ -77,7 +77,7 @@ func TestTrade(t *testing.T) {
 
 // Each step of a saga is visible immediately, so an unpaid amount must never reach the other side,
 // which could spend it.
-func TestTradeGivesNothingThatIsNotPaid(t *testing.T) {
+func TestSagaTradeDebitsBeforeCrediting(t *testing.T) {
 	side := func(id string, gold int64) *rpgv1.TradeSide {
 		return &rpgv1.TradeSide{CharacterId: id, Currency: &rpgv1.Currency{Gold: gold}}
 	}
@@ -106,7 +106,7 @@ func TestTradeGivesNothingThatIsNotPaid(t *testing.T) {
 }
 
 // If the response is lost, the client retries and the trade takes effect only once.
-func TestTradeWhoseAnswerIsLost(t *testing.T) {
+func TestTradeRetryAfterLostResponseAppliesOnce(t *testing.T) {
 	r := tavern(t)
 	e := serve(t, r)
 	e.Inject(edgetest.Times(2, edgetest.LoseAnswer()))

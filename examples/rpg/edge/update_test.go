@@ -38,7 +38,7 @@ func send(t *testing.T, verb, url, body string) (int, string) {
 
 // On every transport, a partial JSON update changes exactly the fields that it names, including
 // fields set to zero. Sibling fields in a nested message are preserved.
-func TestUpdateChangesWhatIsNamed(t *testing.T) {
+func TestUpdateChangesOnlyNamedFields(t *testing.T) {
 	const fields = `"id":"rich","currency":{"gold":7},"active":false`
 	envelope := fmt.Sprintf(`{"request_id":"1","method":"rpg.v1.RpgService/UpdateCharacter","body":{"character":{%s}}}`, fields)
 	for name, update := range map[string]func(t *testing.T, url string) (int, string){

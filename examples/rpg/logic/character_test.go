@@ -64,7 +64,7 @@ func TestCharacterValidate(t *testing.T) {
 			want := proto.CloneOf(in)
 			refused(t, rules.ValidateUpdate(none, &rpgv1.Character{}, in), c.code, c.field)
 			if !proto.Equal(in, want) {
-				t.Errorf("the rule has changed what it was asked about: %v", in)
+				t.Errorf("validation modified its input: %v", in)
 			}
 			refused(t, rules.ValidateCreate(none, in), c.code, c.field)
 			if c.code == 0 && in.GetCurrency() == nil {

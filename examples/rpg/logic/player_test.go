@@ -87,12 +87,12 @@ func TestPlayerShowsCharacters(t *testing.T) {
 	}
 }
 
-func TestPlayerWithCharactersIsKept(t *testing.T) {
+func TestPlayerWithCharactersCannotBeDeleted(t *testing.T) {
 	refused(t, logic.Player{}.ValidateDelete(with(0), &rpgv1.Player{Id: "p"}), 0, "")
 	refused(t, logic.Player{}.ValidateDelete(with(3), &rpgv1.Player{Id: "p"}), errcode.FailedPrecondition, "", `"p"`, "3")
 }
 
-func TestLimitOfCharacters(t *testing.T) {
+func TestAddCharacterEnforcesLimit(t *testing.T) {
 	limits := func(most map[string]int32) *concern.ConfigSet {
 		set := map[string]proto.Message{}
 		for id, n := range most {

@@ -94,7 +94,7 @@ func TestModelMovesItems(t *testing.T) {
 }
 
 // Responses are checked against the range that concurrent operations allow.
-func TestModelBoundsAnswers(t *testing.T) {
+func TestModelBoundsResponses(t *testing.T) {
 	answer := func(m *model, gold int64) *rpgv1.Character {
 		c := proto.Clone(m.accounts[0].character).(*rpgv1.Character)
 		c.Currency = moneyOf(c.GetCurrency()).plus(money{gold}).currency()
@@ -153,7 +153,7 @@ func TestUnknownOutcomesAreResolved(t *testing.T) {
 	}
 }
 
-func TestUnknownOutcomeIsToldByItsItem(t *testing.T) {
+func TestUnknownOutcomeIsResolvedByItemLocation(t *testing.T) {
 	for _, happened := range []bool{false, true} {
 		m := people(2)
 		o := trade(1, 0, 1, 0, 0)
@@ -233,7 +233,7 @@ func TestDifferencesAreNamed(t *testing.T) {
 	}
 }
 
-func TestPlansRepeat(t *testing.T) {
+func TestPlansAreReproducible(t *testing.T) {
 	for _, x := range mixes {
 		count := map[string]int{}
 		for n := range 3000 {

@@ -202,7 +202,7 @@ func execute(t *testing.T, dsn, sql string) {
 	}
 }
 
-func TestWrongUsageAndAway(t *testing.T) {
+func TestUsageErrorsAndUnavailableServers(t *testing.T) {
 	t.Setenv("RPG_EDGE", "")
 	t.Setenv("RKCY_POSTGRES_DSN", "")
 	for _, c := range []struct {

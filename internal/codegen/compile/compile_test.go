@@ -32,7 +32,7 @@ func TestErrorsNameFileAndLine(t *testing.T) {
 	}
 }
 
-func TestGeneratorsStayInTheirFolder(t *testing.T) {
+func TestGeneratorCannotWriteOutsideDirectory(t *testing.T) {
 	dir := t.TempDir()
 	source := `syntax = "proto3"; package p; option go_package = "example.com/p"; message M {}`
 	if err := os.WriteFile(filepath.Join(dir, "a.proto"), []byte(source), 0o600); err != nil {
@@ -54,7 +54,7 @@ func TestGeneratorsStayInTheirFolder(t *testing.T) {
 	}
 }
 
-func TestProgramTellsWhatItSaid(t *testing.T) {
+func TestProgramErrorIncludesStderr(t *testing.T) {
 	script := filepath.Join(t.TempDir(), "protoc-gen-bad")
 	if err := os.WriteFile(script, []byte("#!/bin/sh\necho went wrong >&2\nexit 3\n"), 0o700); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestWriteLeavesEqualFilesAlone(t *testing.T) {
 }
 
 // Only the output of our generators is removed.
-func TestReplaceLeavesOthersAlone(t *testing.T) {
+func TestReplaceKeepsUnrelatedFiles(t *testing.T) {
 	const openapi = "{\n  \"openapi\": \"3.1.0\",\n  \"info\": {\n    \"title\": \"%s\",\n"
 	dir := t.TempDir()
 	header := func(generator, source string) string {

@@ -57,7 +57,7 @@ func roundTrip(t *testing.T, newMessage func() proto.Message, m proto.Message) [
 		}
 		if column.Type(fd) == column.JSONB {
 			if text := value.([]byte); !json.Valid(text) || altered(text) {
-				t.Errorf("column %s: PostgreSQL does not take such JSON, or gives other back: %s", fd.Name(), text)
+				t.Errorf("column %s: PostgreSQL would reject or alter this JSON: %s", fd.Name(), text)
 			}
 		}
 	}
@@ -160,7 +160,7 @@ func TestExtremes(t *testing.T) {
 }
 
 // Text that a column cannot store is rejected, and the error names the field.
-func TestTextThatIsRefused(t *testing.T) {
+func TestEncodeRejectsUnstorableText(t *testing.T) {
 	codec := codecOf(everything)
 	for want, m := range map[string]*kinds.Everything{
 		"column a_string of golden.kinds.Everything: the text contains a NUL character": {AString: "a\x00b"},
@@ -248,7 +248,7 @@ func TestJSONText(t *testing.T) {
 }
 
 // Decode accepts JSON with PostgreSQL's spacing and key order, and with fields from newer programs.
-func TestDecodeJSONOfTheDatabase(t *testing.T) {
+func TestDecodeAcceptsPostgreSQLJSON(t *testing.T) {
 	codec := column.NewCodec(tree, 2, 4)
 	back, err := codec.Decode([]any{[]byte(`{ "unknown" : 1, "name": "n", "below": [ {"name": "b"} ] }`), `{"b": "2", "a": "1"}`})
 	want := &nested.Tree{
@@ -260,7 +260,7 @@ func TestDecodeJSONOfTheDatabase(t *testing.T) {
 	}
 }
 
-func TestDecodeRefuses(t *testing.T) {
+func TestDecodeRejectsInvalidValues(t *testing.T) {
 	for name, c := range map[string]struct {
 		newMessage func() proto.Message
 		number     int32
@@ -284,7 +284,7 @@ func TestDecodeRefuses(t *testing.T) {
 		})
 	}
 	if _, err := codecOf(tree).Decode([]any{nil}); err == nil {
-		t.Error("a row that is too short was taken")
+		t.Error("a row that is too short was accepted")
 	}
 	_, err := column.NewCodec(tree, 7, 8).Decode([]any{"a", int64(1)})
 	if want := "column pear of golden.nested.Tree: only one member of oneof fruit may have a value, and apple has one too"; err == nil || err.Error() != want {
@@ -292,14 +292,14 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-func TestEncodeRefusesAnotherMessage(t *testing.T) {
+func TestEncodeRejectsWrongMessageType(t *testing.T) {
 	_, err := codecOf(tree).Encode(&kinds.Everything{})
 	if want := "column: got message type golden.kinds.Everything, want golden.nested.Tree"; err == nil || err.Error() != want {
 		t.Errorf("error %v\nwant %s", err, want)
 	}
 }
 
-func TestNewCodecRefusesAnotherVersion(t *testing.T) {
+func TestNewCodecPanicsOnMissingField(t *testing.T) {
 	defer func() {
 		if got := fmt.Sprint(recover()); got != "column: message golden.nested.Tree has no field with number 99" {
 			t.Errorf("panic %q", got)
@@ -362,7 +362,7 @@ func FuzzDecode(f *testing.F) {
 					for first := true; ; first = false {
 						again, err := codec.Decode(row)
 						if err != nil {
-							t.Fatalf("field %s: %v is stored as %q, which is not taken: %v", fields.Get(i).Name(), m, row, err)
+							t.Fatalf("field %s: %v is stored as %q, which does not decode: %v", fields.Get(i).Name(), m, row, err)
 						}
 						if !first {
 							if !proto.Equal(m, again) {

@@ -37,7 +37,7 @@ func sameJSON(t *testing.T, codec *column.Codec, m proto.Message) {
 }
 
 // The output is byte-for-byte identical to protojson's.
-func TestPlansAreProtojson(t *testing.T) {
+func TestPlansMatchProtojson(t *testing.T) {
 	codecs := map[*column.Codec]func() proto.Message{codecOf(everything): everything, codecOf(tree): tree}
 	for seed := range 3000 {
 		r := rand.New(rand.NewPCG(uint64(seed), 11))
@@ -158,7 +158,7 @@ func TestPlannedFields(t *testing.T) {
 				t.Errorf("%s: %s has no plan", name, fd.Name())
 			}
 			if value.Message() != nil && value.Message().FullName().Parent() == "google.protobuf" && slices.Contains(planned, string(fd.Name())) {
-				t.Errorf("%s: %s has a plan, and JSON of its own kind", name, fd.Name())
+				t.Errorf("%s: %s has a plan, but needs special JSON encoding", name, fd.Name())
 			}
 		}
 		t.Log(name, planned)

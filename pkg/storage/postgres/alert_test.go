@@ -20,7 +20,7 @@ import (
 
 // A certificate rejection is reported even if the server resets the connection before the first
 // write.
-func TestRefusalBeforeFirstMessage(t *testing.T) {
+func TestTLSAlertBeforeFirstMessageIsReported(t *testing.T) {
 	ours, other := must[*devtls.Authority](t)(devtls.New(t.TempDir())), must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	server, client := must[devtls.Files](t)(ours.Server("postgres")), must[devtls.Files](t)(other.Client("store"))
 	trusted := x509.NewCertPool()

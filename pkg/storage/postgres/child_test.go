@@ -57,7 +57,7 @@ func TestChildRows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := query[int](t, target, "SELECT count(*)::int FROM own_word"); n != 0 {
-		t.Errorf("%d rows of nobody", n)
+		t.Errorf("%d orphaned rows", n)
 	}
 }
 

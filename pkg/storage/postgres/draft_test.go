@@ -114,7 +114,7 @@ func TestDraft(t *testing.T) {
 
 // A renamed column or table keeps its values: the draft does not recreate it, and is rejected until
 // the user has resolved it.
-func TestDraftOfRenamed(t *testing.T) {
+func TestDraftFlagsPossibleRenames(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int32 coins = 2; string name = 3;")
 	after, parseAfter := hero(t, "string id = 1; int64 gold = 2; string name = 3; string title = 4;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
@@ -140,7 +140,7 @@ func TestDraftOfRenamed(t *testing.T) {
 		}
 		migrations[file] = &fstest.MapFile{Data: []byte(text)}
 		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is an unfinished draft") {
-			t.Fatalf("a draft that nobody has finished gave %v:\n%s", err, text)
+			t.Fatalf("an unfinished draft gave %v:\n%s", err, text)
 		}
 		for i := 0; i < len(replace); i += 2 {
 			if strings.Count(text, replace[i]) != 1 {
@@ -178,7 +178,7 @@ func TestDraftOfRenamed(t *testing.T) {
 }
 
 // A preexisting table gets the platform's columns, with valid defaults.
-func TestDraftForOwnTable(t *testing.T) {
+func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
 	m, parse := hero(t, "string id = 1; string name = 2;")
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	migrations := fstest.MapFS{"00001_own.sql": {Data: []byte("-- +goose Up\nCREATE TABLE hero (id text PRIMARY KEY, name text NOT NULL);\nINSERT INTO hero VALUES ('h1', 'Anna');\n")}}
@@ -206,7 +206,7 @@ func TestDraftForOwnTable(t *testing.T) {
 }
 
 // The column of a removed field stays for older programs, and new rows are written without it.
-func TestDraftOfRemoved(t *testing.T) {
+func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
 	before, parseBefore := hero(t, "string id = 1; int64 coins = 2; string name = 3;")
 	after, parse := hero(t, "string id = 1; reserved 2; string name = 3;")
 	dsn := devpostgres.Test(t).NewDatabase(t)

@@ -103,7 +103,7 @@ func TestSchemaEvolution(t *testing.T) {
 	}
 	put(old, 1, parseBefore(`{"id":"h1","name":"Anna"}`))
 	if err := next.CheckSchema(t.Context()); err == nil {
-		t.Error("columns that are missing are not missed")
+		t.Error("missing columns were not reported")
 	}
 	// Like a migration, add defaults for programs that do not know the columns.
 	exec(`ALTER TABLE hero ADD COLUMN level bigint NOT NULL DEFAULT 0, ADD COLUMN title text,
@@ -129,7 +129,7 @@ func TestSchemaEvolution(t *testing.T) {
 	}
 	err = old.Apply(t.Context(), []storage.Batch{changed})
 	if refused, ok := errors.AsType[*storage.ChangeError](err); !ok || refused.Key != "h1" || !strings.Contains(err.Error(), "field 3 of Hero") {
-		t.Errorf("a change that it would lose gave %v", err)
+		t.Errorf("a change with unknown fields gave %v", err)
 	}
 	put(next, 4, parseAfter(`{"id":"h1","name":"Dora","level":8}`))
 	want(next, after, "h1", parseAfter(`{"id":"h1","name":"Dora","level":8}`))

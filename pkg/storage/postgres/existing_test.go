@@ -43,7 +43,7 @@ var pieces = map[string][]string{
 
 // For every type, the value in memory equals the value read back from the row, and values that do
 // not fit are rejected in advance.
-func TestFormsArePostgreSQLs(t *testing.T) {
+func TestFormsMatchPostgreSQLOutput(t *testing.T) {
 	target := open(t, Config{DSN: devpostgres.Test(t).NewDatabase(t)})
 	execute(t, target.cfg.DSN, `CREATE SCHEMA test; CREATE EXTENSION citext; CREATE TYPE test.state AS ENUM ('new', 'done')`)
 	r := rand.New(rand.NewPCG(1, 2))
@@ -98,7 +98,7 @@ func TestFormsArePostgreSQLs(t *testing.T) {
 }
 
 // A Form rejects every value that PostgreSQL rejects.
-func TestFormsRefuse(t *testing.T) {
+func TestFormsRejectInvalidValues(t *testing.T) {
 	target := open(t, Config{DSN: devpostgres.Test(t).NewDatabase(t)})
 	refused := 0
 	for typ, texts := range pieces {

@@ -15,7 +15,7 @@ import (
 
 // A writer frozen in mid-transaction delays a takeover by only a few seconds, and writes nothing
 // when it resumes.
-func TestFrozenWriterLetsGo(t *testing.T) {
+func TestFrozenWriterLosesItsLocks(t *testing.T) {
 	defer failpoint.Reset()
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(k)}
@@ -32,7 +32,7 @@ func TestFrozenWriterLetsGo(t *testing.T) {
 	}
 	close(wake)
 	if err := <-ended; err == nil || errors.Is(err, storage.ErrPermanent) {
-		t.Errorf("the frozen writer's commit gave %v, want an error that is tried again", err)
+		t.Errorf("the frozen writer's commit gave %v, want a retryable error", err)
 	}
 	err := frozen.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "zombie"}), 1)))
 	if !errors.Is(err, storage.ErrStale) {
@@ -49,7 +49,7 @@ func TestFrozenWriterLetsGo(t *testing.T) {
 }
 
 // The server also detects clients that die during a statement.
-func TestServerLooksAfterClients(t *testing.T) {
+func TestServerTimesOutDeadClients(t *testing.T) {
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: storagetest.Mappings(k)})
 	tx, err := target.pool.Begin(t.Context())

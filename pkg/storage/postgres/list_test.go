@@ -117,7 +117,7 @@ func TestListFilters(t *testing.T) {
 	}
 }
 
-func TestListRefuses(t *testing.T) {
+func TestListRejectsInvalidRequests(t *testing.T) {
 	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1), storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
 	first, err := target.List(t.Context(), storage.List{Concern: "thing", PageSize: 1})
 	if err != nil || first.Next == "" {

@@ -59,7 +59,7 @@ func TestMigrate(t *testing.T) {
 	}
 }
 
-func TestMigrateAtOnce(t *testing.T) {
+func TestConcurrentMigrate(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	app := fstest.MapFS{
 		"00001_a.sql": file("-- +goose Up\nCREATE TABLE a (n int);\n"),
@@ -84,7 +84,7 @@ func TestMigrateAtOnce(t *testing.T) {
 	}
 }
 
-func TestMigrateWaitsNoLongerThanAsked(t *testing.T) {
+func TestMigrateLockWaitHonorsDeadline(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
 	holder := open(t, Config{DSN: dsn})
 	conn, err := holder.pool.Acquire(t.Context())

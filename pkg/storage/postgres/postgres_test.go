@@ -87,7 +87,7 @@ func TestConformance(t *testing.T) {
 	})
 }
 
-func TestNoGoroutineStays(t *testing.T) {
+func TestCloseLeaksNoGoroutines(t *testing.T) {
 	ignore := goleak.IgnoreCurrent()
 	target, err := Open(Config{DSN: devpostgres.Test(t).DSN()})
 	if err != nil {
@@ -118,7 +118,7 @@ func TestVersionAndTime(t *testing.T) {
 }
 
 // A rejected row fails only its transaction, with a permanent error that names the constraint.
-func TestRefusedRow(t *testing.T) {
+func TestRejectedRowIsPermanentError(t *testing.T) {
 	k := storagetest.NewKind()
 	target := ready(t, storagetest.Mappings(k))
 	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`); err != nil {
@@ -214,7 +214,7 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-func TestDatabaseAway(t *testing.T) {
+func TestDatabaseUnavailable(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{
@@ -330,7 +330,7 @@ func TestBlackHole(t *testing.T) {
 }
 
 // A caller with a short deadline does not open the circuit breaker for other callers.
-func TestHurriedReader(t *testing.T) {
+func TestShortDeadlineDoesNotOpenBreaker(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: server.NewDatabase(t), Mappings: storagetest.Mappings(k), LoadTimeout: time.Minute, BreakerPause: time.Hour})
@@ -351,7 +351,7 @@ func TestHurriedReader(t *testing.T) {
 }
 
 // A standby may lag, so it is never read, regardless of its position in the DSN.
-func TestStandbyIsPassedOver(t *testing.T) {
+func TestStandbyIsSkipped(t *testing.T) {
 	primary := devpostgres.Own(t)
 	standby, err := primary.Standby(t.Context())
 	if err != nil {
@@ -374,7 +374,7 @@ func TestStandbyIsPassedOver(t *testing.T) {
 	}
 }
 
-func TestOpenWhileAway(t *testing.T) {
+func TestOpenWhileDatabaseUnavailable(t *testing.T) {
 	server := devpostgres.Own(t)
 	k := storagetest.NewKind()
 	dsn := server.NewDatabase(t)

@@ -24,7 +24,7 @@ func TestSequence(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := postgres.OpenSequence("postgres://%", "x"); txn.CodeOf(err) != errcode.InvalidArgument {
-		t.Errorf("an address that is none: %v", err)
+		t.Errorf("an invalid address: %v", err)
 	}
 	one, err := postgres.OpenSequence(server.DSN(), `"Numbers"`)
 	if err != nil {
@@ -68,7 +68,7 @@ func TestSequence(t *testing.T) {
 		_, err = one.Next(t.Context())
 	}
 	if txn.CodeOf(err) != errcode.Unavailable || left < 400 {
-		t.Errorf("%d numbers while the database was away, then %v", left, err)
+		t.Errorf("%d numbers while the database was unavailable, then %v", left, err)
 	}
 	if err := server.Restart(t.Context()); err != nil {
 		t.Fatal(err)

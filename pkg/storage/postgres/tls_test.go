@@ -133,7 +133,7 @@ func TestRolesOverTLS(t *testing.T) {
 		}
 	}
 	if err := targets["reader"].Apply(t.Context(), batch(storagetest.First, 3, storagetest.Put(k.Thing("a", nil), 3))); !errors.Is(err, storage.ErrPermanent) {
-		t.Errorf("the role that reads has written: %v", err)
+		t.Errorf("the read-only role could write: %v", err)
 	}
 	for _, c := range []struct{ role, sql string }{
 		{"store", "CREATE TABLE x (n int)"},
@@ -163,7 +163,7 @@ func TestRolesOverTLS(t *testing.T) {
 }
 
 // Authentication and TLS errors include a remedy and never a password.
-func TestRefusedOverTLS(t *testing.T) {
+func TestTLSErrorsIncludeRemedy(t *testing.T) {
 	g := newGuarded(t)
 	other := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	stranger, foreign := must[devtls.Files](t)(g.ca.Client("stranger")), must[devtls.Files](t)(other.Client("store"))

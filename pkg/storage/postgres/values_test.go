@@ -40,7 +40,7 @@ func owner(t *testing.T, target *Target, value string) string {
 
 // Values of preexisting rows are reserved, even if the table of values is partly filled. A released
 // value is not reserved again, even if its row has not been updated yet.
-func TestValuesOfRowsThatWereThere(t *testing.T) {
+func TestUniqueValuesAreBackfilled(t *testing.T) {
 	k := storagetest.NewKind()
 	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
 	target := readyAt(t, cfg)
@@ -71,7 +71,7 @@ func TestValuesOfRowsThatWereThere(t *testing.T) {
 }
 
 // A duplicate or invalid value is reported, and nothing changes until it is fixed.
-func TestValuesThatCannotBeUnique(t *testing.T) {
+func TestBackfillReportsInvalidValues(t *testing.T) {
 	k := storagetest.NewKind()
 	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)})
 	put := func(from int64, key, user string) {
@@ -89,7 +89,7 @@ func TestValuesThatCannotBeUnique(t *testing.T) {
 		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
 			t.Errorf("Load: %v", err)
 		} else if told, _ := txn.Withhold(e); strings.Contains(told.Error(), "zoe") {
-			t.Errorf("callers are told of rows: %v", told)
+			t.Errorf("the caller's error exposes row data: %v", told)
 		}
 	}
 	put(0, "a", "zoe")
