@@ -54,7 +54,7 @@ func TestNewRejectsInvalidArguments(t *testing.T) {
 		want                       []string
 	}{
 		"as it must be":      {"ticket-shop", "example.com/shop", filepath.Join(dir, "new"), checkout, nil},
-		"upper case":         {"Ledger", "", filepath.Join(dir, "a"), checkout, []string{`"Ledger"`, "lower-case"}},
+		"upper case":         {"Ledger", "", filepath.Join(dir, "a"), checkout, []string{`"Ledger"`, "lowercase"}},
 		"nothing":            {"", "", filepath.Join(dir, "a"), checkout, []string{"name"}},
 		"a path":             {"a/b", "", filepath.Join(dir, "a"), checkout, []string{`"a/b"`}},
 		"two hyphens":        {"a--b", "", filepath.Join(dir, "a"), checkout, []string{`"a--b"`}},
@@ -217,7 +217,7 @@ func TestGenRejectsInvalidProjects(t *testing.T) {
 		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
 	before, err := os.ReadFile("proto/a.pb.go")
 	must(err)
-	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "a.proto:2: message A: field id = 1 has gone")
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "a.proto:2: message A: field id = 1 was removed")
 	after, err := os.ReadFile("proto/a.pb.go")
 	must(err)
 	if !bytes.Equal(before, after) {
