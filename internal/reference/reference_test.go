@@ -109,7 +109,7 @@ func TestProto(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | The field that is the key.", "| `copy` | string, repeated |", "of an rpc")
+	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `copy` | string, repeated |", "of an rpc")
 	if _, err := Proto(t.Context(), "nowhere/at/all"); err != nil {
 		t.Errorf("what is linked in is found without the folder: %v", err)
 	}

@@ -211,7 +211,7 @@ func TestUsageErrorsAndUnavailableServers(t *testing.T) {
 		code int
 		want string
 	}{
-		{"mix", []string{"--mix", "everything"}, 2, "known are heavy-read, balanced, fund, trade"},
+		{"mix", []string{"--mix", "everything"}, 2, "choose one of heavy-read, balanced, fund, trade"},
 		{"runners", []string{"--runners", "0"}, 2, "0 runners; must be between 1 and 10000"},
 		{"count", []string{"--count", "-1"}, 2, "count is -1"},
 		{"characters", []string{"--characters", "1"}, 2, "1 characters"},
