@@ -1,6 +1,7 @@
 package kafka_test
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"os"
@@ -146,7 +147,7 @@ func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 	})
 }
 
-// A member that never rejoins delays a rebalance until the rebalance timeout. The member that waits
+// A member that does not rejoin delays a rebalance until the rebalance timeout. A member that waits
 // for it must get a response, or else be disconnected so that it joins again.
 func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 	t.Parallel()
@@ -159,34 +160,38 @@ func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 			if evict && testing.Short() {
 				t.Skip("takes more than 10 s")
 			}
-			b := newBed(t, 2)
-			b.cooperative = true
+			b := newBed(t, 3)
 			ctx := within(t, 2*time.Minute)
 			group := kafkatest.Name("g")
-			first := b.join(t, group, true)
-			await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
-			client := must[*kgo.Client](t)(kgo.NewClient(kgo.SeedBrokers(b.cfg.Bootstrap)))
-			defer client.Close()
-			describe := func() kmsg.DescribeGroupsResponseGroup {
-				request := kmsg.DescribeGroupsRequest{Groups: []string{group}}
-				return must[*kmsg.DescribeGroupsResponse](t)(request.RequestWith(ctx, client)).Groups[0]
-			}
-			var members []kmsg.DescribeGroupsResponseGroupMember
-			await(ctx, t, "the group has a member", func() bool { members = describe().Members; return len(members) == 1 })
-
-			unpolled := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
-				Group: group, Topics: []string{b.topic}, SessionTimeout: 2 * time.Second, Cooperative: true,
-			}, &member{}))
-			defer func() { mustNot(t, unpolled.Close()) }()
-			await(ctx, t, "the first gives up a partition", func() bool { return first.lostOnce(b.tp(0)) || first.lostOnce(b.tp(1)) })
+			b.cfg.ClientID = "waiting"
+			waiting := b.join(t, group, true)
+			b.cfg.ClientID = "other"
+			stuck := b.join(t, group, true)
+			await(ctx, t, "two share", func() bool { return len(waiting.owns())*len(stuck.owns()) == 2 })
+			stuck.stop() // it still sends heartbeats
+			late := b.join(t, group, true)
+			await(ctx, t, "the rebalance begins", func() bool { return len(waiting.owns()) == 0 || len(late.owns()) > 0 })
 			if evict {
-				await(ctx, t, "the first rejoins", func() bool { return describe().State == "PreparingRebalance" || len(first.owns()) == 2 })
-				leave := kmsg.LeaveGroupRequest{Group: group, Members: []kmsg.LeaveGroupRequestMember{{MemberID: members[0].MemberID}}}
-				must[*kmsg.LeaveGroupResponse](t)(leave.RequestWith(ctx, client))
+				b.evict(ctx, t, group, "waiting")
 			}
-			await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
+			last := b.join(t, group, true) // restarts the rebalance timeout
+			await(ctx, t, "the others share", func() bool { return len(waiting.owns())*len(late.owns())*len(last.owns()) == 1 })
 		})
 	}
+}
+
+// evict removes the members with a client id from a group.
+func (b *bed) evict(ctx context.Context, t *testing.T, group, clientID string) {
+	t.Helper()
+	client := must[*kgo.Client](t)(kgo.NewClient(kgo.SeedBrokers(b.cfg.Bootstrap)))
+	defer client.Close()
+	describe, leave := kmsg.DescribeGroupsRequest{Groups: []string{group}}, kmsg.LeaveGroupRequest{Group: group}
+	for _, m := range must[*kmsg.DescribeGroupsResponse](t)(describe.RequestWith(ctx, client)).Groups[0].Members {
+		if m.ClientID == clientID {
+			leave.Members = append(leave.Members, kmsg.LeaveGroupRequestMember{MemberID: m.MemberID})
+		}
+	}
+	must[*kmsg.LeaveGroupResponse](t)(leave.RequestWith(ctx, client))
 }
 
 // A member that takes longer than the session time-out to give up its partitions holds up the
