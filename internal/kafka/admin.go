@@ -204,7 +204,12 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 }
 
 // DeleteRecordsBefore deletes the records below an offset of each partition.
-func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[TopicPartition]int64) error {
+func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[TopicPartition]int64) (err error) {
+	defer func() {
+		if err != nil {
+			a.forgetLeaders(slices.Collect(maps.Keys(before)))
+		}
+	}()
 	if err := a.locate(ctx, slices.Collect(maps.Keys(before))); err != nil {
 		return err
 	}
@@ -281,19 +286,30 @@ func (a *Admin) locate(ctx context.Context, tps []TopicPartition) error {
 	return nil
 }
 
-func (a *Admin) offsets(ctx context.Context, tps []TopicPartition, spec kafka.OffsetSpec) (map[TopicPartition]int64, error) {
-	if err := a.locate(ctx, tps); err != nil {
-		return nil, err
+// forgetLeaders makes the next call of locate refresh the leaders of these partitions. After a failed
+// admin request, the library would keep using the old leader until its next periodic refresh.
+func (a *Admin) forgetLeaders(tps []TopicPartition) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, tp := range tps {
+		delete(a.located, tp.Topic)
 	}
+}
+
+func (a *Admin) offsets(ctx context.Context, tps []TopicPartition, spec kafka.OffsetSpec) (map[TopicPartition]int64, error) {
 	ask := map[kafka.TopicPartition]kafka.OffsetSpec{}
 	for _, tp := range theirPartitions(tps) {
 		ask[tp] = spec
 	}
 	for {
+		if err := a.locate(ctx, tps); err != nil {
+			return nil, err
+		}
 		out, err := a.offsetsOnce(ctx, ask)
 		if err == nil {
 			return out, nil
 		}
+		a.forgetLeaders(tps)
 		err = fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
 		// A leader that moves.
 		if e, ok := errors.AsType[kafka.Error](err); !ok || !leaderMoves(e) {

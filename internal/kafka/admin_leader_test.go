@@ -9,6 +9,7 @@ import (
 	"time"
 
 	confluent "github.com/confluentinc/confluent-kafka-go/v2/kafka"
+	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
@@ -40,6 +41,22 @@ func TestOffsetsAtTheLastMoment(t *testing.T) {
 	}
 	wg.Wait()
 	must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
+}
+
+func TestOffsetsFollowALeaderMove(t *testing.T) {
+	t.Parallel()
+	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
+	t.Cleanup(cluster.Close)
+	// The periodic refresh must not hide a stale leader.
+	b := newBedOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}, 1)
+	ctx := within(t, 30*time.Second)
+	b.write(ctx, t, b.record(0, "v"))
+	for _, leader := range []int32{0, 1, 0} {
+		mustNot(t, cluster.MoveTopicPartition(b.topic, 0, leader))
+		if ends := must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
+			t.Errorf("leader %d: end offsets %v, want 1", leader, ends)
+		}
+	}
 }
 
 // The same of groups, whose coordinators have to be found first.
