@@ -36,6 +36,7 @@ func (l Linear) String() string {
 // Strict serializability implies it. Where only reads tell the order of a
 // register's values, it finds what Check cannot.
 func Linearizable(h History, limit time.Duration) Linear {
+	firstRead := firstReads(h)
 	byObject := map[Object][]porcupine.Operation{}
 	for i := range h {
 		op := &h[i]
@@ -55,11 +56,20 @@ func Linearizable(h History, limit time.Duration) Linear {
 			}
 			parts[s.Object] = append(parts[s.Object], a)
 		}
-		end := int64(op.Return)
-		if op.Outcome == Unknown {
-			end = math.MaxInt64
-		}
 		for o, p := range parts {
+			end := int64(op.Return)
+			if op.Outcome == Unknown {
+				end = math.MaxInt64
+			}
+			// Open-ended operations make the search exponential. An append must precede the first
+			// read that saw it. If no read saw it, it can follow all other operations.
+			if op.Outcome == Unknown && len(p) == 1 && p[0].list {
+				read, seen := firstRead[element{o, p[0].value}]
+				if !seen {
+					continue
+				}
+				end = int64(max(read, op.Invoke))
+			}
 			byObject[o] = append(byObject[o], porcupine.Operation{ClientId: i, Input: p, Call: int64(op.Invoke), Return: end, Output: op.Outcome})
 		}
 	}
@@ -77,6 +87,31 @@ func Linearizable(h History, limit time.Duration) Linear {
 		}
 	}
 	return out
+}
+
+// element is a value in a list.
+type element struct {
+	object Object
+	value  int64
+}
+
+// firstReads returns, for each value that was read, when the earliest such read returned.
+func firstReads(h History) map[element]time.Duration {
+	first := map[element]time.Duration{}
+	for i := range h {
+		op := &h[i]
+		if op.Outcome != OK {
+			continue
+		}
+		for _, s := range op.Steps {
+			for _, v := range s.Seen {
+				if at, ok := first[element{s.Object, v}]; !ok || op.Return < at {
+					first[element{s.Object, v}] = op.Return
+				}
+			}
+		}
+	}
+	return first
 }
 
 // content is an instance: of a list the number of elements and a hash of them,
