@@ -55,8 +55,12 @@ fuzz: ## every fuzz target for FUZZTIME (20s); FUZZ=Restore for those with that 
 	./test/integration/fuzz.sh $(FUZZTIME) $(FUZZ)
 
 .PHONY: chaos
-chaos: ## the fault suite on Apache Kafka (or BROKER=embedded) and PostgreSQL, with SEED; CHAOSFLAGS='-run TestChaos/zombie' for one, see docs/faults.md
-	RKCY_CHAOS=$(or $(BROKER),all) $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -timeout 60m $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
+chaos: ## the fault suite on three Apache Kafka brokers (or BROKER=embedded) and PostgreSQL, with SEED and SEEDS; CHAOSFLAGS='-run TestChaos/zombie' for one, see docs/faults.md
+	RKCY_CHAOS=$(or $(BROKER),all) $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -vet=off -ldflags=-w -timeout $(or $(SEEDS),1)h $(if $(SEED),-seed $(SEED)) $(if $(SEEDS),-seeds $(SEEDS)) $(CHAOSFLAGS)
+
+.PHONY: chaos-short
+chaos-short: ## one seed of the fault suite's leaders scenario, which every CI run includes
+	$(MAKE) chaos CHAOSFLAGS='-run TestChaos/leaders -duration 0'
 
 SOAK ?= 15m
 

@@ -14,6 +14,9 @@ import (
 // has no name, and two processors on them, at work.
 func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
 	t.Helper()
+	if err := stopSharedBrokers(); err != nil { // six brokers are too many for a small machine
+		t.Fatal(err)
+	}
 	k, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Brokers: 3, HeapMB: 320, DataDir: dir})
 	if err != nil {
 		t.Fatal(err)

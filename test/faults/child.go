@@ -37,6 +37,8 @@ type site struct {
 	Name      string
 	Roles     node.Roles
 	Session   time.Duration
+	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s.
+	SendTimeout time.Duration
 	// ClientID is what brokers call the process; "" is the default. A group gives partition 0 to the first by name.
 	ClientID string
 	// CacheBytes bounds the processor's cache; 0 is the default.
@@ -69,10 +71,11 @@ type site struct {
 const partitions = 2
 
 func (s site) platform() platformfile.Config {
+	timeout := strconv.FormatInt(cmp.Or(s.SendTimeout, 4*time.Second).Milliseconds(), 10)
 	cfg := platformfile.Config{File: &platformv1.File{
 		Name: new(s.Name),
 		Kafka: &platformv1.Kafka{Bootstrap: new(s.Bootstrap), Extra: map[string]string{
-			"delivery.timeout.ms": "4000", "socket.timeout.ms": "4000",
+			"delivery.timeout.ms": timeout, "socket.timeout.ms": timeout,
 		}},
 		Storage: &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(s.DSN)}}},
 		Edge:    &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0"), MaxInFlight: new(cmp.Or(int32(s.MaxInFlight), platformv1.Default_Edge_MaxInFlight))},

@@ -2,7 +2,7 @@
 // executable.
 //
 // Every scenario runs a small application in several processes of their own
-// (processor, storage worker, edge) on a real Apache Kafka and a real PostgreSQL,
+// (processor, storage worker, edge) on three Apache Kafka brokers and PostgreSQL,
 // drives it over gRPC, and does harm meanwhile. The application has accounts of
 // two Concerns between which amounts are transferred, lists that are appended
 // to, and counters; each operation has a number of its own that stays in every
@@ -11,6 +11,7 @@
 //
 //   - what is ok took effect once, what failed did not, what is unknown did at
 //     most once, each in all its instances or in none;
+//   - all responses to one idempotency key are equal;
 //   - the versions of an instance in the change feed are 1, 2, 3 and so on;
 //   - feed, rows and what every edge reads are the same, and sums are what they
 //     were;

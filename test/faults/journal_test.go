@@ -78,7 +78,7 @@ func unguarded(t *testing.T) {
 			without := func(s *site) { s.Off = []failpoint.Switch{c.off} }
 			edge := a.launch("edge", edger)
 			steady := a.launch("steady", processor, without, func(s *site) { s.ClientID = "steady" }).await()
-			l := startLoad(t, edge)
+			l := startKeylessLoad(t, edge) // keys could hide the duplicates that this scenario must find
 			rng := source(6)
 			// Most rounds do no harm: nothing went from one process to the other just then.
 			var f *feed

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
+
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -49,6 +51,23 @@ func TestJudgeFinds(t *testing.T) {
 		c.spoil(f)
 		if wrong := strings.Join(l.judge(f), "\n"); !strings.Contains(wrong, c.want) {
 			t.Errorf("%s: it says %q", name, wrong)
+		}
+	}
+	ok, rejected := response{codes.OK, "a"}, response{codes.FailedPrecondition, "too little"}
+	for name, c := range map[string]struct {
+		operation int
+		responses []response
+		want      string
+	}{
+		"another result":             {1, []response{ok, {codes.OK, "b"}}, "different responses"},
+		"rejected on repeat":         {1, []response{ok, ok, rejected}, "different responses"},
+		"replay hides an effect":     {3, []response{rejected}, "was refused"},
+		"replay invents its success": {4, []response{ok}, "lost"},
+	} {
+		l, f := world()
+		l.ops[c.operation-1].responses = c.responses
+		if wrong := strings.Join(l.judge(f), "\n"); !strings.Contains(wrong, c.want) {
+			t.Errorf("%s: got %q, want %q", name, wrong, c.want)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -39,6 +40,8 @@ const (
 	lose
 	// loseAnswer lets the broker do it and closes the connection then.
 	loseAnswer
+	// notLeader fails a produce request with NOT_LEADER_OR_FOLLOWER. The broker never sees it.
+	notLeader
 )
 
 // request is one request of a client. frame is all of it.
@@ -49,7 +52,9 @@ type request struct {
 	frame   []byte
 	broker  string
 	// topics are those that a produce request writes to.
-	topics  []string
+	topics []string
+	// produce is the body of a produce request, else nil.
+	produce *kmsg.ProduceRequest
 	verdict verdict
 }
 
@@ -197,6 +202,9 @@ func (c *kafkaConn) requests() {
 		if r.verdict == lose {
 			return
 		}
+		if r.verdict == notLeader {
+			frame = placeholder(r)
+		}
 		c.mu.Lock()
 		c.flying[r.id] = r
 		c.mu.Unlock()
@@ -230,13 +238,40 @@ func (c *kafkaConn) answers() {
 		if r.verdict == loseAnswer {
 			return
 		}
-		if frame, err = c.proxy.rewrite(r, frame); err != nil {
+		if r.verdict == notLeader {
+			frame = notLeaderResponse(r)
+		} else if frame, err = c.proxy.rewrite(r, frame); err != nil {
 			return
 		}
 		if !c.proxy.link.pass(true) || writeFrame(c.client, frame) != nil {
 			return
 		}
 	}
+}
+
+// placeholder returns a harmless request with the correlation id of r. Its response keeps the place
+// of r's response on the connection.
+func placeholder(r *request) []byte {
+	return new(kmsg.RequestFormatter).AppendRequest(nil, &kmsg.ApiVersionsRequest{}, r.id)[4:] // without the size
+}
+
+// notLeaderResponse returns the response of a broker that leads none of a produce request's partitions.
+func notLeaderResponse(r *request) []byte {
+	response := &kmsg.ProduceResponse{Version: r.version}
+	for _, t := range r.produce.Topics {
+		topic := kmsg.ProduceResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			partition := kmsg.NewProduceResponseTopicPartition()
+			partition.Partition, partition.ErrorCode, partition.BaseOffset = p.Partition, kerr.NotLeaderForPartition.Code, -1
+			topic.Partitions = append(topic.Partitions, partition)
+		}
+		response.Topics = append(response.Topics, topic)
+	}
+	header := binary.BigEndian.AppendUint32(nil, uint32(r.id)) //nolint:gosec // the same bits
+	if response.IsFlexible() {
+		header = append(header, 0) // no tags
+	}
+	return response.AppendTo(header)
 }
 
 // decodeRequest reads the header, and where a produce request goes.
@@ -269,6 +304,7 @@ func decodeRequest(frame []byte) (*request, error) {
 	if err := body.ReadFrom(rest); err != nil {
 		return nil, err
 	}
+	r.produce = body
 	for _, t := range body.Topics {
 		r.topics = append(r.topics, t.Topic)
 	}

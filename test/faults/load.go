@@ -42,6 +42,12 @@ type operation struct {
 	err     error
 	began   time.Time
 	ended   time.Time
+	// key is the idempotency key, or empty.
+	key string
+	// attempts counts the requests that were sent with the key.
+	attempts int
+	// responses holds the final responses to those requests. They must all be equal.
+	responses []response
 }
 
 // writes returns what the operation adds, by instance.
@@ -62,6 +68,8 @@ type load struct {
 	recorder *isolation.Recorder
 	number   atomic.Int64
 	ok       atomic.Int64
+	// keyless makes all clients send requests without idempotency keys. Set it before start.
+	keyless bool
 
 	mu    sync.Mutex
 	ops   []*operation
@@ -152,7 +160,13 @@ func (l *load) start() {
 		l.wg.Go(func() {
 			rng := rand.New(rand.NewPCG(l.seed, uint64(i+2))) //nolint:gosec // to be repeatable
 			for ctx.Err() == nil {
-				o, err := l.do(i, l.edge(rng), l.choose(rng))
+				var o *operation
+				var err error
+				if key := l.newIdempotencyKey(i); key != "" {
+					o, err = l.doKeyed(ctx, i, rng, key, l.choose(rng))
+				} else {
+					o, err = l.do(i, l.edge(rng), l.choose(rng))
+				}
 				if err != nil {
 					l.mu.Lock()
 					l.fault = errors.Join(l.fault, err)
@@ -241,10 +255,7 @@ func (l *load) begin(steps []step) *operation {
 }
 
 func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]string, err error) error {
-	outcome, strange := isolation.OutcomeOf(err)
-	if status.Code(err) == codes.Unimplemented && strings.Contains(err.Error(), "unknown service "+serviceName) {
-		strange = nil // the edge was killed, and somebody else listens at its port
-	}
+	outcome, _ := isolation.OutcomeOf(err)
 	var seen [][]int64
 	for i, s := range o.steps {
 		if outcome != isolation.OK || s.Command != commandLook {
@@ -269,8 +280,16 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 	if outcome == isolation.OK {
 		l.ok.Add(1)
 	}
-	if strange != nil {
-		return fmt.Errorf("operation %d: %w", o.number, strange)
+	return unexpectedError(o, err)
+}
+
+// unexpectedError returns an error if no fault can explain the error that a request returned.
+func unexpectedError(o *operation, err error) error {
+	if status.Code(err) == codes.Unimplemented && strings.Contains(err.Error(), "unknown service "+serviceName) {
+		return nil // the edge was killed, and another program listens at its port
+	}
+	if _, unexpected := isolation.OutcomeOf(err); unexpected != nil {
+		return fmt.Errorf("operation %d: %w", o.number, unexpected)
 	}
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"sync"
 	"testing"
 	"time"
 
@@ -15,11 +14,12 @@ import (
 )
 
 // EnvChaos runs the suite where it is set; else only the tests that need no servers
-// run. With the value "embedded", scenarios share the embedded broker instead of Apache Kafka.
+// run. With the value "embedded", scenarios share the embedded broker instead of three Apache Kafka brokers.
 const EnvChaos = "RKCY_CHAOS"
 
 var (
 	seed     = flag.Uint64("seed", rand.Uint64(), "decides what clients do and when processes die")
+	seeds    = flag.Int("seeds", 1, "run each scenario with this many consecutive seeds, starting at -seed")
 	duration = flag.Duration("duration", 10*time.Second, "how long a scenario that repeats its harm does so")
 )
 
@@ -27,34 +27,45 @@ func TestMain(m *testing.M) {
 	Child()
 	flag.Parse()
 	code := devpostgres.Main(m)
-	if common.stop != nil {
-		if err := common.stop(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			code = max(code, 1)
-		}
+	if err := stopSharedBrokers(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		code = max(code, 1)
 	}
 	os.Exit(code)
 }
 
-// common is the one broker that scenarios share which do no harm to it.
+// common is the cluster that scenarios share unless they harm brokers. Scenarios run one at a time.
 var common struct {
-	once sync.Once
-	at   string
-	stop func() error // nil: it is not ours
-	err  error
+	at   string       // empty until the cluster is needed
+	stop func() error // nil if the suite did not start it
 }
 
+func onEmbeddedBroker() bool { return os.Getenv(EnvChaos) == "embedded" }
+
+// broker returns the address of the shared cluster, and starts it if necessary.
 func broker(t testing.TB) string {
 	t.Helper()
-	common.once.Do(func() { common.at, common.stop, common.err = startBroker(context.Background()) })
-	if common.err != nil {
-		t.Fatal(common.err)
+	if common.at == "" {
+		var err error
+		if common.at, common.stop, err = startBroker(context.Background()); err != nil {
+			t.Fatal(err)
+		}
 	}
 	return common.at
 }
 
+// stopSharedBrokers stops the shared cluster until a scenario needs it again.
+func stopSharedBrokers() error {
+	stop := common.stop
+	common.at, common.stop = "", nil
+	if stop == nil {
+		return nil
+	}
+	return stop()
+}
+
 func startBroker(ctx context.Context) (at string, stop func() error, err error) {
-	if os.Getenv(EnvChaos) == "embedded" {
+	if onEmbeddedBroker() {
 		b, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{})
 		if err != nil {
 			return "", nil, err
@@ -64,7 +75,15 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 	if at := os.Getenv(devbroker.EnvKafka); at != "" {
 		return at, nil, nil
 	}
-	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{HeapMB: 384})
+	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 384, Properties: map[string]string{
+		// No scenario harms these brokers, so a busy machine must not make them give up on each other.
+		"broker.session.timeout.ms":            "60000",
+		"broker.heartbeat.interval.ms":         "2000",
+		"controller.quorum.fetch.timeout.ms":   "30000",
+		"controller.quorum.request.timeout.ms": "15000",
+		// A follower that asks a new leader too early delays every write for this long.
+		"replica.fetch.backoff.ms": "100",
+	}})
 	if err != nil {
 		return "", nil, err
 	}
@@ -77,26 +96,61 @@ type scenario struct {
 	run  func(t *testing.T)
 }
 
+// runSeeds runs the scenario once for each seed.
+func (s scenario) runSeeds(t *testing.T) {
+	if *seeds == 1 {
+		s.run(t)
+		return
+	}
+	first := *seed
+	defer func() { *seed = first }()
+	for i := range uint64(*seeds) {
+		*seed = first + i
+		t.Run(fmt.Sprint("seed=", *seed), s.run)
+	}
+}
+
 func TestChaos(t *testing.T) {
 	if os.Getenv(EnvChaos) == "" {
 		t.Skipf("%s is not set; make chaos runs this", EnvChaos)
 	}
 	t.Logf("-seed=%d", *seed)
 	for _, s := range scenarios() {
-		t.Run(s.name, s.run)
+		t.Run(s.name, s.runSeeds)
 	}
 }
 
 // shared is an arena on the shared servers.
 func shared(t testing.TB) *arena {
 	t.Helper()
-	return newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t))
+	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t))
+	c := a.cluster()
+	// Replicating the partitions of earlier scenarios would slow down later ones.
+	t.Cleanup(func() {
+		if t.Failed() {
+			return
+		}
+		if err := c.deleteTopics(a.owns); err != nil {
+			t.Logf("the topics were not deleted: %v", err)
+		}
+	})
+	return a
 }
 
 // startLoad lets clients work on instances of their own, through the edges.
 func startLoad(t testing.TB, edges ...*process) *load {
 	t.Helper()
 	l := newLoad(t, *seed, edges...)
+	l.create()
+	l.start()
+	return l
+}
+
+// startKeylessLoad is like startLoad, but clients send no idempotency keys and do not retry.
+func startKeylessLoad(t testing.TB, edges ...*process) *load {
+	t.Helper()
+	l := newLoad(t, *seed, edges...)
+	l.keyless = true
 	l.create()
 	l.start()
 	return l

@@ -7,6 +7,8 @@ import (
 // scenarios are in the order of docs/faults.md.
 func scenarios() []scenario {
 	return []scenario{
+		{"leaders", leaders},
+		{"implicit-ack", implicitAck},
 		{"kill", killRoles},
 		{"failpoints", killAtPoints},
 		{"zombie", zombie},
@@ -14,12 +16,10 @@ func scenarios() []scenario {
 		{"late-append", lateAppend},
 		{"unguarded", unguarded},
 		{"embedded-broker", embeddedBroker},
-		{"brokers", brokers},
 		{"networks", networks},
 		{"database", database},
 		{"disk-full", diskFull},
 		{"fail-over", failOver},
-		{"broker-disk-full", brokerDiskFull},
 		{"memory", memory},
 		{"memory-limit", memoryLimit},
 		{"storm", func(t *testing.T) { storm(t, "eager") }},
@@ -31,5 +31,8 @@ func scenarios() []scenario {
 		{"clocks", clocks},
 		{"upgrade", upgrade},
 		{"soak", soak},
+		// These stop the shared cluster, so they come last.
+		{"brokers", brokers},
+		{"broker-disk-full", brokerDiskFull},
 	}
 }

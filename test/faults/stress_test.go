@@ -136,7 +136,7 @@ func blocked(t *testing.T) {
 	a.launch("storage", storer)
 	a.launch("processor-1", processor).await()
 	a.launch("processor-2", processor).await()
-	l := startLoad(t, edge)
+	l := startKeylessLoad(t, edge) // retries would tie up the clients at the blocked partitions
 	l.succeed(30)
 	var stuck *process
 	_, err := call(t.Context(), edge.connect(), []step{{Concern: counter, Key: key(0), Command: commandBlock}})

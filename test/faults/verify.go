@@ -101,7 +101,10 @@ func (l *load) judge(f *feed) (wrong []string) {
 	for _, o := range l.ops {
 		known[o.number] = true
 		want, got := o.writes(), f.ops[o.number]
-		missing := 0
+		if i := slices.IndexFunc(o.responses, func(r response) bool { return r != o.responses[0] }); i >= 0 {
+			wrong = append(wrong, fmt.Sprintf("operation %d with key %s got different responses: %v, then %v", o.number, o.key, o.responses[0], o.responses[i]))
+		}
+		outcome, missing := o.finalOutcome(), 0
 		for at, e := range want {
 			switch found, is := got[at]; {
 			case !is:
@@ -114,9 +117,9 @@ func (l *load) judge(f *feed) (wrong []string) {
 		case len(want) == 0:
 		case len(got) > len(want):
 			wrong = append(wrong, fmt.Sprintf("operation %d is in %v, asked for was %v", o.number, got, want))
-		case o.outcome == isolation.OK && missing > 0:
+		case outcome == isolation.OK && missing > 0:
 			wrong = append(wrong, fmt.Sprintf("operation %d was acknowledged, and %d of %d effects are lost: %v", o.number, missing, len(want), o.steps))
-		case o.outcome == isolation.Failed && len(got) > 0:
+		case outcome == isolation.Failed && len(got) > 0:
 			wrong = append(wrong, fmt.Sprintf("operation %d was refused (%v) and took effect: %v", o.number, o.err, got))
 		case missing > 0 && missing < len(want):
 			wrong = append(wrong, fmt.Sprintf("operation %d is torn: %d of %d effects are there", o.number, len(want)-missing, len(want)))
@@ -171,6 +174,7 @@ func settle(a *arena) {
 func (l *load) verify(a *arena, want int, edges ...*process) {
 	t := l.t
 	t.Helper()
+	replayed := l.replay(edges)
 	// Reads are operations, too: the last word of the history. They also wait
 	// for what is still under way.
 	f := &feed{}
@@ -229,8 +233,8 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 	if report.OK < want {
 		t.Errorf("%d operations succeeded, want at least %d", report.OK, want)
 	}
-	t.Logf("MEASURED %s: %d ok, %d failed, %d unknown (%d of them seen); longest pause %v; rows complete after %v; %d faults found",
-		strings.TrimPrefix(t.Name(), "TestChaos/"), report.OK, report.Failed, report.Unknown, report.Observed,
+	t.Logf("MEASURED %s: %d ok, %d failed, %d unknown (%d of them seen), %d replayed; longest pause %v; rows complete after %v; %d faults found",
+		strings.TrimPrefix(t.Name(), "TestChaos/"), report.OK, report.Failed, report.Unknown, report.Observed, replayed,
 		l.longestPause().Round(10*time.Millisecond), caughtUp.Round(10*time.Millisecond), len(wrong)+len(report.Anomalies))
 }
 

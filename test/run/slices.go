@@ -90,11 +90,14 @@ var all = []slice{
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
 	}}},
-	{"faults-processes", "processes are killed, frozen and replaced", chaos("all", "-run", processes)},
-	{"faults-embedded", "the same on the embedded broker", chaos("embedded", "-run", processes)},
+	{"faults-leaders", "partition leaders move while processes come and go, on 3 seeds", chaos("all", "-run", leaders, "-seeds=3")},
+	{"faults-processes", "processes are killed and frozen", chaos("all", "-run", processes)},
+	{"faults-members", "processes come, go and are upgraded, and clocks jump", chaos("all", "-run", members)},
+	{"faults-embedded", "the two previous slices on the embedded broker", chaos("embedded", "-run", processes+"|"+members)},
 	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
 	{"faults-networks", "networks fail, and records come late or twice", chaos("all", "-run", networks)},
-	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", processes+"|"+brokers+"|"+networks)},
+	{"faults-unguarded", "the suite finds errors when a mechanism is switched off", chaos("all", "-run", unguarded)},
+	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, brokers, networks, unguarded}, "|"))},
 	{"deployment", "known faults of dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 }
 
@@ -102,13 +105,16 @@ func raced(packages ...string) []call { return []call{{packages: packages, flags
 
 // Scenarios of test/faults.
 const (
-	processes = "kill|failpoints|zombie|shop|storm|storm-cooperative|clocks|upgrade"
+	leaders   = "leaders|implicit-ack"
+	processes = "kill|failpoints|zombie|shop"
+	members   = "storm|storm-cooperative|clocks|upgrade"
 	brokers   = "brokers|broker-disk-full"
-	networks  = "late-append|unguarded|networks|duplicates"
+	networks  = "late-append|networks|duplicates"
+	unguarded = "unguarded"
 )
 
-func chaos(mode, flag, scenarios string) []call {
-	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: []string{"-duration=6s"}, choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
+func chaos(mode, flag, scenarios string, more ...string) []call {
+	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: append([]string{"-duration=6s"}, more...), choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
 }
 
 // title says what a call tests, for people.
