@@ -31,6 +31,9 @@ const (
 	LoadTimeout = 2 * time.Second
 )
 
+// HandlerTimeout is how long a command handler may run.
+const HandlerTimeout = 30 * time.Second
+
 // SessionTimeout is the time after which the partitions of a silent group member are reassigned.
 const SessionTimeout = 6 * time.Second
 

@@ -23,6 +23,7 @@ func TestDefaultsAgree(t *testing.T) {
 		"idempotency_window":       {quantity.Duration(file.GetIdempotencyWindow()), processor.IdempotencyWindow()},
 		"idempotency_filter_bytes": {quantity.Size(file.GetProcessor().GetIdempotencyFilterBytes()), int64(defaults.IdempotencyFilterBytes)},
 		"batch_max":                {int(file.GetProcessor().GetBatchMax()), processor.BatchMax},
+		"handler_timeout":          {quantity.Duration(file.GetProcessor().GetHandlerTimeout()), processor.HandlerTimeout},
 		"cache_bytes":              {quantity.Size(file.GetProcessor().GetCacheBytes()), processor.CacheBytes},
 		"max_request_bytes":        {int(quantity.Size(file.GetEdge().GetMaxRequestBytes())), server.MaxRequestBytes},
 		"max_in_flight":            {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},

@@ -64,6 +64,7 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
 		BatchMax:       int(limits.GetBatchMax()),
+		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
 		SessionTimeout: r.cfg.SessionTimeout,
 		Cooperative:    limits.GetAssignment() == "cooperative",
 		StateRecords:   r.cfg.StateRecords,

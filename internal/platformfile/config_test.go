@@ -186,7 +186,7 @@ processor: 7
 		`:44: edge.callers[1].share: 101 is out of range; allowed are 1 to 100`,
 		`:45: edge.callers[2].burst: is nothing without a rate`,
 		`:46: edge.callers[3].caller: "address:2001:db8::/64" has an entry already`,
-		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes`,
+		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes, handler_timeout`,
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("not reported: %s", want)

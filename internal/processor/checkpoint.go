@@ -3,6 +3,7 @@ package processor
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -27,6 +28,8 @@ type checkpoint struct {
 	writer          uint64
 	journal         kafka.TopicPartition
 	from            int64
+	crashes         uint32
+	suspects        []suspect
 }
 
 // journalPosition is an offset in the journal of a writer. The zero value means that no journal is needed.
@@ -38,9 +41,14 @@ type journalPosition struct {
 
 // record returns the checkpoint as a record of a state partition.
 func (c checkpoint) record(state kafka.TopicPartition) kafka.Record {
+	suspects := make([]*rkcyv1.Suspect, len(c.suspects))
+	for i, s := range c.suspects {
+		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Undo: s.undo, Attempts: s.attempts, LastMs: s.lastMs}
+	}
 	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
 		Epoch: c.epoch, Sequence: c.sequence, Next: c.next, Changes: c.changes, StorageEnd: c.storageEnd, Moving: c.moving,
 		Writer: c.writer, JournalTopic: c.journal.Topic, JournalPartition: c.journal.Partition, JournalOffset: c.from,
+		Crashes: c.crashes, Suspects: suspects,
 	}}}))
 	return kafka.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
@@ -61,6 +69,12 @@ func (c *checkpoint) read(r kafka.Record) error {
 		*c = checkpoint{
 			epoch: m.GetEpoch(), sequence: m.GetSequence(), next: m.GetNext(), changes: m.GetChanges(), storageEnd: m.GetStorageEnd(), moving: m.GetMoving(),
 			writer: m.GetWriter(), journal: kafka.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, from: m.GetJournalOffset(),
+			crashes: m.GetCrashes(),
+		}
+		for _, s := range m.GetSuspects() {
+			id := suspectID{visit: s.GetVisit(), undo: s.GetUndo()}
+			copy(id.txn[:], s.GetTxnId())
+			c.suspects = append(c.suspects, suspect{suspectID: id, attempts: s.GetAttempts(), lastMs: s.GetLastMs()})
 		}
 	}
 	return nil
@@ -143,7 +157,8 @@ func (b *bid) decide(scan func(from, end int64, fn func(kafka.Record) error) err
 // begin makes the partition that of the owner whose bid has won.
 func (p *partition) begin(b *bid) {
 	p.epoch, p.storageEnd = b.first.epoch, b.first.storageEnd
-	p.checkpoint, p.checkpointOffset = b.first, b.offset
+	p.checkpoint, p.checkpointOffset, p.suspectsSequence = b.first, b.offset, 0
+	p.crashes, p.suspects = b.first.crashes, slices.Clone(b.first.suspects)
 	p.state.records++
 }
 
@@ -155,7 +170,7 @@ func (p *partition) stateTP() kafka.TopicPartition {
 func (p *partition) nextCheckpoint(at batchPart, j journalPosition) checkpoint {
 	p.checkpoint = checkpoint{
 		epoch: p.epoch, sequence: p.checkpoint.sequence + 1, next: at.next, changes: at.number, storageEnd: p.storageEnd,
-		writer: j.writer, journal: j.journal, from: j.from,
+		writer: j.writer, journal: j.journal, from: j.from, crashes: p.crashes, suspects: slices.Clone(p.suspects),
 	}
 	p.state.records++
 	return p.checkpoint
@@ -185,7 +200,7 @@ func (e *engine) checkpoints(b *batch, j journalPosition) map[kafka.TopicPartiti
 			continue
 		}
 		last := p.checkpoint
-		idle := last.next == at.next && last.changes == at.number && !p.checkpointFailed
+		idle := last.next == at.next && last.changes == at.number && !p.checkpointFailed && last.crashes == p.crashes && slices.Equal(last.suspects, p.suspects)
 		if idle && (last.tailStart() == j || e.nowMs-p.checkpointMs < idleCheckpointMs) {
 			continue
 		}
@@ -201,6 +216,7 @@ func (e *engine) finalCheckpoints(tps []kafka.TopicPartition) map[kafka.TopicPar
 	out := map[kafka.TopicPartition]checkpoint{}
 	for _, tp := range tps {
 		if p := e.parts[tp]; p != nil {
+			p.dropCallAttempts()
 			out[tp] = p.nextCheckpoint(p.place(), journalPosition{})
 		}
 	}
@@ -219,7 +235,7 @@ func (e *engine) journalBids(j journalPosition) []*bid {
 
 // checkpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
 func (e *engine) checkpointWritten(tp kafka.TopicPartition, c checkpoint, offset int64) {
-	if p := e.parts[tp]; p != nil && p.epoch == c.epoch {
+	if p := e.parts[tp]; p != nil && p.epoch == c.epoch && c.sequence >= p.suspectsSequence {
 		p.checkpointOffset = max(p.checkpointOffset, offset)
 	}
 }

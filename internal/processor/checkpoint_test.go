@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -56,14 +57,15 @@ func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 }
 
 func TestLosingCheckpointIsNotCurrent(t *testing.T) {
-	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: kafka.TopicPartition{Topic: "journal", Partition: 1}, from: 9}
+	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: kafka.TopicPartition{Topic: "journal", Partition: 1}, from: 9,
+		crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1, true}, attempts: 2, lastMs: 3}}}
 	var got checkpoint
 	for _, c := range []checkpoint{{epoch: 4}, winner, {epoch: 5, writer: 2}, {epoch: 4, sequence: 9}} {
 		if err := got.read(c.record(kafka.TopicPartition{})); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got != winner {
+	if !reflect.DeepEqual(got, winner) {
 		t.Errorf("got %+v, want %+v", got, winner)
 	}
 }

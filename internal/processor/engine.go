@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/defaults"
@@ -67,6 +68,10 @@ type engineConfig struct {
 	logger                                          *slog.Logger
 	// watchdog is told of handlers; nil: nobody is.
 	watchdog *watchdog
+	// saveCheckpoint writes a checkpoint and waits for it. It is called only for partitions with suspects.
+	saveCheckpoint func(kafka.TopicPartition, checkpoint)
+	// exclusive is held during a recorded attempt. The engines of a process share it, so that a crash has one suspect.
+	exclusive sync.Locker
 	// observer is told of steps; nil: nobody is.
 	observer stepObserver
 	// wholeParents writes a parent with each change of a child, for who looks at what is
@@ -116,6 +121,13 @@ type engine struct {
 	input          *input     // that is worked on, or nil
 	from           *partition // by whose log came what is worked on; nil: it waited here
 	config         *concern.ConfigSet
+	// attempt is the last one that began.
+	attempt attempt
+	// careful makes all partitions record their attempts. One with too many crashes suffices, because its
+	// input can cause a local visit in any other.
+	careful bool
+	// holdCallsMs is until when new external calls wait for the call of a suspect, Unix ms.
+	holdCallsMs int64
 	// orders name the edges whose submissions are refused.
 	orders *PauseSet
 	cause  cause // of what is worked on
@@ -190,6 +202,7 @@ func parentsOf(served map[string]*servedConcern) map[string]bool {
 }
 
 func (e *engine) add(p *partition) {
+	e.careful = e.careful || p.crashes >= carefulAfterCrashes
 	e.parts[p.tp], p.state.batchBytes = p, &e.outBytes
 	e.order = append(e.order, p)
 	slices.SortFunc(e.order, func(a, b *partition) int {
@@ -466,9 +479,13 @@ func (e *engine) processOther(p *partition, r *rkcyv1.ProcessRecord) {
 // expire ends what is parked and past its deadline, and resumes what waited for
 // its time.
 func (e *engine) expire() {
+	e.careful = e.careful && slices.ContainsFunc(e.order, func(p *partition) bool { return p.crashes >= carefulAfterCrashes })
 	e.cause, e.from = noCause(), nil
 	for _, p := range e.order {
 		e.fire(p)
+		if p.crashes > 0 || len(p.suspects) > 0 {
+			e.reviewSuspects(p)
+		}
 		e.forgetCancels(p)
 		if p.expiry < e.nowMs && !e.isFull() {
 			e.expireWaiters(p)

@@ -143,6 +143,9 @@ func (e *engine) committed() {
 	e.flights = e.flights[1:]
 	for _, p := range f.parts {
 		p.mirror.commit(f.number, p.changed, p.values)
+		if len(p.suspects) > 0 {
+			p.forgetDeadSuspects(f.number)
+		}
 	}
 	e.cache.evict()
 }

@@ -148,6 +148,9 @@ func (e *engine) call(p *partition, w *parked) {
 		e.refuseCall(p, w, stepError(txn.Errorf(errcode.NotFound, "%s %q does not exist", s.GetConcern(), w.key), s), nil)
 		return
 	}
+	if !e.beginCallAttempt(p, w) {
+		return
+	}
 	if w.at >= 0 {
 		heap.Remove(&p.timers.due, w.at)
 	}
@@ -179,7 +182,8 @@ func (e *engine) called(r *called) {
 		e.deferredCalls = append(e.deferredCalls, r)
 		return
 	}
-	w.underWay = false
+	w.underWay, w.returned = false, true
+	e.clearSuspect(p, w.visit)
 	if r.panicked != "" {
 		e.stats.Panics++
 	}
@@ -224,6 +228,7 @@ func (e *engine) answered(p *partition, w *parked, result *rkcyv1.StepResult) {
 }
 
 func (e *engine) endCall(p *partition, w *parked) {
+	e.clearSuspect(p, w.visit)
 	p.timers.remove(w)
 	p.touched = true
 	p.state.set(w.stateKey(), nil)
@@ -260,8 +265,13 @@ func (w *parked) unanswered(p *partition) *txn.Error {
 // have had an effect; result is what it returned, nil if that is not known. One that is too large for a
 // record is forgotten.
 func (e *engine) refuseCall(p *partition, w *parked, err *txn.Error, result *rkcyv1.StepResult) {
-	v := w.visit
 	e.endCall(p, w)
+	e.refuse(p, e.withCallResult(w, result), err)
+}
+
+// withCallResult returns the visit of a call that has failed. It has a result for the step if a call may have had an effect.
+func (e *engine) withCallResult(w *parked, result *rkcyv1.StepResult) *rkcyv1.Visit {
+	v := w.visit
 	if (w.tried() || result != nil) && !protocol.Undoing(v) {
 		results := e.resultsFor(v)
 		if proto.Size(v)+proto.Size(result) > e.cfg.limits.record {
@@ -270,5 +280,5 @@ func (e *engine) refuseCall(p *partition, w *parked, err *txn.Error, result *rkc
 		results[protocol.StepsOf(v)[0]] = &rkcyv1.StepResult{Value: result.GetValue(), Version: max(w.version, 1)}
 		v = &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: results}
 	}
-	e.refuse(p, v, err)
+	return v
 }

@@ -278,8 +278,7 @@ func (e *engine) step(
 			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the error topic", c.name)
 		}
 	}()
-	e.cfg.watchdog.begin(ctx, c.name)
-	defer e.cfg.watchdog.end()
+	defer e.cfg.watchdog.end(e.cfg.watchdog.begin(ctx, c.name))
 	return c.run(ctx, instance, payload{s.GetPayload(), s.GetInputs(), results})
 }
 

@@ -237,7 +237,11 @@ func (e *engine) visit(p *partition, v *rkcyv1.Visit, key string) {
 	if en != nil && en.instance.GetVersion() > 0 {
 		related = en.instance.GetRelated()
 	}
+	if !e.beginAttempt(p, v) {
+		return
+	}
 	did, err := e.run(p, v, key, base, related)
+	e.endAttempt()
 	if err != nil {
 		e.refuse(p, v, err)
 		return

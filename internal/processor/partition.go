@@ -45,6 +45,12 @@ type partition struct {
 	checkpointFailed bool
 	// checkpointOffset is the offset of the last acknowledged checkpoint in the state partition.
 	checkpointOffset int64
+	// suspectsSequence is that of the last checkpoint from saveSuspects, which can overtake earlier ones.
+	suspectsSequence uint64
+	// crashes counts the owners that have died in a row. It is reset at stableMs (Unix ms).
+	crashes  uint32
+	stableMs int64
+	suspects []suspect
 	// expiry is not after the earliest deadline of a parked visit, Unix ms.
 	expiry int64
 	// parkedBytes is the size of what waits behind holds.
@@ -144,6 +150,8 @@ type parked struct {
 	calling            *rkcyv1.Calling
 	underWay, restored bool
 	version            uint64
+	// returned is set once a call of this owner has returned.
+	returned bool
 	// cause is forgotten when the partition moves.
 	cause cause
 }

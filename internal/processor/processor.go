@@ -75,6 +75,8 @@ type Config struct {
 	BatchMax int
 	// LoadTimeout bounds one read of missing instances. Default 2 s.
 	LoadTimeout time.Duration
+	// HandlerTimeout is how long a command handler may run before it is abandoned. Default 30 s.
+	HandlerTimeout time.Duration
 	// WatermarkInterval is how often the watermarks are read. Default 500 ms.
 	WatermarkInterval time.Duration
 	// SessionTimeout is how long a worker may be silent before others take
@@ -147,6 +149,9 @@ func (c Config) WithDefaults() Config {
 	if c.LoadTimeout == 0 {
 		c.LoadTimeout = defaults.LoadTimeout
 	}
+	if c.HandlerTimeout == 0 {
+		c.HandlerTimeout = defaults.HandlerTimeout
+	}
 	if c.WatermarkInterval == 0 {
 		c.WatermarkInterval = 500 * time.Millisecond
 	}
@@ -174,7 +179,7 @@ func (c Config) Validate() error {
 	if len(c.Concerns) == 0 {
 		faults = append(faults, errors.New("no Concern to serve"))
 	}
-	if c.Workers < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.OverlayBytes < 0 || c.StateRecords < 0 ||
+	if c.Workers < 0 || c.HandlerTimeout < 0 || c.BatchMax < 0 || c.CacheBytes < 0 || c.OverlayBytes < 0 || c.StateRecords < 0 ||
 		c.IdempotencyFilterBytes < 0 || c.IdempotencyBytes < 0 {
 		faults = append(faults, errors.New("a limit is negative"))
 	}
@@ -207,6 +212,8 @@ type Processor struct {
 	workers []*worker
 
 	mirrors mirrors
+	// attempts is the engineConfig.exclusive of all workers.
+	attempts sync.Mutex
 }
 
 // New returns a processor. Run starts it.
@@ -277,7 +284,7 @@ type Status struct {
 	// their number.
 	CacheBytes, PinnedBytes int64
 	Instances               int
-	// Blocked is the number of workers whose handler has not come back for 10 s.
+	// Blocked is the number of handlers that have been running for 10 s, including abandoned ones.
 	Blocked int
 	// Commits are batches in the journal, Records what came in with them. Lost counts how often
 	// a worker dropped what it had in memory, and restored its partitions.
@@ -314,6 +321,7 @@ func (p *Processor) Status() Status {
 		if c := w.committer.Load(); c != nil {
 			sum.Sending += c.sending()
 		}
+		sum.Blocked += int(w.watchdog.abandoned.Load())
 		if w.watchdog.blocked.Load() {
 			sum.Blocked++
 		}

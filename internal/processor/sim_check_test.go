@@ -394,6 +394,7 @@ func TestSimulationFinds(t *testing.T) {
 		"key bounds that are not saved":        func(s *sim) { s.idempotency.boundsOff = true },
 		"eviction of unflushed keys":           func(s *sim) { s.idempotency.evictUnflushed = true },
 		"key filters that start empty":         func(s *sim) { s.idempotency.scansOff = true },
+		"crashes that are not counted":         func(s *sim) { s.makeLethal(false) },
 		"no seal":                              func(s *sim) { s.sealOff = true },
 		"no check of offsets":                  func(s *sim) { s.orderOff = true },
 		"messages that come twice":             func(s *sim) { s.numbersOff = true },

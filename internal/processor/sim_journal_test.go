@@ -228,6 +228,7 @@ func (s *sim) join(w *simWorker) {
 
 // crash throws away all that a worker has in memory. What it had committed may be on its way.
 func (s *sim) crash(w *simWorker) {
+	w.engine.discard() // only a lethal handler prevents it
 	s.stats = s.stats.Add(w.engine.stats)
 	if len(w.out.items) > 0 && s.rng.IntN(2) == 0 {
 		s.zombies = append(s.zombies, w.out)
@@ -266,6 +267,9 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 			return false
 		}
 		p := r.restorer.p
+		if s.lethal.counted && r.from.writer != 0 {
+			r.from.crashes++
+		}
 		b := &bid{state: p.stateTP(), first: r.from.successor(journalPosition{w.writer, w.journal, w.next}), read: r.restorer.read, restorer: r.restorer}
 		if !s.placeBid(b, calm) {
 			*r = simRestore{tp: r.tp}

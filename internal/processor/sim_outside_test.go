@@ -108,6 +108,7 @@ func (s *sim) call(w *simWorker, calm bool) {
 		w.calls = slices.Delete(w.calls, i, i+1)
 		r := c.run(s.t.Context(), c.command.outside.Timeout)
 		s.say("call %s: %v", c.call.IdempotencyKey(), r.err)
+		s.killInCall(c)
 		w.engine.called(r)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -186,6 +187,7 @@ type sim struct {
 	offsetsOnly bool
 	// bidsOff makes every bid for an epoch win.
 	bidsOff bool
+	lethal  simLethal
 	// asks have made the cuts 1, 2, …; knownCut is the last that an answer knew.
 	asks     []simAsk
 	knownCut uint64
@@ -381,7 +383,7 @@ func (s *sim) newEngine() *engine {
 		served: s.served, retired: s.moving.retired, responseTopic: "response", router: s, cacheBytes: int64(s.rng.IntN(4000)), overlayBytes: overlay,
 		stateRecords: s.stateRecords, logger: slog.New(slog.DiscardHandler), holdsOff: s.holdsOff, overtakingOff: s.overtakingOff, cutsOff: s.cutsOff,
 		claimWindow: s.idempotency.window, keyFilterBytes: 8, keyLookupsOff: s.idempotency.lookupsOff, keyBoundsOff: s.idempotency.boundsOff,
-		evictUnflushedKeys: s.idempotency.evictUnflushed,
+		evictUnflushedKeys: s.idempotency.evictUnflushed, saveCheckpoint: s.saveCheckpoint, exclusive: &sync.Mutex{},
 	})
 }
 
@@ -617,6 +619,9 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 			w.taken = append(w.taken, in.submission)
 		}
 	}
+	if s.died(w) {
+		return true
+	}
 	if w.flight != nil {
 		if !calm && s.rng.IntN(3) == 0 {
 			return true // the batch grows
@@ -626,7 +631,9 @@ func (s *sim) batch(w *simWorker, calm bool) bool {
 		}
 	}
 	s.forgetCalls(e)
-	e.expire()
+	if e.expire(); s.died(w) {
+		return true
+	}
 	b := e.finish(calm || s.rng.IntN(4) == 0)
 	b.submitted, w.taken = w.taken, nil
 	if b.isEmpty() && len(b.saved) == 0 {

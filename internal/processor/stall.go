@@ -242,7 +242,7 @@ func (w *worker) currentStalls(now time.Time) (out []Stall) {
 				tp: tp, reason: stallHandlerBlocked,
 				cause: fmt.Sprintf("the worker is blocked in handler %s of %s %q (transaction %s)",
 					h.command, h.ctx.Concern(), h.ctx.Key(), h.ctx.TxnID()),
-				remedy: "restart the process, and fix the handler: it must not block or loop",
+				remedy: "fix the handler: it must not block or loop; the worker abandons it after processor.handler_timeout",
 			}})
 		}
 	}

@@ -3,6 +3,7 @@ package processor
 import (
 	"context"
 	"log/slog"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,9 +24,12 @@ type runningHandler struct {
 	number uint64
 }
 
-// watchdog reports handlers that do not come back. The worker's goroutine calls
-// begin and end, another one watch.
+// watchdog reports handlers that are slow, and abandons those that time out. The worker's goroutine
+// calls begin and end, another one watch.
 type watchdog struct {
+	// abandoned counts the abandoned handlers that are still running.
+	abandoned atomic.Int32
+
 	mu      sync.Mutex
 	running runningHandler
 	calls   uint64
@@ -43,30 +47,43 @@ func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool)
 	return d.late, d.lateSince, d.late.number != 0 && d.late.number == d.running.number
 }
 
-// begin is called before a handler runs, end behind it. Both do nothing on nil.
-func (d *watchdog) begin(ctx concern.Context, command string) {
-	if d != nil {
-		d.mu.Lock()
-		d.calls++
-		d.running = runningHandler{ctx, command, d.calls}
-		d.mu.Unlock()
+// begin is called before a handler runs. Its result is passed to end. Both do nothing on nil.
+func (d *watchdog) begin(ctx concern.Context, command string) uint64 {
+	if d == nil {
+		return 0
 	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.calls++
+	d.running = runningHandler{ctx, command, d.calls}
+	return d.calls
 }
 
-func (d *watchdog) end() {
-	if d != nil {
-		d.mu.Lock()
-		d.running.number = 0
-		d.mu.Unlock()
+// end is called when a handler has returned. If the handler was abandoned, end terminates the calling
+// goroutine, because another goroutine now runs the worker.
+func (d *watchdog) end(number uint64) {
+	if d == nil {
+		return
 	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.running.number != number {
+		d.abandoned.Add(-1)
+		runtime.Goexit()
+	}
+	d.running.number = 0
 }
 
-// watch looks at the handler that runs, ten times in patience, until ctx ends.
-func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience time.Duration) {
-	tick := time.NewTicker(patience / 10)
+// watch logs a handler that has run for patience. After timeout it abandons the handler and sends it to
+// timedOut, which must have room for one. It counts its own ticks, so the time for which the process was
+// frozen or starved does not count. It returns when ctx ends.
+func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience, timeout time.Duration, timedOut chan<- runningHandler) {
+	interval := patience / 10
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	var seen runningHandler
 	var since time.Time
+	var ran time.Duration
 	for {
 		var now time.Time
 		select {
@@ -76,19 +93,28 @@ func (d *watchdog) watch(ctx context.Context, logger *slog.Logger, patience time
 		}
 		d.mu.Lock()
 		at := d.running
+		if ran += interval; at.number != seen.number || at.number == 0 {
+			ran = 0
+		}
+		if ran >= patience {
+			d.late, d.lateSince = at, since
+		}
+		if ran >= timeout {
+			d.running.number = 0
+			d.abandoned.Add(1)
+			timedOut <- at // before the handler's goroutine can end
+		}
 		d.mu.Unlock()
-		if at.number != seen.number {
+		switch {
+		case ran >= timeout:
+			d.blocked.Store(false)
+		case ran == 0:
 			if d.blocked.Swap(false) {
 				logger.Warn("a handler has come back", append(seen.describe(), "took_at_least", now.Sub(since).Round(time.Millisecond))...)
 			}
 			seen, since = at, now
-			continue
-		}
-		if at.number != 0 && now.Sub(since) >= patience && !d.blocked.Swap(true) {
-			d.mu.Lock()
-			d.late, d.lateSince = at, since
-			d.mu.Unlock()
-			logger.Error("a handler does not come back; its worker's partitions stand still until it does or the process is killed",
+		case ran >= patience && !d.blocked.Swap(true):
+			logger.Error("a handler does not come back; its worker's partitions stand still until it does or times out",
 				append(at.describe(), "for", now.Sub(since).Round(time.Millisecond))...)
 		}
 	}

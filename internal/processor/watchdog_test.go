@@ -34,7 +34,7 @@ func TestWatchdogReportsHandlers(t *testing.T) {
 	d, log := &watchdog{}, &lockedBuffer{}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	wg.Go(func() { d.watch(ctx, slog.New(slog.NewTextHandler(log, nil)), 50*time.Millisecond) })
+	wg.Go(func() { d.watch(ctx, slog.New(slog.NewTextHandler(log, nil)), 50*time.Millisecond, time.Hour, nil) })
 	defer wg.Wait()
 	defer cancel()
 	until := func(what string, is func() bool) {
@@ -45,9 +45,9 @@ func TestWatchdogReportsHandlers(t *testing.T) {
 			}
 		}
 	}
-	d.begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
+	call := d.begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
 	until("reported", d.blocked.Load)
-	d.end()
+	d.end(call)
 	until("over", func() bool { return !d.blocked.Load() })
 	until("said", func() bool { return strings.Contains(log.String(), "has come back") })
 	if !strings.Contains(log.String(), "does not come back") || !strings.Contains(log.String(), "key=slow command=Sleep") {

@@ -95,6 +95,10 @@ type worker struct {
 	checkpoints map[kafka.TopicPartition]checkpoint
 	// checkpointWrite is the write in progress, or nil.
 	checkpointWrite *checkpointWrite
+	// saveFailed is when saveCheckpoint last failed.
+	saveFailed time.Time
+	// ownWriters has the journal writers that this worker has given up and that checkpoints may still name.
+	ownWriters map[uint64]bool
 	// fetched has the offset after the last record that was polled from each process partition.
 	fetched map[kafka.TopicPartition]int64
 
@@ -128,8 +132,9 @@ func newWorker(p *Processor, index int) *worker {
 		p: p, cfg: p.cfg, index: index,
 		restoring: map[kafka.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
 		watermarks: map[kafka.TopicPartition]uint64{}, checkpoints: map[kafka.TopicPartition]checkpoint{},
-		fetched:  map[kafka.TopicPartition]int64{},
-		assigned: make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
+		fetched:    map[kafka.TopicPartition]int64{},
+		ownWriters: map[uint64]bool{},
+		assigned:   make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
 		called: make(chan *called, 256), calls: map[kafka.TopicPartition]callScope{},
 	}
 	w.poller, w.recorder = newPoller(w), newStepRecorder(p.telemetry)
@@ -145,6 +150,7 @@ func (w *worker) newEngine() *engine {
 		stateRecords: w.cfg.StateRecords, logger: w.cfg.Logger,
 		claimBytes: w.cfg.IdempotencyBytes, claimWindow: w.cfg.IdempotencyWindow, keyFilterBytes: w.cfg.IdempotencyFilterBytes,
 		holdsOff: failpoint.Off(failpoint.Holds), cutsOff: failpoint.Off(failpoint.Cuts), watchdog: &w.watchdog, observer: w.recorder.observer(),
+		saveCheckpoint: w.saveCheckpoint, exclusive: &w.p.attempts,
 	})
 }
 
@@ -203,15 +209,10 @@ func (w *worker) run(ctx context.Context) (err error) {
 		defer w.wg.Done()
 		w.followWatermarks(base)
 	}()
-	w.wg.Go(func() { w.watchdog.watch(base, w.cfg.Logger, slowHandlerAfter) })
 	w.wg.Go(func() { w.keepLease(base) })
 	w.wg.Go(func() { w.follow(base) })
-	tick := time.NewTicker(pollWait)
-	defer tick.Stop()
-	for ctx.Err() == nil {
-		if err := w.turn(tick.C); err != nil {
-			return fmt.Errorf("processor: %w", err)
-		}
+	if err := w.supervise(ctx); err != nil {
+		return fmt.Errorf("processor: %w", err)
 	}
 	return nil
 }
@@ -236,6 +237,7 @@ func (w *worker) turn(tick <-chan time.Time) error {
 		return err
 	}
 	if w.flight == nil {
+		w.engine.expire() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
 		w.startCommit(time.Since(w.checked) >= checkpointInterval)
 		w.publish()
 	}
@@ -348,7 +350,6 @@ type commitResult struct {
 // startCommit ends the batch and brings it into the journal, if there is anything in it.
 // Nothing is in flight.
 func (w *worker) startCommit(checkpoint bool) {
-	w.engine.expire()
 	built := w.built
 	w.built, w.builtBytes = 0, 0 // also if nothing is to be committed: else duplicates would keep the next batch full
 	c := w.committer.Load()

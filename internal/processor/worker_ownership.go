@@ -16,6 +16,12 @@ func (w *worker) startAgain(why error) {
 	w.counts.Lost++
 	w.failures.add(why, time.Now())
 	w.cfg.Logger.Warn("a commit failed; what is in memory is dropped and the partitions restored", "error", why)
+	w.restart()
+}
+
+// restart drops the engine and restores all partitions.
+func (w *worker) restart() {
+	w.engine.discard()
 	w.giveUp()
 	tps := w.ownedPartitions()
 	if err := w.group.Pause(tps...); err != nil {
@@ -41,6 +47,7 @@ func (w *worker) giveUp() {
 	w.claiming.Lock()
 	defer w.claiming.Unlock()
 	if c := w.committer.Swap(nil); c != nil {
+		w.ownWriters[c.journal.Writer()] = true
 		c.close()
 	}
 }
@@ -146,6 +153,9 @@ func (w *worker) adopt() {
 			continue // revoked, or restored again, meanwhile
 		}
 		p := r.restorer.p
+		if last := r.checkpoint.writer; last != 0 && last != c.journal.Writer() && !w.ownWriters[last] {
+			r.checkpoint.crashes++
+		}
 		bids = append(bids, &bid{state: p.stateTP(), first: r.checkpoint.successor(c.position()), read: r.restorer.read, restorer: r.restorer})
 		offsets[p.tp] = r.checkpoint.position()
 	}
@@ -175,10 +185,15 @@ func (w *worker) adopt() {
 			w.restore(tp)
 			continue
 		}
+		if p.crashes >= carefulAfterCrashes {
+			w.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
+				"topic", tp.Topic, "partition", tp.Partition, "crashes", p.crashes)
+		}
 		w.serveDirect(p)
 	}
 	if len(w.restoring) == 0 {
 		w.tails.forget()
+		clear(w.ownWriters)
 	}
 }
 

@@ -139,7 +139,7 @@ func Catalogue() []Metric {
 		{"rkcy.sagas.stuck", gauge, "{saga}", processor, nil, "Sagas whose compensation is refused, which wait for somebody."},
 		{"rkcy.quarantined", counter, "{record}", processor, nil, "Records written to error topics."},
 		{"rkcy.handler.panics", counter, "{panic}", processor, nil, "Panics of handlers."},
-		{"rkcy.handler.blocked", gauge, "{worker}", processor, nil, "Workers whose handler has not come back for 10 s."},
+		{"rkcy.handler.blocked", gauge, "{handler}", processor, nil, "Handlers that have been running for 10 s, including abandoned ones."},
 		{"rkcy.config.version", gauge, "", processor, nil, "Version of the config Concerns that handlers see."},
 		{"rkcy.cache.hits", counter, "{instance}", processor, nil, "Visits from the log whose instance was in memory."},
 		{"rkcy.cache.misses", counter, "{instance}", processor, nil, "Visits from the log whose instance was not."},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"testing/fstest"
@@ -41,6 +42,7 @@ const (
 	commandLook  = "Look"  // returns all entries
 	commandPanic = "Panic"
 	commandBlock = "Block"
+	commandExit  = "Exit" // ends the process
 	commandHuge  = "Huge" // returns more than a record may have
 )
 
@@ -118,6 +120,10 @@ func definition(name string) concern.Definition {
 			}),
 			command(commandPanic, false, func(*instance, *instance) (*instance, error) { panic("on purpose") }),
 			command(commandBlock, false, func(*instance, *instance) (*instance, error) { select {} }),
+			command(commandExit, false, func(*instance, *instance) (*instance, error) {
+				os.Exit(3)
+				return &instance{}, nil
+			}),
 			command(commandHuge, false, func(*instance, *instance) (*instance, error) {
 				return &instance{Value: make([]byte, 5<<20)}, nil
 			}),

@@ -26,6 +26,7 @@ func scenarios() []scenario {
 		{"storm-cooperative", func(t *testing.T) { storm(t, "cooperative") }},
 		{"poison", poison},
 		{"blocked", blocked},
+		{"lethal", lethal},
 		{"duplicates", duplicates},
 		{"overload", overload},
 		{"clocks", clocks},

@@ -3677,8 +3677,11 @@ type Checkpoint struct {
 	JournalTopic     string `protobuf:"bytes,8,opt,name=journal_topic,json=journalTopic,proto3" json:"journal_topic,omitempty"`
 	JournalPartition int32  `protobuf:"varint,9,opt,name=journal_partition,json=journalPartition,proto3" json:"journal_partition,omitempty"`
 	JournalOffset    int64  `protobuf:"varint,10,opt,name=journal_offset,json=journalOffset,proto3" json:"journal_offset,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// How many owners in a row have died before they had proved stable.
+	Crashes       uint32     `protobuf:"varint,11,opt,name=crashes,proto3" json:"crashes,omitempty"`
+	Suspects      []*Suspect `protobuf:"bytes,12,rep,name=suspects,proto3" json:"suspects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Checkpoint) Reset() {
@@ -3781,6 +3784,100 @@ func (x *Checkpoint) GetJournalOffset() int64 {
 	return 0
 }
 
+func (x *Checkpoint) GetCrashes() uint32 {
+	if x != nil {
+		return x.Crashes
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetSuspects() []*Suspect {
+	if x != nil {
+		return x.Suspects
+	}
+	return nil
+}
+
+// Suspect is a visit whose handler was started and has not been seen to return.
+type Suspect struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	TxnId []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
+	// Index of the visit in the plan.
+	Visit uint32 `protobuf:"varint,2,opt,name=visit,proto3" json:"visit,omitempty"`
+	// Whether the handler is a compensation.
+	Undo     bool   `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"`
+	Attempts uint32 `protobuf:"varint,4,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// Start of the last attempt, Unix ms.
+	LastMs        int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Suspect) Reset() {
+	*x = Suspect{}
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Suspect) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Suspect) ProtoMessage() {}
+
+func (x *Suspect) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Suspect.ProtoReflect.Descriptor instead.
+func (*Suspect) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *Suspect) GetTxnId() []byte {
+	if x != nil {
+		return x.TxnId
+	}
+	return nil
+}
+
+func (x *Suspect) GetVisit() uint32 {
+	if x != nil {
+		return x.Visit
+	}
+	return 0
+}
+
+func (x *Suspect) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
+func (x *Suspect) GetAttempts() uint32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *Suspect) GetLastMs() int64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
 // Cut is the last one that the partition's worker knew, see AskPosition.
 type Cut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3791,7 +3888,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3803,7 +3900,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[41]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3816,7 +3913,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{41}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Cut) GetNumber() uint64 {
@@ -3841,7 +3938,7 @@ type Deferred struct {
 
 func (x *Deferred) Reset() {
 	*x = Deferred{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3853,7 +3950,7 @@ func (x *Deferred) String() string {
 func (*Deferred) ProtoMessage() {}
 
 func (x *Deferred) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3866,7 +3963,7 @@ func (x *Deferred) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deferred.ProtoReflect.Descriptor instead.
 func (*Deferred) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Deferred) GetSequence() uint64 {
@@ -3932,7 +4029,7 @@ type Response struct {
 
 func (x *Response) Reset() {
 	*x = Response{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4041,7 @@ func (x *Response) String() string {
 func (*Response) ProtoMessage() {}
 
 func (x *Response) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[43]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4054,7 @@ func (x *Response) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Response.ProtoReflect.Descriptor instead.
 func (*Response) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{43}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Response) GetTxnId() []byte {
@@ -4085,7 +4182,7 @@ type Quarantined struct {
 
 func (x *Quarantined) Reset() {
 	*x = Quarantined{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4097,7 +4194,7 @@ func (x *Quarantined) String() string {
 func (*Quarantined) ProtoMessage() {}
 
 func (x *Quarantined) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[44]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4110,7 +4207,7 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
 func (*Quarantined) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{44}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Quarantined) GetTopic() string {
@@ -4223,7 +4320,7 @@ type Redrive struct {
 
 func (x *Redrive) Reset() {
 	*x = Redrive{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4332,7 @@ func (x *Redrive) String() string {
 func (*Redrive) ProtoMessage() {}
 
 func (x *Redrive) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4345,7 @@ func (x *Redrive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Redrive.ProtoReflect.Descriptor instead.
 func (*Redrive) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Redrive) GetOffset() int64 {
@@ -4306,7 +4403,7 @@ type UpdatePayload struct {
 
 func (x *UpdatePayload) Reset() {
 	*x = UpdatePayload{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4318,7 +4415,7 @@ func (x *UpdatePayload) String() string {
 func (*UpdatePayload) ProtoMessage() {}
 
 func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[46]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4331,7 +4428,7 @@ func (x *UpdatePayload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdatePayload.ProtoReflect.Descriptor instead.
 func (*UpdatePayload) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{46}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UpdatePayload) GetValue() []byte {
@@ -4357,7 +4454,7 @@ type Empty struct {
 
 func (x *Empty) Reset() {
 	*x = Empty{}
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4466,7 @@ func (x *Empty) String() string {
 func (*Empty) ProtoMessage() {}
 
 func (x *Empty) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_txn_proto_msgTypes[47]
+	mi := &file_rkcy_v1_txn_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4479,7 @@ func (x *Empty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Empty.ProtoReflect.Descriptor instead.
 func (*Empty) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{47}
+	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{48}
 }
 
 var File_rkcy_v1_txn_proto protoreflect.FileDescriptor
@@ -4649,7 +4746,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
 	"checkpoint\x12K\n" +
 	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBoundsB\x06\n" +
-	"\x04kind\"\xb6\x02\n" +
+	"\x04kind\"\xfe\x02\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
@@ -4663,7 +4760,15 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\rjournal_topic\x18\b \x01(\tR\fjournalTopic\x12+\n" +
 	"\x11journal_partition\x18\t \x01(\x05R\x10journalPartition\x12%\n" +
 	"\x0ejournal_offset\x18\n" +
-	" \x01(\x03R\rjournalOffset\"\x1d\n" +
+	" \x01(\x03R\rjournalOffset\x12\x18\n" +
+	"\acrashes\x18\v \x01(\rR\acrashes\x12,\n" +
+	"\bsuspects\x18\f \x03(\v2\x10.rkcy.v1.SuspectR\bsuspects\"\x7f\n" +
+	"\aSuspect\x12\x15\n" +
+	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x14\n" +
+	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x12\n" +
+	"\x04undo\x18\x03 \x01(\bR\x04undo\x12\x1a\n" +
+	"\battempts\x18\x04 \x01(\rR\battempts\x12\x17\n" +
+	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"\x1d\n" +
 	"\x03Cut\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\"f\n" +
 	"\bDeferred\x12\x1a\n" +
@@ -4760,7 +4865,7 @@ func file_rkcy_v1_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_rkcy_v1_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_rkcy_v1_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
@@ -4808,19 +4913,20 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*Waiter)(nil),             // 43: rkcy.v1.Waiter
 	(*StateRecord)(nil),        // 44: rkcy.v1.StateRecord
 	(*Checkpoint)(nil),         // 45: rkcy.v1.Checkpoint
-	(*Cut)(nil),                // 46: rkcy.v1.Cut
-	(*Deferred)(nil),           // 47: rkcy.v1.Deferred
-	(*Response)(nil),           // 48: rkcy.v1.Response
-	(*Quarantined)(nil),        // 49: rkcy.v1.Quarantined
-	(*Redrive)(nil),            // 50: rkcy.v1.Redrive
-	(*UpdatePayload)(nil),      // 51: rkcy.v1.UpdatePayload
-	(*Empty)(nil),              // 52: rkcy.v1.Empty
-	nil,                        // 53: rkcy.v1.Error.DetailsEntry
-	nil,                        // 54: rkcy.v1.Transaction.HeadersEntry
+	(*Suspect)(nil),            // 46: rkcy.v1.Suspect
+	(*Cut)(nil),                // 47: rkcy.v1.Cut
+	(*Deferred)(nil),           // 48: rkcy.v1.Deferred
+	(*Response)(nil),           // 49: rkcy.v1.Response
+	(*Quarantined)(nil),        // 50: rkcy.v1.Quarantined
+	(*Redrive)(nil),            // 51: rkcy.v1.Redrive
+	(*UpdatePayload)(nil),      // 52: rkcy.v1.UpdatePayload
+	(*Empty)(nil),              // 53: rkcy.v1.Empty
+	nil,                        // 54: rkcy.v1.Error.DetailsEntry
+	nil,                        // 55: rkcy.v1.Transaction.HeadersEntry
 }
 var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	0,  // 0: rkcy.v1.Error.code:type_name -> rkcy.v1.Code
-	53, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
+	54, // 1: rkcy.v1.Error.details:type_name -> rkcy.v1.Error.DetailsEntry
 	2,  // 2: rkcy.v1.Step.access:type_name -> rkcy.v1.Access
 	6,  // 3: rkcy.v1.Step.inputs:type_name -> rkcy.v1.Input
 	9,  // 4: rkcy.v1.Step.skip_when:type_name -> rkcy.v1.Condition
@@ -4830,7 +4936,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	11, // 8: rkcy.v1.Transaction.reply_to:type_name -> rkcy.v1.ReplyTo
 	7,  // 9: rkcy.v1.Transaction.steps:type_name -> rkcy.v1.Step
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
-	54, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
+	55, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
 	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
@@ -4838,7 +4944,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
 	5,  // 17: rkcy.v1.Visit.undo:type_name -> rkcy.v1.Error
 	20, // 18: rkcy.v1.Visit.related:type_name -> rkcy.v1.Related
-	48, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
+	49, // 19: rkcy.v1.Outcome.response:type_name -> rkcy.v1.Response
 	21, // 20: rkcy.v1.Related.child:type_name -> rkcy.v1.RelatedInstance
 	16, // 21: rkcy.v1.ProcessRecord.visit:type_name -> rkcy.v1.Visit
 	22, // 22: rkcy.v1.ProcessRecord.marker:type_name -> rkcy.v1.Marker
@@ -4865,7 +4971,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
 	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
 	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	48, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
+	49, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
 	43, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
 	42, // 48: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
 	11, // 49: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
@@ -4876,21 +4982,22 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	20, // 54: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
 	32, // 55: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
 	31, // 56: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	46, // 57: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
-	47, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
+	47, // 57: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
+	48, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
 	45, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
 	42, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
-	5,  // 61: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
-	14, // 62: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
-	15, // 63: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 64: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 65: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	50, // 66: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
-	67, // [67:67] is the sub-list for method output_type
-	67, // [67:67] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	46, // 61: rkcy.v1.Checkpoint.suspects:type_name -> rkcy.v1.Suspect
+	5,  // 62: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
+	14, // 63: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
+	15, // 64: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
+	3,  // 65: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
+	12, // 66: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
+	51, // 67: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	68, // [68:68] is the sub-list for method output_type
+	68, // [68:68] is the sub-list for method input_type
+	68, // [68:68] is the sub-list for extension type_name
+	68, // [68:68] is the sub-list for extension extendee
+	0,  // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_txn_proto_init() }
@@ -4932,7 +5039,7 @@ func file_rkcy_v1_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_txn_proto_rawDesc), len(file_rkcy_v1_txn_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   50,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

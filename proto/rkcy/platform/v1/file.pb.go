@@ -1363,8 +1363,11 @@ type Processor struct {
 	// Size of the filter that recognizes new idempotency keys other than UUIDv7s, per partition.
 	// Allow 3 bytes per key in the window; with less, more new keys wait for a database lookup.
 	IdempotencyFilterBytes *string `protobuf:"bytes,7,opt,name=idempotency_filter_bytes,json=idempotencyFilterBytes,def=4MiB" json:"idempotency_filter_bytes,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// How long a command handler may run. Until then it blocks all partitions of its worker. A visit
+	// that times out twice is dead-lettered.
+	HandlerTimeout *string `protobuf:"bytes,14,opt,name=handler_timeout,json=handlerTimeout,def=30s" json:"handler_timeout,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 // Default values for Processor fields.
@@ -1374,6 +1377,7 @@ const (
 	Default_Processor_BatchMax               = int32(1000)
 	Default_Processor_Assignment             = string("eager")
 	Default_Processor_IdempotencyFilterBytes = string("4MiB")
+	Default_Processor_HandlerTimeout         = string("30s")
 )
 
 func (x *Processor) Reset() {
@@ -1439,6 +1443,13 @@ func (x *Processor) GetIdempotencyFilterBytes() string {
 		return *x.IdempotencyFilterBytes
 	}
 	return Default_Processor_IdempotencyFilterBytes
+}
+
+func (x *Processor) GetHandlerTimeout() string {
+	if x != nil && x.HandlerTimeout != nil {
+		return *x.HandlerTimeout
+	}
+	return Default_Processor_HandlerTimeout
 }
 
 // Schedule calls a method of the application at times of a calendar.
@@ -1914,7 +1925,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"RolesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc1\x02\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xff\x02\n" +
 	"\tProcessor\x12;\n" +
 	"\vcache_bytes\x18\x01 \x01(\t:\x06256MiBB\x12\xf2\x86\x19\x0e\"\f1MiB to 1TiBR\n" +
 	"cacheBytes\x12+\n" +
@@ -1924,7 +1935,9 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\n" +
 	"assignment\x18\x04 \x01(\t:\x05eagerB\x18\xf2\x86\x19\x14*\x05eager*\vcooperativeR\n" +
 	"assignment\x12S\n" +
-	"\x18idempotency_filter_bytes\x18\a \x01(\t:\x044MiBB\x13\xf2\x86\x19\x0f\"\r1KiB to 16GiBR\x16idempotencyFilterBytes\"\xa2\x03\n" +
+	"\x18idempotency_filter_bytes\x18\a \x01(\t:\x044MiBB\x13\xf2\x86\x19\x0f\"\r1KiB to 16GiBR\x16idempotencyFilterBytes\x12<\n" +
+	"\x0fhandler_timeout\x18\x0e \x01(\t:\x0330sB\x0e\xf2\x86\x19\n" +
+	"\x1a\b1s to 4mR\x0ehandlerTimeout\"\xa2\x03\n" +
 	"\bSchedule\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,62}:>1 to 63 lower-case letters, digits and hyphens, a letter firstR\x04name\x12:\n" +
 	"\x04cron\x18\x02 \x01(\tB&\xf2\x86\x19\"\b\x01:\x1efive fields, as in \"0 3 * * *\"R\x04cron\x12 \n" +

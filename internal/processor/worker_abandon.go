@@ -1,0 +1,85 @@
+package processor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+// maxAbandoned is how many timed-out handlers may still be running before the worker gives up. Each may
+// use a core and keeps its engine in memory, and only the end of the process frees those.
+const maxAbandoned = 8
+
+// supervise runs the worker's loop until ctx ends. A goroutine cannot be stopped, so when a handler times
+// out, its goroutine is abandoned together with the engine, and a new goroutine continues the loop.
+func (w *worker) supervise(ctx context.Context) error {
+	watching, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	timedOut := make(chan runningHandler, 1)
+	w.wg.Go(func() {
+		w.watchdog.watch(watching, w.cfg.Logger, min(slowHandlerAfter, w.cfg.HandlerTimeout), w.cfg.HandlerTimeout, timedOut)
+	})
+	for {
+		done := make(chan error, 1)
+		go func() {
+			err := errors.New("a handler called runtime.Goexit") // not read if the goroutine was abandoned
+			defer func() { done <- err }()
+			err = w.loop(ctx)
+		}()
+		select {
+		case err := <-done:
+			if len(timedOut) == 0 {
+				return err
+			}
+			w.abandon(<-timedOut) // it returned just after its timeout
+		case h := <-timedOut:
+			w.abandon(h)
+		}
+		if n := w.watchdog.abandoned.Load(); n >= maxAbandoned {
+			return fmt.Errorf("%d handlers have exceeded processor.handler_timeout and are still running; restart the process", n)
+		}
+	}
+}
+
+func (w *worker) loop(ctx context.Context) error {
+	tick := time.NewTicker(pollWait)
+	defer tick.Stop()
+	for ctx.Err() == nil {
+		if err := w.turn(tick.C); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// abandon counts the attempt of a handler that has timed out, and restores the worker's partitions.
+func (w *worker) abandon(h runningHandler) {
+	w.cfg.Logger.Error("a handler has timed out and is abandoned; the worker restores its partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
+	w.engine.abandonAttempt()
+	if w.flight != nil {
+		<-w.flight // the restore finds out whether it counts
+		w.flight = nil
+	}
+	w.restart()
+}
+
+// saveCheckpoint writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
+// while: handlers run without a record of their attempts rather than wait for a timeout each.
+func (w *worker) saveCheckpoint(tp kafka.TopicPartition, c checkpoint) {
+	if time.Since(w.saveFailed) < sendTimeout {
+		return
+	}
+	ctx, cancel := context.WithTimeout(w.base, checkpointTimeout)
+	defer cancel()
+	state := w.p.stateOf(tp)
+	offsets, err := w.fast.Deliver(ctx, []kafka.Record{c.record(state)}).Wait(ctx)
+	if err != nil {
+		w.saveFailed = time.Now()
+		w.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
+		return
+	}
+	w.engine.checkpointWritten(tp, c, offsets[state])
+}

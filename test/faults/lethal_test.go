@@ -1,0 +1,51 @@
+package chaos
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// lethal: a handler ends its process, and a supervisor starts a new one each time. After four processes the
+// transaction is dead-lettered, and the load goes on without loss.
+func lethal(t *testing.T) {
+	a := shared(t)
+	edge := a.launch("edge", edger)
+	a.launch("storage", storer)
+	victim := a.launch("processor-0", processor).await()
+	l := startLoad(t, edge)
+	l.succeed(30)
+	// The second step is a local visit in another partition, and the first holds a lock by then.
+	in, err := json.Marshal([]step{{Concern: counter, Key: key(0), Command: commandLook}, {Concern: left, Key: key(1), Command: commandExit}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+	defer cancel()
+	response := make(chan error, 1)
+	conn := edge.connect()
+	go func() { response <- conn.Invoke(ctx, method, wrapperspb.Bytes(in), &wrapperspb.BytesValue{}) }()
+	deaths := 0
+	for waiting := true; waiting; {
+		select {
+		case <-victim.done:
+			deaths++
+			victim = a.launch(fmt.Sprint("processor-", deaths), processor)
+		case err = <-response:
+			waiting = false
+		}
+	}
+	if status.Code(err) != codes.Internal || !strings.Contains(err.Error(), "crashed its process") || deaths != 4 {
+		t.Fatalf("got %v after %d deaths, want INTERNAL after 4", err, deaths)
+	}
+	l.succeed(30)
+	l.stop()
+	l.verify(a, 60, edge)
+}
