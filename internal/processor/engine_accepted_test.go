@@ -21,6 +21,8 @@ func (s *sim) checkAccepted() (faults []error) {
 		failure := x.response.GetError()
 		switch code := failure.GetCode(); {
 		case !x.accepted || failure.GetDetails()[errdetail.LimitBytes] != "":
+		case x.response.GetOriginalTxnId() != nil && errdetail.KeptEffects(failure.GetDetails()):
+			// It is a retry of a saga that kept effects, so it must get that saga's response.
 		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // the provider's outage
 		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
 			faults = append(faults, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
