@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -109,6 +110,9 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 		case !d.unmarshal(e, r.Value, m):
 		case m.GetIdempotency() != nil: // not expanded: the responses may contain sensitive fields
 			e.What, e.Text = "keys", fmt.Sprintf("%d idempotency records", idempotency.Count(m.GetIdempotency()))
+			e.Record = structpb.NewStructValue(&structpb.Struct{Fields: map[string]*structpb.Value{
+				"idempotency_records": structpb.NewNumberValue(float64(idempotency.Count(m.GetIdempotency()))),
+			}})
 		default:
 			e.What, e.TxnId, e.Key = "change", idText(m.GetTxnId()), m.GetKey()
 			e.Text = fmt.Sprintf("version %d", m.GetAfter().GetVersion())
