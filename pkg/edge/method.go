@@ -9,14 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
-	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/httprule"
@@ -120,7 +118,7 @@ func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
 	options := optionsOf(d)
 	m := &method{
 		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), role: roleOf(d),
-		internal: options.GetInternal(), readOnly: isReadOnly(d), lasting: options.GetLasting(),
+		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
 		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
 	}
 	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
@@ -156,31 +154,13 @@ func roleOf(m protoreflect.MethodDescriptor) auth.Role {
 	case edgev1.Role_ROLE_ADMIN:
 		return auth.Admin
 	case edgev1.Role_ROLE_UNSPECIFIED:
-		if isReadOnly(m) {
+		if httprule.IsReadOnly(m) {
 			return auth.Viewer
 		}
 		return auth.Submitter
 	default:
 		return auth.Admin // a role added in a later version
 	}
-}
-
-// isReadOnly reports whether a method is marked NO_SIDE_EFFECTS or has only GET bindings.
-func isReadOnly(m protoreflect.MethodDescriptor) bool {
-	options, ok := m.Options().(*descriptorpb.MethodOptions)
-	if ok && options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS {
-		return true
-	}
-	rule, _ := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)
-	if rule == nil {
-		return false
-	}
-	for _, binding := range append([]*annotations.HttpRule{rule}, rule.GetAdditionalBindings()...) {
-		if _, get := binding.GetPattern().(*annotations.HttpRule_Get); !get {
-			return false
-		}
-	}
-	return true
 }
 
 // find returns the unary method that an envelope names.

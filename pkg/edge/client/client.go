@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"google.golang.org/genproto/googleapis/api/annotations"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -20,8 +19,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
-	"google.golang.org/protobuf/types/descriptorpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/httprule"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -329,9 +328,8 @@ func onlyReads(method string) bool {
 	if err != nil {
 		return false
 	}
-	options, _ := d.Options().(*descriptorpb.MethodOptions)
-	rule, _ := proto.GetExtension(d.Options(), annotations.E_Http).(*annotations.HttpRule)
-	reads := options.GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS || rule.GetGet() != ""
+	m, ok := d.(protoreflect.MethodDescriptor)
+	reads := ok && httprule.IsReadOnly(m)
 	readOnlyCache.Store(method, reads)
 	return reads
 }
