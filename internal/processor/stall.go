@@ -79,6 +79,12 @@ func (e *engine) conditions() (out []condition) {
 				cause:  fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database", e.cfg.overlayBytes>>20),
 				remedy: "start or resume the primary database and its storage workers, or raise processor.cache_bytes",
 			})
+		} else if p.claims.bytes+p.claims.completed.Bytes() > e.cfg.claimBytes {
+			out = append(out, condition{
+				tp: p.tp, reason: stallDatabaseBehind, grace: stallGrace,
+				cause:  fmt.Sprintf("new idempotency keys are rejected because more than %d MiB of records have not reached the primary database", e.cfg.claimBytes>>20),
+				remedy: "start or resume the primary database and its storage workers",
+			})
 		}
 	}
 	return out

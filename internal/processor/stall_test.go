@@ -67,3 +67,17 @@ func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 		}
 	}
 }
+
+func TestFullIdempotencyMemoryIsACondition(t *testing.T) {
+	x := newTable(t)
+	e := x.engines["alpha"].engine
+	e.cfg.claimBytes = 1
+	if got := e.conditions(); len(got) != 0 {
+		t.Fatalf("without records: %v", got)
+	}
+	x.submitAs(request{key: "k", print: "a"}, "alpha/k0 Append")
+	x.rest()
+	if got := e.conditions(); len(got) != 1 || got[0].reason != stallDatabaseBehind {
+		t.Errorf("with a record that the database lacks: %v", got)
+	}
+}
