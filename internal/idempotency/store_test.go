@@ -81,7 +81,8 @@ func TestRecordKeepsEveryField(t *testing.T) {
 	want := &rkcyv1.Entry{Key: "k", Fingerprint: []byte("f"), TxnId: []byte("t"), Signature: []byte("s"), Outcome: &rkcyv1.Response{Attempts: 2}}
 	fields := want.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
-		if f := fields.Get(i); f.Name() != "waiters" && !want.ProtoReflect().Has(f) {
+		// Only the record of a running transaction has waiters and accepted.
+		if f := fields.Get(i); f.Name() != "waiters" && f.Name() != "accepted" && !want.ProtoReflect().Has(f) {
 			t.Errorf("add the field %s to Builder.Add and to this test", f.Name())
 		}
 	}
