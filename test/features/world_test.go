@@ -91,7 +91,7 @@ func newWorld(t testing.TB) *world {
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 		// It gives c1 a piece of gold when a test asks for it.
-		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new("0 0 1 1 *"), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold}},
+		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold}},
 	}})
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	var published *rkcyv1.PlatformVersion

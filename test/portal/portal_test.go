@@ -156,7 +156,7 @@ func TestPages(t *testing.T) {
 	p.shows("It would be refused")
 	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
 		"storage: {targets: [{name: main, role: primary}]}\n"+
-		"schedules: [{name: salary, cron: \"0 0 1 1 *\", method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment())
+		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
 	p.button("main", "Show what it would do")
 	p.shows("What would be done")

@@ -91,7 +91,7 @@ func newWorld(t *testing.T, authenticated bool) *world {
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
 		// It runs when a test says so, and fails: there is no such character.
-		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new("0 0 1 1 *"), Method: new("rpg.v1.RpgService/FundCharacter")}},
+		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")}},
 	}})
 	if *screenshots != "" {
 		w.cfg.Name, w.cfg.Environment = new("rpg"), new("demo")
