@@ -84,11 +84,11 @@ portal-screenshots: ## take the pictures of the portal in docs/portal again, in 
 
 .PHONY: generate
 generate: ## generate code from the .proto files
-	$(GO) run ./internal/protogen all
+	$(GO) run ./internal/tool/protogen all
 
 .PHONY: verify
 verify: ## fail if generated code is stale
-	$(GO) run ./internal/protogen verify
+	$(GO) run ./internal/tool/protogen verify
 
 .PHONY: lint
 lint: ## golangci-lint with the pinned version
@@ -117,11 +117,11 @@ check-openapi: ## the OpenAPI document, and a client in Python that is generated
 
 .PHONY: kafka
 kafka: ## start a local Apache Kafka from its jars (needs a JDK 17 and Maven)
-	$(GO) run ./internal/devbroker/cmd kafka start
+	$(GO) run ./internal/dev/devbroker/cmd kafka start
 
 .PHONY: kafka-stop
 kafka-stop: ## stop it
-	$(GO) run ./internal/devbroker/cmd kafka stop
+	$(GO) run ./internal/dev/devbroker/cmd kafka stop
 
 .PHONY: clean
 clean: ## remove what was built

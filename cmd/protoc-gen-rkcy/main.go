@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/compiler/protogen"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen"
 )
 
 func main() {

@@ -5,7 +5,7 @@ import (
 	"os"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/scaffold"
+	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
 )
 
 func main() { os.Exit(cli.Tool(scaffold.Commands()...)) }

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/internal/suggest"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -164,7 +164,7 @@ func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.Skip
 			return nil, unavailable(err)
 		}
 		for _, p := range at {
-			if note, _ := consumer.ParseNote(p.Note); note.Failing > 0 {
+			if note, _ := changehandler.ParseNote(p.Note); note.Failing > 0 {
 				out = append(out, &adminv1.SkippableChange{Concern: c.GetName(), Key: note.Key, Id: note.ID, Error: note.Error})
 			}
 		}

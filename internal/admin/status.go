@@ -10,10 +10,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -232,9 +232,9 @@ func (l *looker) askReader(ctx context.Context, group string, tps []kafka.TopicP
 	}
 	l.at.committed[group], l.at.numbers[group] = map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]uint64{}
 	for _, tp := range tps {
-		note := consumer.Note{Number: at[tp].Watermark().Number}
+		note := changehandler.Note{Number: at[tp].Watermark().Number}
 		if isConsumer {
-			note, _ = consumer.ParseNote(at[tp].Note)
+			note, _ = changehandler.ParseNote(at[tp].Note)
 		}
 		l.at.committed[group][tp] = max(at[tp].Offset, note.Next)
 		if at[tp].Note != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes

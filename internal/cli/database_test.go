@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 )
 
 // In the folder of an embedded run that has ended, commands about the database start it

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/platformfile"
 )
 
 // rewrite changes the platform file.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/protofile"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/rocketcycle/rocketcycle/internal/cli"
-	"github.com/rocketcycle/rocketcycle/internal/devtls"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 

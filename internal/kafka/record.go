@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 )
 
 // TopicPartition names a partition of a topic.

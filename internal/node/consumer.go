@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -41,10 +41,10 @@ func (r *storageRole) newConsumer(names topology.Names, concern string, own Cons
 			cfg := r.cfg.consumerConfig(names, c, own.Name)
 			cfg.Topic, cfg.Do = topic, own.Do
 			if own.Name == eventsConsumer {
-				return consuming{consumer.NewPublisher(cfg, r.cfg.encoder(concern).Encode)}, nil
+				return consuming{changehandler.NewPublisher(cfg, r.cfg.encoder(concern).Encode)}, nil
 			}
 			cfg.Skip = func(id string) bool { return r.presence.state.Load().Skips(own.Name, id) }
-			return consuming{consumer.New(cfg)}, nil
+			return consuming{changehandler.New(cfg)}, nil
 		},
 		passed: func(ctx context.Context, r *rkcyv1.RetiredGeneration) (bool, error) {
 			c, err := published()
@@ -66,8 +66,8 @@ func (r *storageRole) newConsumer(names topology.Names, concern string, own Cons
 }
 
 // consumerConfig returns what a published consumer goes by.
-func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, name string) consumer.Config {
-	cfg := consumer.Config{
+func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, name string) changehandler.Config {
+	cfg := changehandler.Config{
 		Log: c.log(), Concern: k.GetName(), Group: names.StorageGroup(k.GetName(), name), Topic: names.StorageTopic(k.GetName()),
 		Primary:        names.StorageGroup(k.GetName(), c.Platform.Primary().GetName()),
 		SessionTimeout: c.SessionTimeout, Logger: c.Logger.With("consumer", name),
@@ -96,11 +96,11 @@ func (c consuming) Status() (s storage.WriterStatus) {
 }
 
 // encoder writes the events of a Concern.
-func (c Config) encoder(concern string) consumer.Encoder {
+func (c Config) encoder(concern string) changehandler.Encoder {
 	p, events := c.Platform, c.Platform.GetEvents()
-	e := consumer.Encoder{Source: "/" + p.GetName() + "/" + p.GetEnvironment() + "/" + concern, Protobuf: events.GetFormat() == "protobuf"}
+	e := changehandler.Encoder{Source: "/" + p.GetName() + "/" + p.GetEnvironment() + "/" + concern, Protobuf: events.GetFormat() == "protobuf"}
 	if address := events.GetSchemaRegistry(); address != "" {
-		e.Registry = &consumer.Registry{URL: address}
+		e.Registry = &changehandler.Registry{URL: address}
 	}
 	return e
 }
@@ -150,7 +150,7 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, choreTimeout)
 	defer cancel()
 	names := c.router.Names()
-	groups := map[string]consumer.Config{}
+	groups := map[string]changehandler.Config{}
 	for _, k := range c.router.Config().GetConcerns() {
 		for _, name := range consumersOf(k) {
 			cfg := c.cfg.consumerConfig(names, k, name)
@@ -174,7 +174,7 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 		case !seen: // perhaps it is just starting
 			last = now.Add(-idleInterval)
 		case now.Sub(last) >= idleInterval:
-			if err := consumer.Keep(ctx, cfg); err != nil {
+			if err := changehandler.Keep(ctx, cfg); err != nil {
 				c.failed(ctx, "the position of a consumer could not be renewed", err, "group", group)
 			} else {
 				last = now

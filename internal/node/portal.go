@@ -13,10 +13,10 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
-	"github.com/rocketcycle/rocketcycle/internal/supervise"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"

@@ -9,9 +9,9 @@ import (
 
 	"go.opentelemetry.io/otel/attribute"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 )
 
 // lagInterval is how often brokers are asked for offsets, while metrics are

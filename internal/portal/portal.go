@@ -12,7 +12,7 @@ import (
 	"path"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/weborigin"
+	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 )
 
 //go:embed assets

@@ -6,10 +6,10 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/kafka/writerid"
-	"github.com/rocketcycle/rocketcycle/internal/order"
+	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 

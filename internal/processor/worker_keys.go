@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 

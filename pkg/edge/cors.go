@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/internal/weborigin"
+	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/nested"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 

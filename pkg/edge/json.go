@@ -16,9 +16,9 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
-	"github.com/rocketcycle/rocketcycle/internal/jsonfield"
-	"github.com/rocketcycle/rocketcycle/internal/suggest"
 )
 
 // jsonpb is the JSON encoding. It uses the field names of the .proto file and includes unset

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/stats"
 
-	"github.com/rocketcycle/rocketcycle/internal/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 )
 
 // telemetry traces and measures requests with otelgrpc. It calls the stats handler directly,

@@ -9,7 +9,7 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/rocketcycle/rocketcycle/internal/reload"
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
 
 // TLSConfig names the files used for TLS. The server reloads them when they change; existing

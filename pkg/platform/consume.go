@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -70,7 +70,7 @@ func Consume[M proto.Message](name string, do func(context.Context, Change[M]) e
 			return err
 		}
 		change := Change[M]{
-			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(), TxnID: id, ID: consumer.ID(c),
+			Key: c.GetKey(), Version: c.GetAfter().GetVersion(), Time: time.UnixMilli(c.GetEffectiveTimeMs()).UTC(), TxnID: id, ID: changehandler.ID(c),
 		}
 		if change.Before, err = decode(c.GetBefore(), c.Before != nil); err != nil {
 			return fmt.Errorf("decoding the previous state: %w", err)

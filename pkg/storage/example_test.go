@@ -3,7 +3,7 @@ package storage_test
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 )
 
 // How an instance becomes a row, and comes back.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 )
 
 type brokerConfig struct {

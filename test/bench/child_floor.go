@@ -5,7 +5,7 @@ import (
 	"errors"
 	"os"
 
-	"github.com/rocketcycle/rocketcycle/internal/heap"
+	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 )

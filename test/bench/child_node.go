@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/heap"
+	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"

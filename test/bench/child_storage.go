@@ -7,7 +7,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/heap"
+	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"

@@ -18,7 +18,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/rocketcycle/rocketcycle/internal/heap"
+	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 )
 
 func main() {

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
 // startPostgres starts a PostgreSQL with its usual settings for durability.

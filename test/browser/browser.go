@@ -17,7 +17,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/rocketcycle/rocketcycle/internal/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
 // within is how long a browser lives at most.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
 // threeBrokers starts three brokers, whose data is in a folder, a temporary one if it

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 )
 
 // mountSmall mounts a file system of some size, in memory, on a folder. It needs

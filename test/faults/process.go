@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/rocketcycle/rocketcycle/internal/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
 // patience bounds every wait for something that must happen.

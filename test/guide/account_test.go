@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	account "github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	account "github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"

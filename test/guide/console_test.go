@@ -21,7 +21,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
-	"github.com/rocketcycle/rocketcycle/internal/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
@@ -105,7 +105,7 @@ func run(t *testing.T, example string, env ...string) *game {
 // shopDatabase has the tables that docs/guide/import.md imports.
 func shopDatabase(t *testing.T) (dsn string) {
 	t.Helper()
-	tables, err := os.ReadFile(filepath.Join(root, "internal", "importer", "testdata", "shop.sql"))
+	tables, err := os.ReadFile(filepath.Join(root, "internal", "tool", "importer", "testdata", "shop.sql"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/childproc"
-	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }

@@ -29,8 +29,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/rocketcycle/rocketcycle/internal/devbroker"
-	"github.com/rocketcycle/rocketcycle/internal/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
 func main() {

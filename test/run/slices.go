@@ -33,11 +33,11 @@ type call struct {
 }
 
 // inMemory are packages whose tests work in memory, and fast with the race detector.
-var inMemory = []string{"pkg/txn", "internal/txnplan", "internal/protocol", "internal/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
+var inMemory = []string{"pkg/txn", "internal/protocol/txnplan", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
 
 // platformPackages are what a node is made of, besides pkg/ and the edge.
 var platformPackages = []string{
-	"pkg/platform/...", "internal/registry", "internal/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/configset", "internal/portal/...",
+	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
 // push is what a contributor runs before each push. Workloads are small (-short). Long calls come first, so
@@ -215,7 +215,7 @@ var seedFlag = regexp.MustCompile(`-(sim\.)?seed=\d+`)
 func (c call) again(name string, failed []string, seed string) (commands []string) {
 	words := slices.Clone(c.env)
 	if c.kafka {
-		words = append(words, "go run ./internal/devbroker/cmd kafka run --")
+		words = append(words, "go run ./internal/dev/devbroker/cmd kafka run --")
 	}
 	words = append(words, "go test")
 	if inside, ok := strings.CutPrefix(name, "test/"); ok {

@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 )
 
 // fieldPath is the path from the request to a field. If the field is a map, mapKey selects the

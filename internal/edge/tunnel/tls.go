@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/reload"
+	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
 )
 
 // Config configures a Journal.

@@ -14,10 +14,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/event"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/relation"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/saga"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"

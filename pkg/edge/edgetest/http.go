@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/httprule"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
 )
 
 // httpConn sends the calls of generated stubs as HTTP requests.

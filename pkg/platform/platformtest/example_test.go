@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )

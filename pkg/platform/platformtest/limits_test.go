@@ -8,9 +8,9 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -34,7 +34,7 @@ func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes more than 100 MiB")
 	}
-	tables, err := os.ReadFile("../../../internal/codegen/testdata/golden/event/event.rkcy.sql")
+	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
 	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: node.Application{
 		Name: "billing", Concerns: []node.Concern{{Definition: event.NewBill(noisyBills{}), Mapping: event.BillMapping()}},

@@ -13,10 +13,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/event"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -79,7 +79,7 @@ func (stocks) SendBack(concern.Call, *saga.Stock, *saga.Order) (*saga.Reservatio
 func application() node.Application {
 	migration := []byte("-- +goose Up\n")
 	for _, name := range []string{"account/account", "saga/saga"} {
-		tables, err := os.ReadFile("../../../internal/codegen/testdata/golden/" + name + ".rkcy.sql")
+		tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/" + name + ".rkcy.sql")
 		if err != nil {
 			panic(err)
 		}
@@ -444,7 +444,7 @@ func (bills) Show(_ concern.Context, b *event.Bill, _ *event.Payment) (*event.Bi
 // Only committed events are published, exactly once and in order per instance, despite processor
 // failures.
 func TestEvents(t *testing.T) {
-	tables, err := os.ReadFile("../../../internal/codegen/testdata/golden/event/event.rkcy.sql")
+	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
 	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: node.Application{
 		Name: "billing", Concerns: []node.Concern{{Definition: event.NewBill(bills{}), Mapping: event.BillMapping()}},

@@ -11,11 +11,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/consumer"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/order"
-	"github.com/rocketcycle/rocketcycle/internal/registry"
-	"github.com/rocketcycle/rocketcycle/internal/topology"
+	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -294,7 +294,7 @@ func (p *Platform) Events(topic string) (out []proto.Message) {
 				continue
 			}
 			_, err := reader.ReadTo(ctx, kafka.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning, func(r kafka.Record) error {
-				m, err := consumer.Decode(r)
+				m, err := changehandler.Decode(r)
 				out = append(out, m)
 				return err
 			})

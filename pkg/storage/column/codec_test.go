@@ -16,10 +16,10 @@ import (
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/random"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/awkward"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/kinds"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/nested"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/kinds"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/relation"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/relation"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/random"
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/nested"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 )
 

@@ -14,9 +14,9 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -25,7 +25,7 @@ import (
 
 const (
 	watermarkTable = "rkcy_watermark"
-	// endedTable stores finished transactions. Package internal/history writes it.
+	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
 	endedTable = "rkcy_ended"
 
 	// opening is the number of statements that precede the watermark updates: BEGIN and

@@ -3,7 +3,7 @@ package postgres_test
 import (
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 

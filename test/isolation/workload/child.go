@@ -8,7 +8,7 @@ import (
 	"os"
 	"os/exec"
 
-	"github.com/rocketcycle/rocketcycle/internal/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 )

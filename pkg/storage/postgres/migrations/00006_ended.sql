@@ -1,6 +1,6 @@
 -- +goose Up
 -- Finished transactions, batched several to a row: one row each would cost the database more than
--- the transaction itself. internal/history writes and searches this table.
+-- the transaction itself. internal/txnlog/history writes and searches this table.
 CREATE TABLE rkcy_ended (
     id           bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     first        timestamptz NOT NULL, -- end time of the first transaction

@@ -1,5 +1,5 @@
 -- +goose Up
--- Idempotency records of ended transactions, many per row. internal/idempotency defines the format.
+-- Idempotency records of ended transactions, many per row. internal/engine/idempotency defines the format.
 CREATE TABLE rkcy_idempotency (
     id         bigint      GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     written    timestamptz NOT NULL DEFAULT now(), -- the window starts here

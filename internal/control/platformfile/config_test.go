@@ -1,0 +1,363 @@
+package platformfile_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+const goodJSON = `{
+	"name": "rpg", "environment": "test", "replication_factor": 3, "min_insync_replicas": 2,
+	"kafka": {"bootstrap": "one:9092, two:9092", "extra": {"security.protocol": "SASL_SSL", "socket.keepalive.enable": true}},
+	"concerns": [
+		{"name": "player", "partitions": 8, "retention": {"process": "2d", "storage": "forever", "error": "90m"}},
+		{"name": "character"}
+	],
+	"storage": {"targets": [
+		{"name": "main", "dsn": "postgres:\/\/rpg:secret@db:5432\/rpg"},
+		{"name": "report", "type": "postgres", "role": "secondary", "dsn": "host=other dbname=rpg"}
+	]},
+	"edge": {"slots": 4, "http": ":8080", "grpc": "0.0.0.0:9090", "max_request_bytes": 524288, "max_in_flight": 100, "default_timeout": "2s", "allowed_origins": ["https://game.example"], "access_log": "1/100", "keepalive": {"http_idle": "1m", "max_age": "1h"}, "trusted_proxies": ["10.0.0.0/8", "::1"]},
+	"processor": {"cache_bytes": "1GiB", "workers": 4, "batch_max": 500, "assignment": "cooperative"}
+}`
+
+func TestParse(t *testing.T) {
+	for file, text := range map[string]string{"platform.yaml": registrytest.Good, "platform.json": goodJSON, "as-yaml.yaml": goodJSON} {
+		t.Run(file, func(t *testing.T) {
+			c, err := platformfile.Parse([]byte(text), file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			want := &platformv1.File{
+				Name: new("rpg"), Environment: new("test"), ReplicationFactor: new(int32(3)), MinInsyncReplicas: new(int32(2)),
+				Kafka: &platformv1.Kafka{Bootstrap: new("one:9092, two:9092"), Security: &platformv1.Security{}, Extra: map[string]string{
+					"security.protocol": "SASL_SSL", "socket.keepalive.enable": "true",
+				}},
+				Concerns: []*platformv1.Concern{
+					{Name: new("player"), Partitions: new(int32(8)), Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), Error: new("90m")}},
+					{Name: new("character")},
+				},
+				Storage: &platformv1.Storage{Targets: []*platformv1.Target{
+					{Name: new("main"), Dsn: new("postgres://rpg:secret@db:5432/rpg")},
+					{Name: new("report"), Type: new("postgres"), Role: new("secondary"), Dsn: new("host=other dbname=rpg")},
+				}},
+				Edge: &platformv1.Edge{
+					Slots: new(int32(4)), Http: new(":8080"), Grpc: new("0.0.0.0:9090"), MaxRequestBytes: new("524288"), MaxInFlight: new(int32(100)),
+					DefaultTimeout: new("2s"), AllowedOrigins: []string{"https://game.example"}, AccessLog: new("1/100"),
+					Keepalive: &platformv1.Keepalive{HttpIdle: new("1m"), MaxAge: new("1h")}, TrustedProxies: []string{"10.0.0.0/8", "::1"},
+					Tls: &platformv1.Tls{}, Auth: &platformv1.Auth{Jwt: &platformv1.Jwt{}},
+				},
+				Processor: &platformv1.Processor{CacheBytes: new("1GiB"), Workers: new(int32(4)), BatchMax: new(int32(500)), Assignment: new("cooperative")},
+			}
+			if !proto.Equal(c.File, want) {
+				t.Errorf("got  %v\nwant %v", c.File, want)
+			}
+			if p := c.Primary(); p.GetName() != "main" || c.GetConcerns()[1].GetPartitions() != 4 {
+				t.Errorf("primary: %v; Concerns: %v", p, c.GetConcerns())
+			}
+			if err := c.CheckServers(); err != nil {
+				t.Errorf("servers: %v", err)
+			}
+		})
+	}
+}
+
+func TestSmallestFile(t *testing.T) {
+	c, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: y}]\n"), "x.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c.GetEnvironment() != "dev" || c.GetEdge().GetGrpc() != "127.0.0.1:11371" || c.GetConcerns()[0].GetRetention().GetStorage() != "forever" {
+		t.Errorf("defaults: %+v", c)
+	}
+	if err := c.Validate(); err != nil {
+		t.Error(err)
+	}
+	if err := c.CheckServers(); err == nil || !strings.Contains(err.Error(), "RKCY_KAFKA_BOOTSTRAP") {
+		t.Errorf("servers: %v", err)
+	}
+}
+
+// Every fault of a file is reported at once, with its line and what would be
+// allowed.
+func TestEveryFaultAtOnce(t *testing.T) {
+	const text = `name: RPG
+enviroment: dev
+environment: 5
+replication_factor: 2
+min_insync_replicas: 3
+kafka:
+  bootstrap: nowhere
+  extra:
+    acks: 1
+    list: [1]
+concerns:
+  - name: player
+    partitions: many
+  - name: player
+    partitions: 5000
+    retention:
+      process: 1s
+      storage: soon
+  - partitions: 1.5
+  - name: platform
+    consumers: [{name: b}, {name: mails, from: later}, {name: mails}]
+storage:
+  targets:
+    - name: a
+      type: mysql
+      role: primary
+      dsn: mysql://u:verysecret@h/db
+    - name: b
+      role: boss
+      dsn: verysecret
+    - {name: a, role: primary}
+edge:
+  slots: 0x7fffffffff
+  http: here
+  max_request_bytes: 3MiB
+  max_in_flight: -1
+  default_timeout: 1h
+  allowed_origins: ["game.example"]
+  access_log: some
+  keepalive: {ping: 48h}
+  trusted_proxies: [10.0.0.1, "10.0.0.0/99"]
+  callers:
+    - {caller: everybody, rate: 0}
+    - {caller: "address:2001:db8::1", share: 101}
+    - {caller: "address:2001:db8::/64", burst: 5}
+    - caller: "address:2001:db8::/64"
+processor: 7
+`
+	_, err := platformfile.Parse([]byte(text), "dir/platform.yaml")
+	faults, ok := errors.AsType[protofile.Faults](err)
+	if !ok {
+		t.Fatalf("error is %T: %v", err, err)
+	}
+	for _, want := range []string{
+		`dir/platform.yaml:1: name: "RPG" is not allowed; it has 1 to 30 lower-case letters, digits and hyphens, a letter first`,
+		`:2: enviroment: unknown field (did you mean "environment"?); valid fields are name, environment, replication_factor,`,
+		`:3: environment: "5" is not allowed`,
+		`:5: min_insync_replicas: 3 is more than replication_factor 2`,
+		`:7: kafka.bootstrap: "nowhere" is not an address`,
+		`:9: kafka.extra.acks: is set by the platform`,
+		`:10: kafka.extra.list: found a list, expected text`,
+		`:13: concerns[0].partitions: "many" is not a whole number`,
+		`:14: concerns[1].name: "player" is the name of concerns[0] already`,
+		`:15: concerns[1].partitions: 5000 is out of range; allowed are 1 to 4096`,
+		`:17: concerns[1].retention.process: 1s is out of range; allowed are 1h to forever`,
+		`:18: concerns[1].retention.storage: "soon" is not a duration`,
+		`:19: concerns[2].partitions: 1.5 is not a whole number`,
+		`:19: concerns[2].name: is missing`,
+		`:20: concerns[3].name: "platform" is reserved`,
+		`:21: concerns[3].consumers[0].name: b is the name of a storage target`,
+		`:21: concerns[3].consumers[1].from: "later" is not known; allowed are now, beginning`,
+		`:21: concerns[3].consumers[2].name: "mails" is the name of concerns[3].consumers[1] already`,
+		`:25: storage.targets[0].type: "mysql" is not known; allowed are postgres`,
+		`:27: storage.targets[0].dsn: has the scheme "mysql"`,
+		`:29: storage.targets[1].role: "boss" is not known; allowed are primary, secondary`,
+		`:30: storage.targets[1].dsn: is not a connection string`,
+		`:31: storage.targets[2].name: "a" is the name of storage.targets[0] already`,
+		`:31: storage.targets[2].role: is a second primary`,
+		`:33: edge.slots: 549755813887 is not a whole number of type int32`,
+		`:34: edge.http: "here" is not an address`,
+		`:35: edge.max_request_bytes: 3MiB is out of range; allowed are 1KiB to 2MiB`,
+		`:36: edge.max_in_flight: -1 is out of range`,
+		`:37: edge.default_timeout: 1h is out of range`,
+		`:38: edge.allowed_origins[0]: "game.example" is not scheme://host[:port]`,
+		`:39: edge.access_log: "some" is not off, failed, all`,
+		`:40: edge.keepalive.ping: `,
+		`:41: edge.trusted_proxies[1]: "10.0.0.0/99" is no address, and no range`,
+		`:43: edge.callers[0].caller: "everybody" is not allowed; it has "*", or a tenant, jwt, key`,
+		`:43: edge.callers[0].rate: 0 is out of range`,
+		`:44: edge.callers[1].caller: "2001:db8::1" is no address of IPv4, and no network of IPv6 like 2001:db8::/64`,
+		`:44: edge.callers[1].share: 101 is out of range; allowed are 1 to 100`,
+		`:45: edge.callers[2].burst: is nothing without a rate`,
+		`:46: edge.callers[3].caller: "address:2001:db8::/64" has an entry already`,
+		`:47: processor: found a number, expected the fields cache_bytes, workers, batch_max, assignment, idempotency_filter_bytes, handler_timeout`,
+	} {
+		if !strings.Contains(err.Error(), want) {
+			t.Errorf("not reported: %s", want)
+		}
+	}
+	if len(faults) != 40 {
+		t.Errorf("%d faults", len(faults))
+	}
+	if strings.Contains(err.Error(), "secret") {
+		t.Error("a password is shown")
+	}
+	if t.Failed() {
+		t.Log(err)
+	}
+	for i := range faults {
+		if i > 0 && faults[i].Line < faults[i-1].Line {
+			t.Errorf("fault %d is out of order", i)
+		}
+	}
+}
+
+// What stands twice is named beside all else that is wrong.
+func TestTwiceBesideOthers(t *testing.T) {
+	_, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - {name: a, partitions: -2, partitions: 3, nope: 1}\n  - {name: A}\nname: y\n"), "x.yaml")
+	faults, ok := errors.AsType[protofile.Faults](err)
+	if !ok || len(faults) != 5 {
+		t.Fatalf("%d faults: %v", len(faults), err)
+	}
+	for _, want := range []string{
+		"x.yaml:3: partitions: duplicate key, first defined on line 3", `x.yaml:3: concerns[0].nope: unknown field`, `x.yaml:3: concerns[0].partitions: -2 is out of range`, `x.yaml:4: concerns[1].name: "A" is not allowed`,
+		"x.yaml:5: name: duplicate key, first defined on line 1",
+	} {
+		if !strings.Contains(err.Error(), want) {
+			t.Errorf("not reported: %s\n%v", want, err)
+		}
+	}
+	for _, n := range []string{"-2", "4097"} {
+		if _, err := platformfile.Parse([]byte("name: x\nconcerns: [{name: a, partitions: "+n+"}]\n"), "x.yaml"); err == nil || !strings.Contains(err.Error(), "x.yaml:2: concerns[0].partitions: "+n+" is out of range; allowed are 1 to 4096") {
+			t.Errorf("%s partitions: %v", n, err)
+		}
+	}
+}
+
+func TestUnreadableFiles(t *testing.T) {
+	for name, c := range map[string]struct{ file, text, want string }{
+		"empty":         {"x.yaml", "", "the file is empty"},
+		"only comment":  {"x.yaml", "# nothing\n", "the file is empty"},
+		"syntax":        {"x.yaml", "name: x\nconcerns: [\n", "x.yaml:2:"},
+		"tab":           {"x.yaml", "name: x\nkafka:\n\tbootstrap: y\n", "x.yaml:3:"},
+		"twice":         {"x.yaml", "name: x\nname: y\n", "x.yaml:2:"},
+		"assignment":    {"x.yaml", "name: x\nconcerns: [{name: a}]\nprocessor:\n  assignment: sticky\n", `x.yaml:4: processor.assignment: "sticky" is not known; allowed are eager, cooperative`},
+		"two documents": {"x.yaml", "name: x\nconcerns: [{name: a}]\n---\nname: y\n", "a second document starts here"},
+		"a list":        {"x.yaml", "- a\n", "found a list, expected the fields name, environment"},
+		"text":          {"x.yaml", "hello\n", "found text, expected the fields name, environment"},
+		"lone alias":    {"x.yaml", "name: *x\n", "alias *x has no anchor"},
+		"json comma":    {"x.json", "{\n \"name\": \"x\",\n}", "x.json:3: not valid JSON"},
+		"yaml as json":  {"x.json", "name: x\nconcerns: [{name: y}]\n", "x.json:1: not valid JSON"},
+		"binary":        {"x.yaml", "\x00\xff\xfe", "x.yaml"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			_, err := platformfile.Parse([]byte(c.text), c.file)
+			if _, ok := errors.AsType[protofile.Faults](err); !ok || !strings.Contains(err.Error(), c.want) {
+				t.Errorf("error %T %v\nwant    %s", err, err, c.want)
+			}
+		})
+	}
+	if _, err := platformfile.Load(filepath.Join(t.TempDir(), "none.yaml"), os.Getenv); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("missing file: %v", err)
+	}
+}
+
+func TestAnchors(t *testing.T) {
+	c, err := platformfile.Parse([]byte("name: x\nconcerns:\n  - name: a\n    retention: &r {process: 1d}\n  - name: b\n    retention: *r\n"), "x.yaml")
+	if err != nil || c.GetConcerns()[1].GetRetention().GetProcess() != "1d" {
+		t.Errorf("%+v %v", c.Concerns, err)
+	}
+}
+
+func TestEnvironmentOverrides(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "platform.yaml")
+	if err := os.WriteFile(file, []byte("name: x\nconcerns: [{name: y}]\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	env := map[string]string{platformfile.EnvKafkaBootstrap: "k:1", platformfile.EnvPostgresDSN: "postgres://p/db"}
+	c, err := platformfile.Load(file, func(name string) string { return env[name] })
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c.Primary().GetDsn() != "postgres://p/db" || c.GetKafka().GetBootstrap() != "k:1" {
+		t.Errorf("%+v", c)
+	}
+	env[platformfile.EnvKafkaBootstrap] = "bad"
+	if _, err = platformfile.Load(file, func(name string) string { return env[name] }); err == nil || !strings.HasPrefix(err.Error(), "kafka.bootstrap:") {
+		t.Errorf("bad value from the environment: %v", err)
+	}
+}
+
+func TestQuantities(t *testing.T) {
+	for text, want := range map[string]time.Duration{"30s": 30 * time.Second, "1.5d": 36 * time.Hour, "0": 0, "1h30m": 90 * time.Minute} {
+		if d, err := quantity.ParseDuration(text); err != nil || d != want {
+			t.Errorf("ParseDuration(%q) = %v, %v", text, d, err)
+		}
+	}
+	for _, text := range []string{"", "-1s", "d", "-1d", "1", "1e9d", "x"} {
+		if d, err := quantity.ParseDuration(text); err == nil {
+			t.Errorf("ParseDuration(%q) = %v", text, d)
+		}
+	}
+	for text, want := range map[string]int64{"0": 0, "1KiB": 1024, "2 MB": 2e6, "7B": 7} {
+		if s, err := quantity.ParseSize(text); err != nil || s != want {
+			t.Errorf("ParseSize(%q) = %v, %v", text, s, err)
+		}
+	}
+	for _, text := range []string{"", "-1", "KiB", "1.5MiB", "9999999999TiB", "x"} {
+		if s, err := quantity.ParseSize(text); err == nil {
+			t.Errorf("ParseSize(%q) = %v", text, s)
+		}
+	}
+	for _, text := range []string{"7d", "1h", "30m", "1h30m", "10s", "500ms"} {
+		if d, err := quantity.ParseDuration(text); err != nil || quantity.RetentionText(d.Milliseconds()) != text {
+			t.Errorf("%q reads back as %q (%v)", text, quantity.RetentionText(d.Milliseconds()), err)
+		}
+	}
+	if quantity.Duration("forever") != quantity.Forever || quantity.RetentionText(-1) != "forever" {
+		t.Error("forever has an end")
+	}
+}
+
+// Every default of the platform file obeys its rule, and so do the ends of every range.
+func TestRules(t *testing.T) {
+	ranges := 0
+	var look func(protoreflect.MessageDescriptor)
+	look = func(md protoreflect.MessageDescriptor) {
+		for i := range md.Fields().Len() {
+			fd := md.Fields().Get(i)
+			if !fd.IsMap() && fd.Message() != nil {
+				look(fd.Message())
+			}
+			rule, _ := proto.GetExtension(fd.Options(), platformv1.E_Rule).(*platformv1.Rule)
+			var allowed []string
+			if fd.HasDefault() {
+				allowed = append(allowed, fd.Default().String())
+			}
+			if limits := rule.GetRange() + rule.GetDuration() + rule.GetSize(); limits != "" {
+				ranges++
+				allowed = append(allowed, strings.Split(limits, " to ")...)
+				if platformfile.CheckValue("-1", rule) == nil {
+					t.Errorf("%s may be -1", fd.FullName())
+				}
+			}
+			for _, text := range allowed {
+				if err := platformfile.CheckValue(text, rule); err != nil {
+					t.Errorf("%s: %v", fd.FullName(), err)
+				}
+			}
+		}
+	}
+	look((&platformv1.File{}).ProtoReflect().Descriptor())
+	if ranges < 10 {
+		t.Errorf("only %d ranges", ranges)
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	f.Add(registrytest.Good)
+	f.Add(goodJSON)
+	f.Add("a: &x [*x]\nname: *x\n")
+	f.Fuzz(func(_ *testing.T, text string) {
+		_, err := platformfile.Parse([]byte(text), "f.yaml")
+		if err != nil {
+			_ = err.Error()
+		}
+	})
+}

@@ -1,0 +1,403 @@
+package platformfile
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/accesslog"
+	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// Validate reports everything that is wrong, as protofile.Faults. Addresses of servers
+// may be missing, since flags and embedded servers supply them; see
+// CheckServers.
+func (c Config) Validate() error { return c.faults().Err() }
+
+// CheckServers reports the addresses that are needed to reach real servers and
+// are missing, as protofile.Faults. Storage targets with one of the names in unused need none.
+func (c Config) CheckServers(unused ...string) error {
+	k := &checker{source: c.source}
+	if c.GetKafka().GetBootstrap() == "" {
+		k.fault("kafka.bootstrap", "is missing; give host:port of a broker here or in %s", EnvKafkaBootstrap)
+	}
+	for i, t := range c.GetStorage().GetTargets() {
+		if t.GetDsn() == "" && !slices.Contains(unused, t.GetName()) {
+			k.fault(fmt.Sprintf("storage.targets[%d].dsn", i),
+				"is missing; give postgres://user:password@host:port/database here or, for the primary, in %s", EnvPostgresDSN)
+		}
+	}
+	return k.faults.Err()
+}
+
+// CheckConcerns reports every Concern that only one of the file and a program knows, as
+// protofile.Faults. A Concern that was published cannot be taken back.
+func (c Config) CheckConcerns(program string, defined []string) error {
+	k := &checker{source: c.source}
+	has := map[string]bool{}
+	for i, f := range c.GetConcerns() {
+		name := f.GetName()
+		has[name] = true
+		if !slices.Contains(defined, name) {
+			k.fault(fmt.Sprintf("concerns[%d].name", i), "%s has no Concern %q%s; it has %s",
+				program, name, suggest.Hint(name, defined), strings.Join(defined, ", "))
+		}
+	}
+	for _, name := range defined {
+		if !has[name] {
+			k.fault("concerns", "there is no %s, which %s has", name, program)
+		}
+	}
+	return k.faults.Err()
+}
+
+// CheckCalls reports what schedules and sources call and call refuses, as protofile.Faults.
+func (c Config) CheckCalls(call func(method string, request []byte) error) error {
+	k := &checker{source: c.source}
+	for i, s := range c.GetSchedules() {
+		request, err := Request(s, time.Time{})
+		if err == nil {
+			err = call(s.GetMethod(), request)
+		}
+		if err != nil {
+			k.fault(fmt.Sprintf("schedules[%d].method", i), "%v", err)
+		}
+	}
+	for i, s := range c.GetSources() {
+		if err := call(s.GetMethod(), nil); err != nil {
+			k.fault(fmt.Sprintf("sources[%d].method", i), "%v", err)
+		}
+	}
+	return k.faults.Err()
+}
+
+type checker struct {
+	source *protofile.File
+	faults protofile.Faults
+}
+
+func (k *checker) fault(path, format string, args ...any) {
+	f := k.source.At(path)
+	f.Message = fmt.Sprintf(format, args...)
+	k.faults = append(k.faults, f)
+}
+
+// faults looks at the rules of the message, and then at what a rule cannot say.
+func (c Config) faults() protofile.Faults {
+	k := &checker{source: c.source}
+	k.message(c.ProtoReflect(), "")
+	if least, copies := c.GetMinInsyncReplicas(), c.GetReplicationFactor(); copies > 0 && least > copies {
+		k.fault("min_insync_replicas", "%d is more than replication_factor %d, so nothing could ever be written", least, copies)
+	}
+	k.kafka(c)
+	k.concerns(c.GetConcerns())
+	k.consumers(c)
+	k.events(c.GetEvents())
+	k.targets(c.GetStorage().GetTargets())
+	k.edge(c.GetEdge())
+	k.schedules(c.GetSchedules())
+	k.sources(c.GetSources())
+	return k.faults
+}
+
+// message checks the fields of a message by their rules, and what is in them.
+func (k *checker) message(m protoreflect.Message, path string) {
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		fd := fields.Get(i)
+		at := strings.TrimPrefix(path+"."+fd.TextName(), ".")
+		rule, _ := proto.GetExtension(fd.Options(), platformv1.E_Rule).(*platformv1.Rule)
+		switch value := m.Get(fd); {
+		case fd.IsMap():
+			value.Map().Range(func(name protoreflect.MapKey, v protoreflect.Value) bool {
+				k.value(at+"."+name.String(), v.String(), rule)
+				return true
+			})
+		case fd.IsList() && fd.Message() != nil:
+			for j := range value.List().Len() {
+				k.message(value.List().Get(j).Message(), fmt.Sprintf("%s[%d]", at, j))
+			}
+		case fd.Message() != nil:
+			if m.Has(fd) {
+				k.message(value.Message(), at)
+			}
+		case m.Has(fd):
+			k.value(at, value.String(), rule)
+		case rule.GetRequired() && !fd.HasDefault():
+			k.fault(at, "is missing; it has %s", rule.GetForm())
+		}
+	}
+}
+
+// value checks one value, written as text.
+func (k *checker) value(path, text string, rule *platformv1.Rule) {
+	if p := rule.GetPattern(); p != "" && !regexp.MustCompile("^(?:"+p+")$").MatchString(text) {
+		k.fault(path, "%q is not allowed; it has %s", text, rule.GetForm())
+	}
+	if words := rule.GetOneOf(); len(words) > 0 && !slices.Contains(words, text) {
+		k.fault(path, "%q is not known; allowed are %s", text, strings.Join(words, ", "))
+	}
+	for _, r := range []struct {
+		limits string
+		parse  func(string) (int64, error)
+	}{
+		{rule.GetRange(), func(s string) (int64, error) { return strconv.ParseInt(s, 10, 64) }},
+		{rule.GetDuration(), func(s string) (int64, error) { d, err := quantity.ParseDuration(s); return int64(d), err }},
+		{rule.GetSize(), quantity.ParseSize},
+	} {
+		if r.limits == "" {
+			continue
+		}
+		low, high, _ := strings.Cut(r.limits, " to ")
+		least, bad := r.parse(low)
+		most, worse := r.parse(high)
+		if n, err := r.parse(text); errors.Join(err, bad, worse) != nil {
+			k.fault(path, "%v", errors.Join(err, bad, worse))
+		} else if n < least || n > most {
+			k.fault(path, "%s is out of range; allowed are %s", text, r.limits)
+		}
+	}
+}
+
+// managed are settings of librdkafka that the guarantees rest on.
+var managed = []string{
+	"bootstrap.servers", "acks", "request.required.acks", "enable.idempotence", "transactional.id", "isolation.level",
+	"enable.auto.commit", "auto.commit.enable", "enable.auto.offset.store", "group.id", "group.protocol",
+	"partition.assignment.strategy", "partitioner",
+}
+
+func (k *checker) kafka(c Config) {
+	if addresses := c.GetKafka().GetBootstrap(); addresses != "" {
+		for address := range strings.SplitSeq(addresses, ",") {
+			k.address("kafka.bootstrap", strings.TrimSpace(address), false)
+		}
+	}
+	for _, name := range managed {
+		if _, set := c.GetKafka().GetExtra()[name]; set {
+			k.fault("kafka.extra."+name, "is set by the platform and cannot be changed")
+		}
+	}
+	// Files are looked at when clients are made, and a password may come from the environment of
+	// the process that connects: not every machine that reads the platform file has them.
+	s := c.Security()
+	for _, file := range []*string{&s.CAFile, &s.CertFile, &s.KeyFile} {
+		if *file != "" {
+			*file = "."
+		}
+	}
+	if s.Username+s.PasswordFile != "" && s.Password == "" {
+		s.Password = "from elsewhere"
+	}
+	s.PasswordFile = ""
+	err := s.Validate()
+	if several, ok := errors.AsType[interface {
+		error
+		Unwrap() []error
+	}](err); ok {
+		for _, one := range several.Unwrap() {
+			k.fault("kafka.security", "%v", one)
+		}
+	} else if err != nil {
+		k.fault("kafka.security", "%v", err)
+	}
+}
+
+// address checks host:port; what listens may leave the host out and let the
+// system choose the port.
+func (k *checker) address(path, address string, listen bool) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || host == "" && !listen {
+		k.fault(path, "%q is not an address; write it as host:port", address)
+		return
+	}
+	low := 1
+	if listen {
+		low = 0
+	}
+	if n, err := strconv.Atoi(port); err != nil || n < low || n > 65535 {
+		k.fault(path, "%q has no valid port; allowed are %d to 65535", address, low)
+	}
+}
+
+// unique reports a name that an earlier element of a list has.
+func (k *checker) unique(list string, names []string) {
+	for i, name := range names {
+		if first := slices.Index(names, name); name != "" && first < i {
+			k.fault(fmt.Sprintf("%s[%d].name", list, i), "%q is the name of %s[%d] already", name, list, first)
+		}
+	}
+}
+
+func (k *checker) concerns(concerns []*platformv1.Concern) {
+	if len(concerns) == 0 {
+		k.fault("concerns", "is missing; a platform has at least one Concern")
+	}
+	names := make([]string, len(concerns))
+	for i, c := range concerns {
+		if names[i] = c.GetName(); names[i] == topology.ReservedConcern {
+			k.fault(fmt.Sprintf("concerns[%d].name", i), "%q is reserved for topics of the whole platform", names[i])
+		}
+	}
+	k.unique("concerns", names)
+}
+
+// consumers have names that no target has: both are paused, and measured, by name.
+func (k *checker) consumers(c Config) {
+	for i, concern := range c.GetConcerns() {
+		var names []string
+		for j, own := range concern.GetConsumers() {
+			names = append(names, own.GetName())
+			if slices.ContainsFunc(c.GetStorage().GetTargets(), func(t *platformv1.Target) bool { return t.GetName() == own.GetName() }) {
+				k.fault(fmt.Sprintf("concerns[%d].consumers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
+			}
+		}
+		k.unique(fmt.Sprintf("concerns[%d].consumers", i), names)
+	}
+}
+
+func (k *checker) events(e *platformv1.Events) {
+	var names []string
+	for i, t := range e.GetTopics() {
+		if names = append(names, t.GetName()); strings.HasPrefix(t.GetName(), "rkcy.") {
+			k.fault(fmt.Sprintf("events.topics[%d].name", i), "names that begin with rkcy. are those of platforms")
+		}
+	}
+	k.unique("events.topics", names)
+	if e.GetSchemaRegistry() == "" {
+		return
+	}
+	if u, err := url.Parse(e.GetSchemaRegistry()); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+		k.fault("events.schema_registry", "is not an address like https://registry:8081")
+	}
+	if e.GetFormat() != "protobuf" {
+		k.fault("events.schema_registry", "needs format: protobuf")
+	}
+}
+
+func (k *checker) targets(targets []*platformv1.Target) {
+	names, primaries := make([]string, len(targets)), 0
+	for i, t := range targets {
+		names[i] = t.GetName()
+		k.dsn(fmt.Sprintf("storage.targets[%d].dsn", i), t.GetDsn())
+		if t.GetRole() == RolePrimary {
+			if primaries++; primaries == 2 {
+				k.fault(fmt.Sprintf("storage.targets[%d].role", i), "is a second primary; there is exactly one, and the others have role: secondary")
+			}
+		}
+	}
+	if len(targets) > 0 && primaries == 0 {
+		k.fault("storage.targets", "none of them has role primary; there is exactly one")
+	}
+	k.unique("storage.targets", names)
+}
+
+func (k *checker) schedules(schedules []*platformv1.Schedule) {
+	names := make([]string, len(schedules))
+	for i, s := range schedules {
+		names[i] = s.GetName()
+		if _, err := ParseCalendar(s.GetCron(), s.GetTimeZone()); err != nil && s.GetCron() != "" {
+			k.fault(fmt.Sprintf("schedules[%d].cron", i), "%v", err)
+		}
+		if _, given := s.GetRequest().GetFields()[s.GetTimeField()]; given {
+			k.fault(fmt.Sprintf("schedules[%d].time_field", i), "request has a value for %s, too", s.GetTimeField())
+		}
+	}
+	k.unique("schedules", names)
+}
+
+func (k *checker) sources(sources []*platformv1.Source) {
+	names := make([]string, len(sources))
+	for i, s := range sources {
+		names[i] = s.GetName()
+		if _, _, _, _, _, own := topology.ParseTopic(s.GetTopic()); own {
+			k.fault(fmt.Sprintf("sources[%d].topic", i), "%s is a topic of a platform itself", s.GetTopic())
+		}
+	}
+	k.unique("sources", names)
+}
+
+// dsn checks the form only; it must not repeat the text, which holds a
+// password.
+func (k *checker) dsn(path, dsn string) {
+	const form = "write it as postgres://user:password@host:port/database or as host=… port=… user=… dbname=…"
+	if dsn == "" {
+		return
+	}
+	if !strings.Contains(dsn, "://") {
+		if !strings.Contains(dsn, "=") {
+			k.fault(path, "is not a connection string; %s", form)
+		}
+		return
+	}
+	u, err := url.Parse(dsn)
+	switch {
+	case err != nil:
+		k.fault(path, "is not a valid URL; %s", form)
+	case u.Scheme != "postgres" && u.Scheme != "postgresql":
+		k.fault(path, "has the scheme %q; %s", u.Scheme, form)
+	}
+}
+
+func (k *checker) edge(e *platformv1.Edge) {
+	k.address("edge.http", e.GetHttp(), true)
+	k.address("edge.grpc", e.GetGrpc(), true)
+	if _, err := accesslog.Parse(e.GetAccessLog()); err != nil {
+		k.fault("edge.access_log", "%v", err)
+	}
+	for i, o := range e.GetAllowedOrigins() {
+		if o != "*" && !weborigin.Valid(o) {
+			k.fault(fmt.Sprintf("edge.allowed_origins[%d]", i), "%q is not scheme://host[:port], nor \"*\"", o)
+		}
+	}
+	for i, p := range e.GetTrustedProxies() {
+		_, notRange := netip.ParsePrefix(p)
+		if _, notAddr := netip.ParseAddr(p); notRange != nil && notAddr != nil {
+			k.fault(fmt.Sprintf("edge.trusted_proxies[%d]", i), "%q is no address, and no range like 10.0.0.0/8", p)
+		}
+	}
+	callers := make([]string, len(e.GetCallers()))
+	for i, l := range e.GetCallers() {
+		path := fmt.Sprintf("edge.callers[%d]", i)
+		if callers[i] = l.GetCaller(); slices.Index(callers, callers[i]) < i {
+			k.fault(path+".caller", "%q has an entry already", callers[i])
+		}
+		if l.Burst != nil && l.Rate == nil {
+			k.fault(path+".burst", "is nothing without a rate")
+		}
+		if from, ok := strings.CutPrefix(callers[i], "address:"); ok && from != "*" {
+			a, notAddr := netip.ParseAddr(from)
+			if p, err := netip.ParsePrefix(from); (notAddr != nil || !a.Is4() && !a.IsLoopback()) && (err != nil || !p.Addr().Is6() || p.Bits() != 64 || p != p.Masked()) {
+				k.fault(path+".caller", "%q is no address of IPv4, and no network of IPv6 like 2001:db8::/64", from)
+			}
+		}
+	}
+	switch t := e.GetTls(); {
+	case t.GetCert() == "" && t.GetKey() != "":
+		k.fault("edge.tls.cert", "is missing; cert and key belong together")
+	case t.GetCert() != "" && t.GetKey() == "":
+		k.fault("edge.tls.key", "is missing; cert and key belong together")
+	case t.GetClientCa() != "" && t.GetCert() == "":
+		k.fault("edge.tls.client_ca", "needs cert and key, which are missing")
+	}
+	switch j := e.GetAuth().GetJwt(); {
+	case j.GetJwks() == "" && (j.GetAudience()+j.GetIssuer()+j.GetRoleClaim()+j.GetTenantClaim() != "" || len(j.GetRoles()) > 0):
+		k.fault("edge.auth.jwt.jwks", "is missing; give a file or an https URL with the keys of the issuer")
+	case j.GetJwks() != "" && j.GetAudience() == "":
+		k.fault("edge.auth.jwt.audience", "is missing; without it a token that was made for another service would be accepted")
+	}
+}

@@ -1,0 +1,56 @@
+package registry_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+)
+
+// Who follows the platform topic has all of it, up to the end that the brokers tell. Else
+// every process of a platform would take itself for deaf.
+func TestFollowersReachTheEnd(t *testing.T) {
+	log := kafkatest.Config(t)
+	text := "name: " + kafkatest.Name("taken") + "\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2"
+	registrytest.Update(t, log, text+"}\n")
+	names := registrytest.Parse(t, text+"}\n").Names()
+	seen := make(chan *registry.State, 100)
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- registry.Follow(ctx, log, names, func(s *registry.State) { seen <- s }) }()
+	t.Cleanup(func() {
+		stop()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	follow := func(version uint64) *registry.State {
+		t.Helper()
+		for {
+			select {
+			case s := <-seen:
+				if s.Current.GetVersion() == version {
+					return s
+				}
+			case <-time.After(time.Minute):
+				t.Fatalf("version %d never comes", version)
+			}
+		}
+	}
+	follow(1)
+	registrytest.Update(t, log, text+", retention: {error: 60d}}\n")
+	live := follow(2)
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	topic := kafka.TopicPartition{Topic: names.PlatformTopic()}
+	if ends, err := admin.EndOffsets(t.Context(), []kafka.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
+		t.Errorf("the topic ends at %d, who follows is at %d: %v", ends[topic], live.Next, err)
+	}
+}

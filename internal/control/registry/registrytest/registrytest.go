@@ -1,0 +1,97 @@
+// Package registrytest has platform files for tests, and publishes them.
+package registrytest
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kfake"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Good is a valid platform file with many settings.
+//
+//nolint:gosec // the password of no server
+const Good = `
+name: rpg # what it is called
+environment: test
+replication_factor: 3
+min_insync_replicas: 2
+kafka:
+  bootstrap: "one:9092, two:9092"
+  extra:
+    security.protocol: SASL_SSL
+    socket.keepalive.enable: true
+concerns:
+  - name: player
+    partitions: 8
+    retention: {process: 2d, storage: forever, error: 90m}
+  - name: character
+storage:
+  targets:
+    - name: main
+      dsn: postgres://rpg:secret@db:5432/rpg
+    - {name: report, type: postgres, role: secondary, dsn: "host=other dbname=rpg"}
+edge:
+  slots: 4
+  http: :8080
+  grpc: 0.0.0.0:9090
+  max_request_bytes: 524288
+  max_in_flight: 100
+  default_timeout: 2s
+  allowed_origins: ["https://game.example"]
+  access_log: 1/100
+  keepalive: {http_idle: 1m, max_age: 1h}
+  trusted_proxies: [10.0.0.0/8, "::1"]
+processor:
+  cache_bytes: 1GiB
+  workers: 4
+  batch_max: 500
+  assignment: cooperative
+`
+
+// Broker starts a cluster of n brokers that ends with the test.
+func Broker(t *testing.T, n int) kafka.Config {
+	t.Helper()
+	c, err := kfake.NewCluster(kfake.NumBrokers(n))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return kafka.Config{Bootstrap: strings.Join(c.ListenAddrs(), ",")}
+}
+
+// Parse reads a platform file that must be valid.
+func Parse(t *testing.T, text string) platformfile.Config {
+	t.Helper()
+	c, err := platformfile.Parse([]byte(text), "test.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// Small is a platform file with one Concern.
+const Small = "name: rpg\nedge: {slots: 3}\nconcerns:\n  - {name: player, partitions: 2}\n"
+
+// Update applies a platform file.
+func Update(t *testing.T, log kafka.Config, text string) (*rollout.Update, *rkcyv1.PlatformVersion) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	u, err := rollout.PrepareUpdate(ctx, log, Parse(t, text))
+	if err != nil {
+		t.Fatal(err)
+	}
+	v, err := u.Apply(ctx, "tester")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return u, v
+}

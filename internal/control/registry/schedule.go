@@ -1,0 +1,161 @@
+package registry
+
+import (
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// ActionRun is the operation that runs a schedule now.
+	ActionRun = "run"
+	// maxRuns bounds what is remembered of a schedule.
+	maxRuns = 20
+	// MissedAfter is for how long a time is over that nobody can be blamed for: processes
+	// start, and others take over.
+	MissedAfter = time.Minute
+)
+
+// Schedule returns what has become of a schedule, nil if it is not published.
+func (s *State) Schedule(name string) *rkcyv1.ScheduleState {
+	for _, x := range s.schedules {
+		if x.GetName() == name {
+			return x
+		}
+	}
+	return nil
+}
+
+// OpenRun returns the run of a schedule that has not ended, nil if there is none.
+func OpenRun(s *rkcyv1.ScheduleState) *rkcyv1.ScheduleRun {
+	if n := len(s.GetRuns()); n > 0 && s.GetRuns()[n-1].GetEndedMs() == 0 {
+		return s.GetRuns()[n-1]
+	}
+	return nil
+}
+
+// SchedulePaused returns the operation that paused a schedule, nil if it is not paused.
+func (s *State) SchedulePaused(name string) *rkcyv1.Operation {
+	return s.paused(func(scope *rkcyv1.PauseScope) bool { return scope.GetSchedule() == name })
+}
+
+// Due returns the time whose run is to begin now, and the next one that comes; zero if there
+// is none. Times of a paused schedule never are due.
+func (s *State) Due(c *platformv1.Schedule, now time.Time) (due, next time.Time) {
+	calendar, err := platformfile.ParseCalendar(c.GetCron(), c.GetTimeZone())
+	if err != nil || s.SchedulePaused(c.GetName()) != nil {
+		return due, next // it was checked before it was published
+	}
+	since := time.UnixMilli(s.Schedule(c.GetName()).GetSinceMs())
+	if next = calendar.Next(since); next.IsZero() || next.After(now) {
+		return due, next
+	}
+	if due = next; c.GetMissed() != "all" {
+		due = calendar.Latest(since, now)
+	}
+	if c.GetMissed() == "skip" && now.Sub(due) > MissedAfter {
+		due = time.Time{}
+	}
+	return due, calendar.Next(now)
+}
+
+// Late returns for how long a run is due that nobody has begun; 0 if there is none.
+func (s *State) Late(c *platformv1.Schedule, now time.Time) time.Duration {
+	due := time.Time{}
+	if open := OpenRun(s.Schedule(c.GetName())); open == nil {
+		due, _ = s.Due(c, now)
+	} else if open.GetMember() == "" {
+		due = time.UnixMilli(open.GetPlannedMs())
+	}
+	if due.IsZero() {
+		return 0
+	}
+	return now.Sub(due)
+}
+
+// schedule replaces what is known of a schedule; others may still read that.
+func (s *State) schedule(name string, change func(*rkcyv1.ScheduleState)) {
+	for i, x := range s.schedules {
+		if x.GetName() == name {
+			x = &rkcyv1.ScheduleState{Name: name, SinceMs: x.GetSinceMs(), Runs: slices.Clone(x.GetRuns())}
+			change(x)
+			x.Runs = newest(x.GetRuns(), maxRuns)
+			s.schedules = slices.Clone(s.schedules)
+			s.schedules[i] = x
+		}
+	}
+}
+
+// published takes the schedules of a version. One that is new, or has other times, begins
+// with the version.
+func (s *State) published(v *rkcyv1.PlatformVersion) {
+	var all []*rkcyv1.ScheduleState
+	for _, c := range v.GetConfig().GetSchedules() {
+		had := slices.IndexFunc(s.Current.GetConfig().GetSchedules(), func(h *platformv1.Schedule) bool {
+			return h.GetName() == c.GetName() && h.GetCron() == c.GetCron() && h.GetTimeZone() == c.GetTimeZone()
+		})
+		x := &rkcyv1.ScheduleState{Name: c.GetName()}
+		if known := s.Schedule(c.GetName()); known != nil {
+			x.SinceMs, x.Runs = known.GetSinceMs(), known.GetRuns()
+		}
+		if had < 0 {
+			x.SinceMs = max(x.GetSinceMs(), v.GetTimeMs())
+		}
+		all = append(all, x)
+	}
+	s.schedules = all
+}
+
+// asked takes a run that somebody asked for. It waits for a process.
+func (s *State) asked(op *rkcyv1.Operation) {
+	s.schedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) {
+		if OpenRun(x) == nil {
+			x.Runs = append(x.Runs, &rkcyv1.ScheduleRun{Schedule: x.GetName(), Id: op.GetId(), PlannedMs: op.GetTimeMs(), Call: s.call(x.GetName())})
+		}
+	})
+}
+
+// call returns what a schedule calls as it is published now.
+func (s *State) call(schedule string) *platformv1.Schedule {
+	for _, c := range s.Current.GetConfig().GetSchedules() {
+		if c.GetName() == schedule {
+			return c
+		}
+	}
+	return nil
+}
+
+// run takes the begin, the takeover or the end of a run. It returns false for those that
+// came too late.
+func (s *State) run(r *rkcyv1.ScheduleRun) (counts bool) {
+	s.schedule(r.GetSchedule(), func(x *rkcyv1.ScheduleState) {
+		open := OpenRun(x)
+		switch {
+		case open == nil:
+			if r.GetEndedMs() > 0 || r.GetAttempt() != 1 || r.GetPlannedMs() <= x.GetSinceMs() {
+				return
+			}
+			begun := proto.CloneOf(r)
+			begun.Call = s.call(x.GetName())
+			x.SinceMs, x.Runs = r.GetPlannedMs(), append(x.Runs, begun)
+		case open.GetId() != r.GetId(), r.GetEndedMs() == 0 && r.GetAttempt() != open.GetAttempt()+1:
+			return
+		default:
+			next := proto.CloneOf(open)
+			if next.Member, next.Attempt = r.GetMember(), r.GetAttempt(); next.GetBegunMs() == 0 {
+				next.BegunMs = r.GetBegunMs()
+			}
+			if next.EndedMs, next.TxnId, next.Error = r.GetEndedMs(), r.GetTxnId(), r.GetError(); next.GetEndedMs() > 0 {
+				next.Call = nil
+			}
+			x.Runs[len(x.Runs)-1] = next
+		}
+		counts = true
+	})
+	return counts
+}

@@ -1,0 +1,193 @@
+package registry
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Current returns the published version. An Error with errcode.NotFound says that
+// the platform was not set up, one with errcode.Unavailable that the brokers are
+// away (bounded by ctx).
+func Current(ctx context.Context, log kafka.Config, names topology.Names) (*rkcyv1.PlatformVersion, error) {
+	s, err := Read(ctx, log, names)
+	if err != nil {
+		return nil, err
+	}
+	if s.Current == nil {
+		hint := ""
+		if log.Security.Enabled() { // brokers hide what one may not see
+			hint = ", if this process may see it: \"platform acls\" tells what it needs"
+		}
+		return nil, txn.Errorf(errcode.NotFound, "platform %s has no configuration in environment %s; publish one with the command \"platform update\"%s",
+			names.Platform, names.Environment, hint)
+	}
+	return s.Current, nil
+}
+
+// Read returns what the platform topic says just now; nothing if there is no such
+// topic. Errors have errcode.Unavailable.
+func Read(ctx context.Context, log kafka.Config, names topology.Names) (*State, error) {
+	return ReadPast(ctx, log, names, 0)
+}
+
+// ReadPast is Read for who knows that the topic ends at an offset, or later: a broker
+// that has not heard of changes yet may tell the past.
+func ReadPast(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		return nil, err
+	}
+	defer admin.Close()
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return nil, Unavailable(err)
+	}
+	if _, exists := topics[names.PlatformTopic()]; !exists {
+		return newJournal(log.WithDefaults().Logger).state, nil
+	}
+	return readState(ctx, log, names, least)
+}
+
+// readState reads a topic that exists, and ends at an offset or later.
+func readState(ctx context.Context, log kafka.Config, names topology.Names, least int64) (*State, error) {
+	log = log.WithDefaults()
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return nil, err
+	}
+	defer reader.Close()
+	j := newJournal(log.Logger)
+	if err := j.read(ctx, reader, names, least); err != nil {
+		return nil, err
+	}
+	return j.state, nil
+}
+
+// read reads up to the end. Deleted records were in a snapshot.
+func (j *journal) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
+	next, err := reader.ReadPast(ctx, kafka.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
+		func(r kafka.Record) error { j.add(r); return nil })
+	if err != nil {
+		return Unavailable(err)
+	}
+	j.state.Next = max(j.state.Next, next)
+	return nil
+}
+
+// Follow calls fn with what the platform topic says, at first and whenever that
+// changes, until ctx ends; then it returns nil. fn is called on the caller's
+// goroutine.
+func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func(*State)) error {
+	log = log.WithDefaults()
+	reader, err := kafka.NewReader(log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	j := newJournal(log.Logger)
+	if err := j.read(ctx, reader, names, 0); err != nil {
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // the caller ended it
+		}
+		return err
+	}
+	fn(j.state.clone())
+	return reader.Follow(ctx, kafka.TopicPartition{Topic: names.PlatformTopic()}, j.state.Next, nil, func(r kafka.Record) {
+		j.add(r)
+		fn(j.state.clone()) // also what says nothing new moves its end
+	})
+}
+
+// Watch calls fn with the published version, if there is one, and with every
+// later one, until ctx ends; then it returns nil. fn is called on the caller's
+// goroutine.
+func Watch(ctx context.Context, log kafka.Config, names topology.Names, fn func(*rkcyv1.PlatformVersion)) error {
+	var seen uint64
+	return Follow(ctx, log, names, func(s *State) {
+		for _, v := range s.Versions {
+			if v.GetVersion() > seen && (seen > 0 || v == s.Current) {
+				seen = v.GetVersion()
+				fn(v)
+			}
+		}
+	})
+}
+
+// platformKey is the key of records that are versions.
+const platformKey = "config"
+
+// readBack is how long it may take to find out whether a version was published.
+const readBack = 10 * time.Second
+
+// Publish publishes a version, whose number is one more than the published one's.
+// Of several with the same number the first in the log counts; the others get
+// errcode.Aborted.
+func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVersion) error {
+	value, err := proto.Marshal(version)
+	if err != nil {
+		return fmt.Errorf("platform version: %w", err)
+	}
+	names := topology.NewNames(version.GetConfig())
+	next, sendErr := appendVersion(ctx, log, names, value)
+	// The log decides who was first. Who has sent a version has to know, also if ctx ended meanwhile.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBack)
+	defer cancel()
+	s, err := readState(ctx, log, names, next)
+	if err != nil {
+		return err
+	}
+	won := s.Version(version.GetVersion())
+	if sendErr != nil && won.GetVersion() != version.GetVersion() {
+		return fmt.Errorf("publish version %d: %w", version.GetVersion(), sendErr)
+	}
+	if !proto.Equal(won, version) {
+		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; look at the difference again", won.GetAuthor(), version.GetVersion())
+	}
+	return nil
+}
+
+// appendVersion returns the offset after a version. After an error it may be there all the same.
+func appendVersion(ctx context.Context, log kafka.Config, names topology.Names, value []byte) (int64, error) {
+	producer, err := kafka.NewProducer(log)
+	if err != nil {
+		return 0, err
+	}
+	defer producer.Close()
+	tp := kafka.TopicPartition{Topic: names.PlatformTopic()}
+	last, err := producer.Deliver(ctx, []kafka.Record{{Topic: tp.Topic, Key: []byte(platformKey), Value: value}}).Wait(ctx)
+	if err != nil {
+		return 0, Unavailable(err)
+	}
+	return last[tp] + 1, nil
+}
+
+// Append writes any other record to the platform topic.
+func Append(ctx context.Context, log kafka.Config, names topology.Names, key string, record *rkcyv1.PlatformRecord) error {
+	value, err := proto.Marshal(record)
+	if err != nil {
+		return fmt.Errorf("platform record: %w", err)
+	}
+	producer, err := kafka.NewProducer(log)
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	return producer.Send(ctx, names.PlatformTopic(), 0, []byte(key), value)
+}
+
+// Unavailable marks errors of brokers that could not be asked.
+func Unavailable(err error) error {
+	if kafka.IsDenied(err) || txn.CodeOf(err) == errcode.Unauthenticated {
+		return err
+	}
+	return txn.Errorf(errcode.Unavailable, "%w", err)
+}

@@ -1,0 +1,469 @@
+// Package repartition changes the number of partitions of a running platform; see "Changing the number of
+// partitions" in docs/design.md. Its tests need running nodes, and are in package node.
+package repartition
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/google/uuid"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Result tells of a change of numbers of partitions that was made.
+type Result struct {
+	Version *rkcyv1.PlatformVersion
+	// Moved is what was taken along, by Concern.
+	Moved map[string]processor.Moved
+	// Pause is how long transactions stood still at most: from the announcement until
+	// processors worked on every partition again. 0 if none ran.
+	Pause time.Duration
+}
+
+// Run runs an update that changes numbers of partitions, while the
+// platform works. It gets all process partitions for itself, writes what the new ones begin
+// with, and publishes the new version: before that record nothing has happened, with it
+// everything has.
+// progress is told what happens. An error with errcode.Aborted or errcode.FailedPrecondition
+// says that nothing was changed, and processors go on as before.
+func Run(ctx context.Context, log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string)) (*Result, error) {
+	return New(log, cfg, u, author, progress).Run(ctx)
+}
+
+// New returns a change that has not begun. The arguments are those of Run.
+func New(log kafka.Config, cfg platformfile.Config, u *rollout.Update, author string, progress func(string)) *Change {
+	r := &Change{log: log.WithDefaults(), cfg: cfg, update: u, author: author, progress: progress}
+	r.old, r.now = topology.NewNames(u.Current.GetConfig()), topology.NewNames(u.Wanted)
+	return r
+}
+
+// Change is one attempt to change the partitions: Open, Apply, Close.
+type Change struct {
+	log      kafka.Config
+	cfg      platformfile.Config
+	update   *rollout.Update
+	author   string
+	progress func(string)
+	old, now topology.Names
+	MaxBytes int64 // 0: the default
+
+	admin     *kafka.Admin
+	producer  *kafka.Producer
+	state     *registry.State // what was published before
+	operation string          // the id of the announcement
+	group     *kafka.Group
+	owned     map[kafka.TopicPartition]bool
+	all       []kafka.TopicPartition         // every process partition
+	topics    map[string]processor.Topics    // by process topic
+	offsets   map[kafka.TopicPartition]int64 // where processors begin after the switch
+	watched   bool                           // there are processors, which stand still meanwhile
+	began     time.Time
+}
+
+// Assigned implements kafka.Listener. Nothing is read through the group.
+func (r *Change) Assigned(tps []kafka.TopicPartition) {
+	for _, tp := range tps {
+		r.owned[tp] = true
+	}
+}
+
+// Revoked implements kafka.Listener.
+func (r *Change) Revoked([]kafka.TopicPartition, bool) { clear(r.owned) }
+
+// Run opens, applies and closes the change.
+func (r *Change) Run(ctx context.Context) (*Result, error) {
+	if err := r.Open(ctx); err != nil {
+		return nil, err
+	}
+	defer r.Close()
+	return r.Apply(ctx)
+}
+
+// Open prepares a change; close follows if there was no error.
+func (r *Change) Open(ctx context.Context) (err error) {
+	if r.admin, err = kafka.NewAdmin(r.log); err != nil {
+		return err
+	}
+	if err = r.prepare(ctx); err != nil {
+		r.admin.Close()
+	}
+	return err
+}
+
+// Close ends the connections of Open.
+func (r *Change) Close() {
+	r.producer.Close()
+	r.admin.Close()
+}
+
+// Apply announces the change, makes it, and says what came of it.
+func (r *Change) Apply(ctx context.Context) (*Result, error) {
+	op := &rkcyv1.Operation{
+		Id: uuid.NewString(), TimeMs: time.Now().UnixMilli(), Author: r.author, Action: registry.ActionRepartition,
+		Subject: strings.Join(rollout.RepartitionTexts(r.update.Repartitions()), "; "), Reason: r.update.Reason,
+	}
+	r.began = time.Now()
+	r.operation = op.GetId()
+	announced := registry.Announce(ctx, r.log, r.old, op)
+	// Whatever comes of it, processors are told.
+	outcome := "nothing was changed"
+	defer func() {
+		tell, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
+		op = proto.CloneOf(op)
+		op.Outcome = outcome
+		if tellErr := registry.Announce(tell, r.log, r.old, op); tellErr != nil {
+			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, tellErr))
+		}
+	}()
+	if announced != nil { // or it was, and nobody knows
+		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", announced)
+	}
+	failpoint.Hit(failpoint.RepartitionAnnounced)
+	work, cancel := context.WithTimeout(ctx, registry.RepartitionLease-5*time.Second)
+	defer cancel()
+	done, err := r.move(work)
+	if r.group != nil {
+		err = errors.Join(err, r.group.Close())
+	}
+	if done == nil {
+		return nil, r.lost(ctx, err)
+	}
+	outcome = fmt.Sprintf("version %d", done.Version.GetVersion())
+	r.alter(ctx)
+	return done, r.resumed(ctx, done)
+}
+
+// overtaken reports whether somebody else has announced a change since: of two, the earlier one
+// gives up.
+func (r *Change) overtaken(ctx context.Context) error {
+	state, err := registry.Read(ctx, r.log, r.old)
+	if err != nil {
+		return nil //nolint:nilerr // the switch tells, if nothing else does
+	}
+	after := false
+	for _, op := range state.Operations {
+		if after && op.GetAction() == registry.ActionRepartition && op.GetOutcome() == "" {
+			return errOvertaken(op.GetAuthor())
+		}
+		after = after || op.GetId() == r.operation
+	}
+	return nil
+}
+
+// lost names who has published meanwhile, if that is why it failed: what is read then
+// belongs to the past.
+func (r *Change) lost(ctx context.Context, failure error) error {
+	current, err := registry.Current(ctx, r.log, r.old)
+	if err != nil || failure == nil || current.GetVersion() == r.update.Current.GetVersion() {
+		return failure
+	}
+	return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; nothing was changed by this, look at the difference again", current.GetAuthor(), current.GetVersion())
+}
+
+func errOvertaken(author string) error {
+	return txn.Errorf(errcode.Aborted, "%s changes the platform at the same time; nothing was changed, look at the difference again", author)
+}
+
+// alter changes the settings of topics that stay. Whoever does the chores of the
+// platform does it, too, where this fails.
+func (r *Change) alter(ctx context.Context) {
+	settings := map[string]map[string]string{}
+	for _, a := range r.update.Actions {
+		if a.Kind == rollout.ActionAlterTopic {
+			settings[a.Topic.Name] = a.Topic.Config
+		}
+	}
+	if len(settings) == 0 {
+		return
+	}
+	if err := r.admin.AlterTopics(ctx, settings); err != nil {
+		r.progress(fmt.Sprintf("the settings of %d topics could not be changed; the process that does the chores changes them: %v", len(settings), err))
+	}
+}
+
+// prepare makes new topics, and looks whether the plan still fits.
+func (r *Change) prepare(ctx context.Context) error {
+	var specs []kafka.TopicSpec
+	for _, a := range r.update.Actions {
+		switch a.Kind {
+		case rollout.ActionCreateTopic:
+			specs = append(specs, a.Topic)
+		case rollout.ActionAlterTopic: // once the version is published
+		case rollout.ActionPublish:
+		}
+	}
+	made, err := r.admin.EnsureTopics(ctx, specs)
+	if err != nil {
+		return txn.Errorf(errcode.Unavailable, "%w", err)
+	}
+	if len(made) < len(specs) { // there were none when the change was planned
+		return errOvertaken("somebody else")
+	}
+	// Not the members of the processors' group: they leave it while a change is under way,
+	// also one that was killed.
+	alive, err := registry.Alive(ctx, r.admin, r.old)
+	if err != nil {
+		return err
+	}
+	if r.state, err = registry.Read(ctx, r.log, r.old); err == nil {
+		if current := r.state.Current; current.GetVersion() != r.update.Current.GetVersion() {
+			err = txn.Errorf(errcode.Aborted, "%s published version %d meanwhile; look at the difference again", current.GetAuthor(), current.GetVersion())
+		}
+	}
+	if err == nil {
+		err = r.refusePaused()
+	}
+	if err == nil {
+		r.watched = slices.ContainsFunc(r.state.Members(), func(m *rkcyv1.Member) bool {
+			return alive[m.GetId()] && slices.Contains(m.GetRoles(), registry.RoleProcess)
+		})
+		r.producer, err = kafka.NewProducer(r.log)
+	}
+	return err
+}
+
+// refusePaused refuses the change while a single partition of a Concern that moves is
+// paused: its number would have other keys, or none. A pause of the whole Concern
+// goes on.
+func (r *Change) refusePaused() error {
+	for _, m := range r.update.Repartitions() {
+		for _, op := range r.state.Pauses {
+			if s := op.GetScope(); s.GetTarget() == "" && s.GetConcern() == m.Concern && s.GetPartition() >= 0 {
+				return txn.Errorf(errcode.FailedPrecondition,
+					"%s is paused by %s (%s), and would have other keys; resume it first, or pause the whole Concern and then resume the partition. Nothing was changed",
+					registry.ScopeText(s), op.GetAuthor(), op.GetReason()).With(errdetail.Concern, m.Concern)
+			}
+		}
+	}
+	return nil
+}
+
+// own makes this the only member of the processors' group. From then on no
+// other's work can be committed.
+func (r *Change) own(ctx context.Context) (err error) {
+	r.owned, r.topics = map[kafka.TopicPartition]bool{}, map[string]processor.Topics{}
+	exist, err := r.admin.Topics(ctx)
+	if err != nil {
+		return txn.Errorf(errcode.Unavailable, "%w", err)
+	}
+	add := func(name string, generation uint32, partitions int32) {
+		topics := r.topicsOf(name, generation)
+		if exist[topics.Process] == 0 {
+			return // of a former generation, and removed
+		}
+		r.topics[topics.Process] = topics
+		for i := range partitions {
+			r.all = append(r.all, kafka.TopicPartition{Topic: topics.Process, Partition: i})
+		}
+	}
+	for _, c := range r.update.Current.GetConfig().GetConcerns() {
+		add(c.GetName(), c.GetGeneration(), c.GetPartitions())
+		for _, former := range c.GetRetired() {
+			add(c.GetName(), former.GetGeneration(), former.GetPartitions())
+		}
+	}
+	r.group, err = kafka.NewGroup(r.log, kafka.GroupConfig{Group: r.old.ProcessGroup(), Topics: slices.Sorted(maps.Keys(r.topics))}, r)
+	if err != nil {
+		return err
+	}
+	for look := time.Now(); !r.ownsAll(); {
+		if time.Since(look) > time.Second {
+			if err := r.overtaken(ctx); err != nil {
+				return err
+			}
+			look = time.Now()
+		}
+		if _, err := r.group.Poll(ctx, 1, 20*time.Millisecond); err != nil {
+			return err
+		}
+		if ctx.Err() != nil {
+			return txn.Errorf(errcode.FailedPrecondition,
+				"not all processors stopped in time: %d of %d partitions are still theirs. Nothing was changed; look for processes of an older version with the command \"status\"",
+				len(r.all)-len(r.owned), len(r.all))
+		}
+	}
+	return nil
+}
+
+func (r *Change) ownsAll() bool {
+	for _, tp := range r.all {
+		if !r.owned[tp] {
+			return false
+		}
+	}
+	return true
+}
+
+// move does it, up to the commit. It returns nil if nothing was changed.
+func (r *Change) move(ctx context.Context) (*Result, error) {
+	if err := r.own(ctx); err != nil {
+		return nil, err
+	}
+	r.progress(fmt.Sprintf("processors stopped after %v", r.since()))
+	failpoint.Hit(failpoint.RepartitionOwned)
+	settled, err := processor.Settle(ctx, r.log, r.admin, r.group, r.topics, r.all)
+	if txn.CodeOf(err) == errcode.DataLoss {
+		return nil, txn.Errorf(errcode.DataLoss, "nothing was changed: %w", err)
+	} else if err != nil {
+		return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+	}
+	r.offsets = map[kafka.TopicPartition]int64{}
+	for tp, at := range settled {
+		r.offsets[tp] = at.Next
+	}
+	version := &rkcyv1.PlatformVersion{
+		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted), TimeMs: time.Now().UnixMilli(), Author: r.author,
+		Reason: r.update.Reason,
+	}
+	done := &Result{Version: version, Moved: map[string]processor.Moved{}}
+	offsets := map[kafka.TopicPartition]int64{}
+	for _, m := range r.update.Repartitions() {
+		mover, moved, err := r.moveConcern(ctx, m, version.GetConfig(), settled)
+		if err != nil {
+			return nil, err
+		}
+		last, err := r.producer.Deliver(ctx, mover.records).Wait(ctx)
+		if err == nil {
+			_, err = r.producer.Deliver(ctx, mover.Checkpoints(last)).Wait(ctx)
+		}
+		if err != nil {
+			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+		}
+		for i := range m.Partitions {
+			offsets[kafka.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
+		}
+		done.Moved[m.Concern] = moved
+		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, %d records that wait for a processor; after %v",
+			m.Concern, moved.State, moved.Changes, moved.Process, r.since()))
+	}
+	if err := r.group.CommitOffsets(offsets); err != nil { // fails if processors have come back
+		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", err)
+	}
+	failpoint.Hit(failpoint.RepartitionRead)
+	if err := registry.Publish(ctx, r.log, version); err != nil {
+		return nil, err
+	}
+	failpoint.Hit(failpoint.RepartitionCommitted)
+	return done, nil
+}
+
+// moving is a Concern whose new partitions are known.
+type moving struct {
+	*processor.Mover
+	records []kafka.Record
+}
+
+// moveConcern reads all that the old partitions of a Concern have. It completes config and offsets.
+func (r *Change) moveConcern(
+	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[kafka.TopicPartition]processor.Settled,
+) (*moving, processor.Moved, error) {
+	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
+	primary := r.cfg.Primary()
+	storage, process := make([]kafka.TopicPartition, m.FromPartitions), make([]kafka.TopicPartition, m.FromPartitions)
+	for i := range storage {
+		storage[i] = kafka.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		process[i] = kafka.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+	}
+	applied, err := r.admin.GroupPositions(ctx, r.old.StorageGroup(m.Concern, primary.GetName()), storage)
+	if err != nil {
+		return nil, processor.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
+	}
+	watermarks := make([]kafka.Watermark, m.FromPartitions)
+	for i, tp := range storage {
+		watermarks[i] = applied[tp].Watermark()
+	}
+	// A record proves where a partition ends: all that processors have sent lies before it, whatever
+	// a broker says that does not lead any more.
+	ends, err := r.probe(ctx, process)
+	if err != nil {
+		return nil, processor.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+	}
+	mover := processor.NewMover(processor.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
+	var mu sync.Mutex // of mover and offsets
+	locked := func(fn func(kafka.Record) error) func(kafka.Record) error {
+		return func(rec kafka.Record) error {
+			mu.Lock()
+			defer mu.Unlock()
+			return fn(rec)
+		}
+	}
+	g, gctx := errgroup.WithContext(ctx)
+	g.SetLimit(8)
+	for i := range m.FromPartitions {
+		at := func(topic string) kafka.TopicPartition { return kafka.TopicPartition{Topic: topic, Partition: i} }
+		read := func(tp kafka.TopicPartition, start, least int64, fn func(kafka.Record) error) {
+			g.Go(func() error {
+				reader, err := kafka.NewReader(r.log)
+				if err != nil {
+					return err
+				}
+				defer reader.Close()
+				end, err := reader.ReadPast(gctx, tp, start, least, locked(fn))
+				if err == nil && tp.Topic == from.Process {
+					mu.Lock()
+					defer mu.Unlock()
+					r.offsets[tp] = max(end, start)
+				}
+				return err
+			})
+		}
+		mu.Lock()
+		begin := r.offsets[process[i]]
+		mu.Unlock()
+		read(at(from.State), kafka.OffsetBeginning, settled[process[i]].StateEnd, mover.State)
+		read(at(from.Storage), watermarks[i].Next, settled[process[i]].StorageEnd, mover.Change)
+		read(process[i], begin, ends[process[i]]+1, mover.Process)
+	}
+	if err := g.Wait(); err != nil {
+		return nil, processor.Moved{}, fmt.Errorf("read Concern %s: %w", m.Concern, err)
+	}
+	for _, tp := range process {
+		if err := mover.Check(tp.Partition, settled[tp]); err != nil {
+			return nil, processor.Moved{}, err
+		}
+	}
+	out, moved, err := mover.Records()
+	if err != nil {
+		return nil, moved, err
+	}
+	c, err := topology.ConcernOf(config, m.Concern)
+	if err != nil {
+		return nil, moved, err
+	}
+	retired := c.GetRetired()[len(c.GetRetired())-1]
+	retired.StorageEnds, retired.TimeMs = mover.StorageEnds(), time.Now().UnixMilli()
+	retired.Primary = primary.GetName()
+	for _, tp := range process {
+		retired.ProcessEnds = append(retired.ProcessEnds, r.offsets[tp])
+	}
+	return &moving{mover, out}, moved, nil
+}
+
+func (r *Change) topicsOf(name string, generation uint32) processor.Topics {
+	return processor.Topics{
+		Process: r.old.Of(name, topology.KindProcess, generation), State: r.old.Of(name, topology.KindState, generation),
+		Storage: r.old.Of(name, topology.KindStorage, generation), Error: r.old.ErrorTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
+	}
+}
+
+func (r *Change) since() time.Duration { return time.Since(r.began).Round(time.Millisecond) }

@@ -1,0 +1,349 @@
+package rollout
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ActionKind says what an Action does.
+type ActionKind string
+
+// The kinds of actions.
+const (
+	ActionCreateTopic ActionKind = "create topic"
+	ActionAlterTopic  ActionKind = "change topic"
+	ActionPublish     ActionKind = "publish"
+)
+
+// Action is one thing that an update does.
+type Action struct {
+	Kind ActionKind
+	// Topic is what ActionCreateTopic creates; ActionAlterTopic changes those
+	// settings of it.
+	Topic kafka.TopicSpec
+	// Retention is how long ActionCreateTopic's records are kept, by whomever.
+	Retention string
+	// Version is what ActionPublish publishes, Changes in what it differs from
+	// the one before.
+	Version uint64
+	Changes []string
+}
+
+// String returns the action as a person should read it.
+func (a Action) String() string {
+	switch a.Kind {
+	case ActionCreateTopic:
+		return fmt.Sprintf("create topic %s (partitions %d, replicas %d, retention %s)",
+			a.Topic.Name, a.Topic.Partitions, a.Topic.Replication, a.Retention)
+	case ActionAlterTopic:
+		var settings []string
+		for _, name := range slices.Sorted(maps.Keys(a.Topic.Config)) {
+			settings = append(settings, name+"="+a.Topic.Config[name])
+		}
+		return fmt.Sprintf("change topic %s: %s", a.Topic.Name, strings.Join(settings, ", "))
+	case ActionPublish:
+	}
+	return fmt.Sprintf("publish version %d: %s", a.Version, strings.Join(a.Changes, "; "))
+}
+
+// Plan compares the published configuration (nil: none yet) and the topics
+// that exist (name to number of partitions) with what is wanted, and returns
+// what has to be done, in order. Nothing to do is an empty plan. A change that
+// cannot be made is an Error with errcode.FailedPrecondition that names every one.
+func Plan(current *rkcyv1.PlatformVersion, wanted *rkcyv1.PlatformConfig, topics map[string]int) ([]Action, error) {
+	changes, faults := compare(current.GetConfig(), wanted)
+	have := map[string]kafka.TopicSpec{}
+	if current != nil {
+		for _, spec := range topology.Topics(current.GetConfig()) {
+			have[spec.Name] = spec
+		}
+	}
+	var actions, alter []Action
+	for _, spec := range topology.Topics(wanted) {
+		switch n, exists := topics[spec.Name]; {
+		case !exists:
+			actions = append(actions, Action{Kind: ActionCreateTopic, Topic: spec, Retention: quantity.RetentionText(topology.KeptMs(wanted, spec.Name))})
+		case n != 0 && n != spec.Partitions: // 0: known, but without a leader just now
+			if len(faults) == 0 { // else it was told already
+				faults = append(faults, fmt.Errorf("topic %s exists with %d partitions, but %d are wanted", spec.Name, n, spec.Partitions))
+			}
+		default:
+			if settings := altered(have[spec.Name].Config, spec.Config); len(settings) > 0 {
+				alter = append(alter, Action{Kind: ActionAlterTopic, Topic: kafka.TopicSpec{Name: spec.Name, Config: settings}})
+			}
+		}
+	}
+	if err := errors.Join(faults...); err != nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	if len(changes) > 0 {
+		actions = append(actions, Action{Kind: ActionPublish, Version: current.GetVersion() + 1, Changes: changes})
+	}
+	return append(actions, alter...), nil
+}
+
+// altered returns the settings that are wanted and differ; none of a topic that
+// was not published yet.
+func altered(have, want map[string]string) map[string]string {
+	out := map[string]string{}
+	for name, value := range want {
+		if before, known := have[name]; known && before != value {
+			out[name] = value
+		}
+	}
+	return out
+}
+
+// compare says in what two configurations differ, and which of that cannot be
+// changed.
+func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults []error) {
+	if current == nil {
+		for _, c := range wanted.GetConcerns() {
+			changes = append(changes, addition(c))
+		}
+		changes = append(changes, called(nil, wanted)...)
+		return append([]string{fmt.Sprintf("new platform %s in %s", wanted.GetName(), wanted.GetEnvironment())}, changes...), nil
+	}
+	keep := func(field string, have, want any) {
+		if have != want {
+			faults = append(faults, fmt.Errorf("%s cannot be changed from %v to %v while the platform exists", field, have, want))
+		}
+	}
+	change := func(field string, have, want any) {
+		if have != want {
+			changes = append(changes, fmt.Sprintf("%s: %v instead of %v", field, want, have))
+		}
+	}
+	keep("name", current.GetName(), wanted.GetName())
+	keep("environment", current.GetEnvironment(), wanted.GetEnvironment())
+	keep("edge.slots", current.GetEdgeSlots(), wanted.GetEdgeSlots())
+	keep("replication_factor", current.GetReplicationFactor(), wanted.GetReplicationFactor())
+	change("min_insync_replicas", current.GetMinInsyncReplicas(), wanted.GetMinInsyncReplicas())
+	change("idempotency_window", quantity.RetentionText(topology.IdempotencyWindow(current).Milliseconds()), quantity.RetentionText(topology.IdempotencyWindow(wanted).Milliseconds()))
+	change("development", current.GetDevelopment(), wanted.GetDevelopment())
+	for _, have := range current.GetConcerns() {
+		want, err := topology.ConcernOf(wanted, have.GetName())
+		if err != nil {
+			faults = append(faults, fmt.Errorf("the Concern %s cannot be removed while the platform exists: it may have transactions and data",
+				have.GetName()))
+			continue
+		}
+		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
+		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()), quantity.RetentionText(want.GetProcessRetentionMs()))
+		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()), quantity.RetentionText(want.GetStorageRetentionMs()))
+		change(field("retention.error"), quantity.RetentionText(have.GetErrorRetentionMs()), quantity.RetentionText(want.GetErrorRetentionMs()))
+		for _, own := range want.GetConsumers() {
+			if topology.ConsumerOf(have, own.GetName()) == nil {
+				changes = append(changes, fmt.Sprintf("add consumer %s of %s", own.GetName(), have.GetName()))
+			}
+		}
+		for _, own := range have.GetConsumers() {
+			if topology.ConsumerOf(want, own.GetName()) == nil {
+				changes = append(changes, fmt.Sprintf("remove consumer %s of %s, for which nothing is kept any more", own.GetName(), have.GetName()))
+			}
+		}
+	}
+	for _, c := range wanted.GetConcerns() {
+		if _, err := topology.ConcernOf(current, c.GetName()); err != nil {
+			changes = append(changes, addition(c))
+		}
+	}
+	changes = append(changes, callerChanges(current.GetCallers(), wanted.GetCallers())...)
+	changes = append(changes, RepartitionTexts(repartitionsOf(current, wanted))...)
+	for _, t := range wanted.GetEventTopics() {
+		switch i := slices.IndexFunc(current.GetEventTopics(), func(o *platformv1.EventTopic) bool { return o.GetName() == t.GetName() }); {
+		case i < 0:
+			changes = append(changes, "add events in topic "+t.GetName())
+		default:
+			change("events["+t.GetName()+"].retention", current.GetEventTopics()[i].GetRetention(), t.GetRetention())
+		}
+	}
+	for _, t := range current.GetEventTopics() {
+		if !slices.ContainsFunc(wanted.GetEventTopics(), func(o *platformv1.EventTopic) bool { return o.GetName() == t.GetName() }) {
+			changes = append(changes, "remove events in topic "+t.GetName()+", which stays")
+		}
+	}
+	for _, t := range wanted.GetStorageTargets() {
+		if !slices.Contains(current.GetStorageTargets(), t) {
+			changes = append(changes, "add storage target "+t)
+		}
+	}
+	for _, t := range current.GetStorageTargets() {
+		if !slices.Contains(wanted.GetStorageTargets(), t) {
+			changes = append(changes, "remove storage target "+t+", for which nothing is kept any more")
+		}
+	}
+	return append(changes, called(current, wanted)...), faults
+}
+
+// called says in what differs what the platform calls by itself.
+func called(current, wanted *rkcyv1.PlatformConfig) []string {
+	return append(
+		listed("schedule", current.GetSchedules(), wanted.GetSchedules(), func(s *platformv1.Schedule) string {
+			return fmt.Sprintf("%s at %s in %s", s.GetMethod(), s.GetCron(), s.GetTimeZone())
+		}),
+		listed("source", current.GetSources(), wanted.GetSources(), func(s *platformv1.Source) string {
+			return fmt.Sprintf("%s with records of %s", s.GetMethod(), s.GetTopic())
+		})...)
+}
+
+func listed[M interface {
+	proto.Message
+	GetName() string
+}](kind string, current, wanted []M, text func(M) string) (changes []string) {
+	had := map[string]M{}
+	for _, c := range current {
+		had[c.GetName()] = c
+	}
+	for _, w := range wanted {
+		before, known := had[w.GetName()]
+		delete(had, w.GetName())
+		switch {
+		case !known:
+			changes = append(changes, fmt.Sprintf("add %s %s: %s", kind, w.GetName(), text(w)))
+		case !proto.Equal(before, w):
+			changes = append(changes, fmt.Sprintf("change %s %s: %s", kind, w.GetName(), text(w)))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(had)) {
+		changes = append(changes, fmt.Sprintf("remove %s %s", kind, name))
+	}
+	return changes
+}
+
+// callerChanges says what becomes of the limits of callers.
+func callerChanges(current, wanted []*platformv1.CallerLimit) (changes []string) {
+	of := func(list []*platformv1.CallerLimit, caller string) string {
+		for _, l := range list {
+			if l.GetCaller() == caller {
+				return CallerLimitText(l)
+			}
+		}
+		return "no limit of its own"
+	}
+	for _, l := range slices.Concat(wanted, current) {
+		if have, want := of(current, l.GetCaller()), of(wanted, l.GetCaller()); have != want {
+			changes = append(changes, fmt.Sprintf("edge.callers[%s]: %s instead of %s", l.GetCaller(), want, have))
+		}
+	}
+	slices.Sort(changes)
+	return slices.Compact(changes)
+}
+
+// CallerLimitText says in words what a caller may use of an edge.
+func CallerLimitText(l *platformv1.CallerLimit) string {
+	text := "any rate"
+	if l.Rate != nil {
+		text = fmt.Sprintf("%d requests per second", l.GetRate())
+	}
+	if l.Burst != nil {
+		text += fmt.Sprintf(", %d at once", l.GetBurst())
+	}
+	return text + fmt.Sprintf(", share %d %%", l.GetShare())
+}
+
+func addition(c *rkcyv1.ConcernConfig) string {
+	return fmt.Sprintf("add Concern %s with %d partitions", c.GetName(), c.GetPartitions())
+}
+
+// resolve fills in what the file leaves to the cluster, and keeps what only the
+// published version knows: generations.
+func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brokers int, topics map[string]int) (*rkcyv1.PlatformConfig, error) {
+	p := proto.CloneOf(wanted)
+	if p.ReplicationFactor == 0 {
+		if p.ReplicationFactor = current.GetReplicationFactor(); p.ReplicationFactor == 0 {
+			p.ReplicationFactor = int32(min(3, brokers)) //nolint:gosec // at most 3
+		}
+	}
+	if p.MinInsyncReplicas == 0 {
+		if p.MinInsyncReplicas = current.GetMinInsyncReplicas(); p.MinInsyncReplicas == 0 {
+			p.MinInsyncReplicas = 1
+			if p.ReplicationFactor >= 3 {
+				p.MinInsyncReplicas = 2
+			}
+		}
+	}
+	if p.IdempotencyHome = current.GetIdempotencyHome(); p.IdempotencyHome == "" {
+		p.IdempotencyHome = wanted.GetConcerns()[0].GetName()
+	}
+	for _, c := range p.GetConcerns() {
+		have, err := topology.ConcernOf(current, c.GetName())
+		if err == nil {
+			succeed(p, c, have, topics)
+		}
+		for i, own := range c.GetConsumers() {
+			if old := topology.ConsumerOf(have, own.GetName()); old != nil {
+				c.Consumers[i] = old
+				continue
+			}
+			own.SinceMs = time.Now().UnixMilli()
+			own.All = own.GetAll() || have == nil // clocks differ, and there are no changes yet
+		}
+	}
+	var faults []error
+	for _, c := range p.GetSources() {
+		if _, exists := topics[c.GetTopic()]; !exists {
+			faults = append(faults, fmt.Errorf("the topic %s of source %s does not exist, or this user may not see it", c.GetTopic(), c.GetName()))
+		}
+	}
+	if int(p.GetReplicationFactor()) > brokers {
+		faults = append(faults, fmt.Errorf("replication_factor is %d, but there are only %d brokers", p.GetReplicationFactor(), brokers))
+	}
+	if p.GetMinInsyncReplicas() > p.GetReplicationFactor() {
+		faults = append(faults, fmt.Errorf("min_insync_replicas is %d, but there are only %d replicas", p.GetMinInsyncReplicas(), p.GetReplicationFactor()))
+	}
+	return p, errors.Join(faults...)
+}
+
+// keeping are the settings of a topic that say when its records go.
+var keeping = []string{"cleanup.policy", "retention.ms", "retention.bytes"}
+
+// Drift returns, for each topic whose records the brokers would delete otherwise than
+// the configuration says, the settings that put it right. Somebody has changed them
+// by hand, or an older program has made the topic.
+func Drift(ctx context.Context, admin *kafka.Admin, p *rkcyv1.PlatformConfig) (map[string]map[string]string, error) {
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	var names []string
+	specs := topology.Topics(p)
+	for _, spec := range specs {
+		if _, exists := topics[spec.Name]; exists {
+			names = append(names, spec.Name)
+		}
+	}
+	configs, err := admin.TopicConfigs(ctx, names)
+	if err != nil {
+		return nil, registry.Unavailable(err)
+	}
+	out := map[string]map[string]string{}
+	for _, spec := range specs {
+		for _, name := range keeping {
+			have, known := configs[spec.Name][name]
+			if want := spec.Config[name]; known && have != want {
+				if out[spec.Name] == nil {
+					out[spec.Name] = map[string]string{}
+				}
+				out[spec.Name][name] = want
+			}
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,281 @@
+package rollout_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestUpdate(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	names := registrytest.Parse(t, registrytest.Small).Names()
+	if _, err := registry.Current(t.Context(), log, names); txn.CodeOf(err) != errcode.NotFound {
+		t.Errorf("before: %v", err)
+	}
+	u, v := registrytest.Update(t, log, registrytest.Small)
+	if v.GetVersion() != 1 || v.GetAuthor() != "tester" || v.GetConfig().GetReplicationFactor() != 1 || len(u.Actions) != 3+5+1 {
+		t.Errorf("first: %v\n%v", v, u.Actions)
+	}
+	shown := make([]string, len(u.Actions))
+	for i, a := range u.Actions {
+		shown[i] = a.String()
+	}
+	for _, want := range []string{
+		"create topic rkcy.rpg.dev.player.process.0001 (partitions 2, replicas 1, retention 7d)",
+		"create topic rkcy.rpg.dev.player.storage.0001 (partitions 2, replicas 1, retention forever)",
+		"publish version 1: new platform rpg in dev; add Concern player with 2 partitions",
+	} {
+		if !slices.Contains(shown, want) {
+			t.Errorf("not shown: %s\n%s", want, strings.Join(shown, "\n"))
+		}
+	}
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	topics, err := admin.Topics(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, n := range map[string]int{
+		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.ErrorTopic("player"): 1, names.JournalTopic("player"): 2,
+		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1,
+	} {
+		if topics[name] != n {
+			t.Errorf("%s has %d partitions, want %d", name, topics[name], n)
+		}
+	}
+
+	// Once more changes nothing.
+	if u, again := registrytest.Update(t, log, registrytest.Small); len(u.Actions) != 0 || !proto.Equal(again, v) {
+		t.Errorf("again: %v %v", again, u.Actions)
+	}
+	// A Concern can be added.
+	u, v = registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
+	if v.GetVersion() != 2 || len(u.Actions) != 6 || len(v.GetConfig().GetConcerns()) != 2 {
+		t.Errorf("second: %v\n%v", v, u.Actions)
+	}
+	// So can the limits of callers, which all edges go by.
+	const callers = "  - {name: guild}\nedge: {slots: 3, callers: [%s]}\n"
+	without := strings.Replace(registrytest.Small, "edge: {slots: 3}\n", "", 1)
+	registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, share: 10}, {caller: "key:ci"}`))
+	u, v = registrytest.Update(t, log, without+fmt.Sprintf(callers, `{caller: "*", rate: 5, burst: 9}`))
+	if text := fmt.Sprint(u.Actions); len(v.GetConfig().GetCallers()) != 1 || text != "[publish version 4: "+
+		"edge.callers[*]: 5 requests per second, 9 at once, share 100 % instead of 5 requests per second, share 10 %; "+
+		"edge.callers[key:ci]: no limit of its own instead of any rate, share 100 %]" {
+		t.Errorf("%v\n%s", v, text)
+	}
+	if got, err := registry.Current(t.Context(), log, names); err != nil || !proto.Equal(got, v) {
+		t.Errorf("current: %v %v", got, err)
+	}
+}
+
+// What cannot be changed is refused, all of it at once, before anything is
+// done.
+func TestChangesThatAreRefused(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
+	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
+		"name: rpg\nedge: {slots: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {error: 1d}}\n"))
+	for _, want := range []string{
+		"edge.slots cannot be changed from 3 to 4",
+		"Concern guild cannot be removed",
+	} {
+		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), want) {
+			t.Errorf("not refused: %s\n%v", want, err)
+		}
+	}
+	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, "replication_factor: 3\n"+registrytest.Small))
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "only 1 brokers") {
+		t.Errorf("too many replicas: %v", err)
+	}
+	other := strings.Replace(registrytest.Small, "name: rpg", "name: other", 1)
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	topic := registrytest.Parse(t, other).Names().StateTopic("player")
+	if _, err := admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: topic, Partitions: 7, Replication: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	_, err = rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, other))
+	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), topic+" exists with 7 partitions, but 2 are wanted") {
+		t.Errorf("a topic in the way: %v", err)
+	}
+}
+
+func TestReplicationIsChosenByTheCluster(t *testing.T) {
+	_, v := registrytest.Update(t, registrytest.Broker(t, 3), registrytest.Small)
+	if c := v.GetConfig(); c.GetReplicationFactor() != 3 || c.GetMinInsyncReplicas() != 2 {
+		t.Errorf("%v", c)
+	}
+}
+
+// Of two updates at the same time one wins, and the other one is told.
+func TestUpdatesAtTheSameTime(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	prepare := func(concern string) *rollout.Update {
+		u, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, registrytest.Small+"  - {name: "+concern+"}\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return u
+	}
+	one, two := prepare("one"), prepare("two")
+	var group sync.WaitGroup
+	errs := make([]error, 2)
+	for i, u := range []*rollout.Update{one, two} {
+		group.Go(func() { _, errs[i] = u.Apply(t.Context(), u.Wanted.GetConcerns()[1].GetName()) })
+	}
+	group.Wait()
+	v, err := registry.Current(t.Context(), log, registrytest.Parse(t, registrytest.Small).Names())
+	if err != nil || v.GetVersion() != 2 {
+		t.Fatal(v, err)
+	}
+	winner := 0
+	if v.GetAuthor() == "two" {
+		winner = 1
+	}
+	if errs[winner] != nil || txn.CodeOf(errs[1-winner]) != errcode.Aborted || v.GetConfig().GetConcerns()[1].GetName() != v.GetAuthor() {
+		t.Errorf("%v won; errors %v", v.GetAuthor(), errs)
+	}
+}
+
+// Who lost is told so also when others have gone on meanwhile.
+// Whenever the time of an operator ends, he is told whether his version is published.
+func TestPublishInTheEnd(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	_, v := registrytest.Update(t, log, registrytest.Small)
+	for i := range 12 {
+		next := proto.CloneOf(v)
+		next.Version, next.Reason = v.GetVersion()+1, fmt.Sprint(i)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(10*i)*time.Millisecond)
+		err := registry.Publish(ctx, log, next)
+		cancel()
+		now, readErr := registry.Current(t.Context(), log, topology.NewNames(v.GetConfig()))
+		if readErr != nil {
+			t.Fatal(readErr)
+		}
+		if published := now.GetVersion() == next.GetVersion(); published != (err == nil) {
+			t.Errorf("after %d ms: published: %v, and told %v", 10*i, published, err)
+		}
+		v = now
+	}
+}
+
+func TestUpdateAfterTwoOthers(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	late, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t, registrytest.Small+"  - {name: late}\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	registrytest.Update(t, log, registrytest.Small+"  - {name: one}\n")
+	registrytest.Update(t, log, registrytest.Small+"  - {name: one}\n  - {name: two}\n")
+	if _, err := late.Apply(t.Context(), "late"); txn.CodeOf(err) != errcode.Aborted || !strings.Contains(err.Error(), "version 2") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestWatch(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	registrytest.Update(t, log, registrytest.Small)
+	names := registrytest.Parse(t, registrytest.Small).Names()
+	ctx, stop := context.WithCancel(t.Context())
+	seen := make(chan *rkcyv1.PlatformVersion, 10)
+	done := make(chan error, 1)
+	go func() { done <- registry.Watch(ctx, log, names, func(v *rkcyv1.PlatformVersion) { seen <- v }) }()
+	await := func(version uint64) {
+		t.Helper()
+		select {
+		case v := <-seen:
+			if v.GetVersion() != version {
+				t.Errorf("version %d, want %d", v.GetVersion(), version)
+			}
+		case <-time.After(20 * time.Second):
+			t.Fatalf("version %d was not seen", version)
+		}
+	}
+	await(1)
+	// Neither rubbish nor a version out of line disturbs it.
+	producer, err := kafka.NewProducer(log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	stale, err := proto.Marshal(&rkcyv1.PlatformVersion{Version: 1, Author: "late"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, value := range [][]byte{[]byte("\xff\xffrubbish"), stale, nil} {
+		if err := producer.Send(t.Context(), names.PlatformTopic(), 0, []byte("config"), value); err != nil {
+			t.Fatal(err)
+		}
+	}
+	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
+	await(2)
+	stop()
+	if err := <-done; err != nil {
+		t.Errorf("Watch: %v", err)
+	}
+}
+
+func TestBrokersAway(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+	defer cancel()
+	log := kafka.Config{Bootstrap: "127.0.0.1:1"}
+	if _, err := rollout.PrepareUpdate(ctx, log, registrytest.Parse(t, registrytest.Small)); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("update: %v", err)
+	}
+	if _, err := registry.Current(ctx, log, registrytest.Parse(t, registrytest.Small).Names()); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("current: %v", err)
+	}
+}
+
+// Storage targets come and go; the published version says whom the change feed
+// is kept for. The brokers delete nothing of it by themselves.
+func TestStorageTargets(t *testing.T) {
+	log := registrytest.Broker(t, 1)
+	text := strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {storage: 30d}", 1)
+	_, v := registrytest.Update(t, log, text+"storage: {targets: [{name: main}]}\n")
+	if got := v.GetConfig().GetStorageTargets(); !slices.Equal(got, []string{"main"}) {
+		t.Errorf("targets %q", got)
+	}
+	u, v := registrytest.Update(t, log, text+"storage: {targets: [{name: other, role: primary}, {name: copy, role: secondary}]}\n")
+	want := []string{"add storage target copy", "add storage target other", "remove storage target main, for which nothing is kept any more"}
+	if got := v.GetConfig().GetStorageTargets(); v.GetVersion() != 2 || !slices.Equal(got, []string{"copy", "other"}) || !slices.Equal(u.Actions[0].Changes, want) {
+		t.Errorf("version %d, targets %q, changes %q", v.GetVersion(), got, u.Actions[0].Changes)
+	}
+	for _, topic := range topology.Topics(v.GetConfig()) {
+		if strings.Contains(topic.Name, ".storage.") && topic.Config["retention.ms"] != "-1" {
+			t.Errorf("%s has %v", topic.Name, topic.Config)
+		}
+	}
+}
+
+func TestChangesOfSchedules(t *testing.T) {
+	from := &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{{Name: new("nightly"), Cron: new("0 3 * * *")}, {Name: new("other"), Cron: new("@daily")}}}
+	to := &rkcyv1.PlatformConfig{Schedules: []*platformv1.Schedule{{Name: new("nightly"), Cron: new("0 4 * * *")}}}
+	if changes := strings.Join(rollout.Changes(from, to), "; "); !strings.Contains(changes, "change schedule nightly") || !strings.Contains(changes, "remove schedule other") {
+		t.Error(changes)
+	}
+}

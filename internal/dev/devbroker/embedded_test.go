@@ -1,0 +1,257 @@
+package devbroker_test
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+)
+
+// TestHelperEmbedded is no test: it is the broker that others kill.
+func TestHelperEmbedded(t *testing.T) {
+	dir := os.Getenv("RKCY_DEVBROKER_EMBEDDED")
+	if dir == "" {
+		return
+	}
+	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir, Addr: os.Getenv("RKCY_DEVBROKER_ADDR")})
+	mustNot(t, err)
+	fmt.Println("ready " + b.Bootstrap())
+	_, _ = io.Copy(io.Discard, os.Stdin) // until the parent closes it
+	b.Close()
+}
+
+// embedded is an embedded broker in another process.
+type embedded struct {
+	cmd   *exec.Cmd
+	stdin io.Closer
+	addr  string
+	ended sync.Once // several may want to wait for it
+}
+
+func startEmbedded(ctx context.Context, t *testing.T, dir, addr string) *embedded {
+	t.Helper()
+	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestHelperEmbedded$")
+	cmd.Env = append(os.Environ(), "RKCY_DEVBROKER_EMBEDDED="+dir, "RKCY_DEVBROKER_ADDR="+addr)
+	cmd.Stderr = os.Stderr
+	stdin, err := cmd.StdinPipe()
+	mustNot(t, err)
+	out, err := cmd.StdoutPipe()
+	mustNot(t, err)
+	mustNot(t, cmd.Start())
+	line, err := bufio.NewReader(out).ReadString('\n')
+	at, ok := strings.CutPrefix(strings.TrimSpace(line), "ready ")
+	if !ok {
+		t.Fatalf("the broker said %q (%v)", line, err)
+	}
+	e := &embedded{cmd: cmd, stdin: stdin, addr: at}
+	t.Cleanup(e.kill)
+	return e
+}
+
+func (e *embedded) kill() {
+	_ = e.cmd.Process.Signal(syscall.SIGKILL)
+	e.wait()
+}
+
+func (e *embedded) stop() {
+	_ = e.stdin.Close()
+	e.wait()
+}
+
+func (e *embedded) wait() { e.ended.Do(func() { _ = e.cmd.Wait() }) }
+
+func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
+	ctx := within(t, 2*time.Minute)
+	dir := t.TempDir()
+	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
+	create(ctx, t, b.addr, "kept", 1)
+	create(ctx, t, b.addr, "input", 1)
+	cfg := kafka.Config{Bootstrap: b.addr, SendTimeout: 5 * time.Second}
+	owner := &listener{}
+	group, err := kafka.NewGroup(cfg, kafka.GroupConfig{Group: "g", Topics: []string{"input"}, SessionTimeout: time.Second}, owner)
+	mustNot(t, err)
+	defer func() { _ = group.Close() }()
+	producer, err := kafka.NewProducer(cfg)
+	mustNot(t, err)
+	defer producer.Close()
+
+	acknowledged := map[string]bool{}
+	highest, n := int64(0), 0
+	input := kafka.TopicPartition{Topic: "input"}
+	// A commit waits for the broker, so it is left alone when the broker is gone. The next one waits
+	// for it.
+	last := make(chan error, 1)
+	last <- nil
+	commit := func(ctx context.Context, offset int64) error {
+		select {
+		case <-last:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		go func() { last <- group.CommitOffsets(map[kafka.TopicPartition]int64{input: offset}) }()
+		select {
+		case err := <-last:
+			last <- nil
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for round := range 4 {
+		for owner.assigned == 0 {
+			_, err := group.Poll(ctx, 10, 50*time.Millisecond)
+			mustNot(t, err)
+			mustNot(t, ctx.Err())
+		}
+		var killed atomic.Bool
+		victim, enough := b, len(acknowledged)+5
+		for failed := false; !failed; {
+			mustNot(t, ctx.Err())
+			_, err := group.Poll(ctx, 10, 0)
+			mustNot(t, err)
+			n++
+			value := strconv.Itoa(n)
+			attempt, cancel := context.WithTimeout(ctx, 3*time.Second)
+			_, err = producer.Deliver(attempt, []kafka.Record{{Topic: "kept", Value: []byte(value)}}).Wait(attempt)
+			if err == nil {
+				acknowledged[value] = true
+				if err = commit(attempt, int64(n)); err == nil {
+					highest = int64(n)
+				}
+				if len(acknowledged) == enough { // in the middle of what follows
+					time.AfterFunc(time.Duration(100+50*round)*time.Millisecond, func() {
+						killed.Store(true)
+						victim.kill()
+					})
+				}
+			}
+			cancel()
+			failed = err != nil && killed.Load() // before that it may fail, too: the broker has just been started
+		}
+		b.kill()
+		if round == 2 { // a torn tail of each log
+			for _, pattern := range []string{"partitions/kept-0/*.dat", "partitions/kept-0/*.idx", "groups.log", "pids.log"} {
+				files, err := filepath.Glob(filepath.Join(dir, pattern))
+				if err != nil || len(files) == 0 {
+					t.Fatalf("no file %s: %v", pattern, err)
+				}
+				f, err := os.OpenFile(files[len(files)-1], os.O_APPEND|os.O_WRONLY, 0o600)
+				mustNot(t, err)
+				_, err = f.WriteString("torn in the middle of a wri")
+				mustNot(t, err)
+				mustNot(t, f.Close())
+			}
+		}
+		b = startEmbedded(ctx, t, dir, b.addr)
+	}
+	check := func() {
+		t.Helper()
+		seen := map[string]int{}
+		for _, v := range read(ctx, t, b.addr, "kept") {
+			seen[v]++
+		}
+		for v := range acknowledged {
+			if seen[v] == 0 {
+				t.Errorf("record %s was acknowledged and is lost", v)
+			}
+		}
+		for v, n := range seen {
+			if n > 1 {
+				t.Errorf("record %s is there %d times", v, n)
+			}
+		}
+		admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: b.addr})
+		mustNot(t, err)
+		defer admin.Close()
+		got, err := admin.GroupOffsets(ctx, "g", []kafka.TopicPartition{input})
+		mustNot(t, err)
+		if got[input] < highest {
+			t.Errorf("group offset %d, acknowledged was %d", got[input], highest)
+		}
+	}
+	check()
+	b.stop() // cleanly
+	b = startEmbedded(ctx, t, dir, b.addr)
+	check()
+}
+
+// A producer whose acknowledgement was lost with the broker sends its batch again.
+func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
+	ctx := within(t, 2*time.Minute)
+	dir := t.TempDir()
+	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
+	const topic = "kept-1"
+	create(ctx, t, b.addr, topic, 1)
+	ask := func(request kmsg.Request) kmsg.Response {
+		client, err := kgo.NewClient(kgo.SeedBrokers(b.addr), kgo.MaxVersions(kversion.V3_0_0()))
+		mustNot(t, err)
+		defer client.Close()
+		response, err := client.SeedBrokers()[0].Request(ctx, request)
+		mustNot(t, err)
+		return response
+	}
+	producer := ask(kmsg.NewPtrInitProducerIDRequest()).(*kmsg.InitProducerIDResponse)
+	send := func(sequences ...int32) {
+		t.Helper()
+		for _, n := range sequences {
+			batch := kmsg.RecordBatch{
+				PartitionLeaderEpoch: -1, Magic: 2, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, FirstSequence: n,
+				FirstTimestamp: time.Now().UnixMilli(), MaxTimestamp: time.Now().UnixMilli(), NumRecords: 1, Records: (&kmsg.Record{Length: 6}).AppendTo(nil),
+			}
+			raw := batch.AppendTo(nil)
+			batch.Length, batch.CRC = int32(len(raw)-12), int32(crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
+			got := ask(&kmsg.ProduceRequest{Acks: -1, Topics: []kmsg.ProduceRequestTopic{{
+				Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch.AppendTo(nil)}},
+			}}}).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+			if got.ErrorCode != 0 || got.BaseOffset != int64(n) {
+				t.Fatalf("batch %d: offset %d, error %d", n, got.BaseOffset, got.ErrorCode)
+			}
+		}
+	}
+	send(0, 1, 2, 3, 4, 5, 6)
+	b.kill()
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(2, 6, 7, 3)
+	b.stop() // what it saves now is out of date after the next kill
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(8, 9)
+	b.kill()
+	b = startEmbedded(ctx, t, dir, b.addr)
+	send(9, 10)
+}
+
+type listener struct{ assigned int }
+
+func (l *listener) Assigned(tps []kafka.TopicPartition)  { l.assigned = len(tps) }
+func (l *listener) Revoked([]kafka.TopicPartition, bool) { l.assigned = 0 }
+
+func TestEmbeddedSaysWhatIsInUse(t *testing.T) {
+	dir := t.TempDir()
+	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir})
+	mustNot(t, err)
+	defer b.Close()
+	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Addr: b.Bootstrap()}); err == nil || !strings.Contains(err.Error(), "in use by another process") {
+		t.Errorf("port: %v", err)
+	}
+	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "in use by another broker") {
+		t.Errorf("folder: %v", err)
+	}
+}

@@ -1,0 +1,336 @@
+package changehandler_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// feed is a storage topic with one partition, and what consumers got of it.
+type feed struct {
+	*testing.T
+	log      kafka.Config
+	topic    string
+	admin    *kafka.Admin
+	producer *kafka.Producer
+	packs    bool
+
+	mu   sync.Mutex
+	got  []string
+	fail map[string]string // errors by key
+}
+
+func newFeed(t *testing.T) *feed {
+	t.Parallel()
+	f := &feed{T: t, log: kafkatest.Config(t), topic: kafkatest.Name("changes"), fail: map[string]string{}}
+	var err error
+	if f.admin, err = kafka.NewAdmin(f.log); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(f.admin.Close)
+	if f.producer, err = kafka.NewProducer(f.log); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(f.producer.Close)
+	if _, err := f.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: f.topic, Partitions: 1, Replication: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+// write appends changes, written as "key number".
+func (f *feed) write(changes ...string) {
+	f.Helper()
+	var batch []kafka.Record
+	for _, text := range changes {
+		r := kafka.Record{Topic: f.topic}
+		var key string
+		if _, err := fmt.Sscan(text, &key, &r.Number); err != nil {
+			f.Fatal(err)
+		}
+		id := txn.NewID()
+		r.Key = []byte(key)
+		r.Value, _ = proto.Marshal(&rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Value: []byte(text), Version: 1}, TxnId: id[:]})
+		if strings.HasSuffix(text, "copied") {
+			r.Headers = []kafka.Header{{Key: kafka.Again}}
+		}
+		batch = append(batch, r)
+	}
+	if f.packs {
+		batch = kafka.PackChanges(batch)
+	}
+	if _, err := f.producer.Deliver(f.Context(), batch).Wait(f.Context()); err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f *feed) config(group string) changehandler.Config {
+	return changehandler.Config{
+		Log: f.log, Group: f.topic + "." + group, Topic: f.topic, Primary: f.topic + ".main", All: true, Since: time.Now(),
+		Skip: func(id string) bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return id == f.fail["skip"]
+		},
+		SessionTimeout: 6 * time.Second, Logger: slog.New(slog.NewTextHandler(f.Output(), nil)),
+		Do: func(_ context.Context, c *rkcyv1.Change) error {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if why := f.fail[c.GetKey()]; why != "" {
+				return errors.New(why)
+			}
+			f.got = append(f.got, string(c.GetAfter().GetValue()))
+			return nil
+		},
+	}
+}
+
+func (f *feed) run(cfg changehandler.Config) (w *changehandler.Worker, stop func()) {
+	w = changehandler.New(cfg)
+	ctx, cancel := context.WithCancel(f.Context())
+	done := make(chan error, 1)
+	go func() { done <- w.Run(ctx) }()
+	return w, func() {
+		cancel()
+		if err := <-done; err != nil {
+			f.Error(err)
+		}
+	}
+}
+
+func (f *feed) await(what string, ok func() bool) {
+	f.Helper()
+	for end := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(end) {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.Fatalf("never: %s; got %q", what, f.got)
+		}
+	}
+}
+
+// gets waits until exactly these changes were dealt with since the last call, those of a key in order.
+func (f *feed) gets(want ...string) {
+	f.Helper()
+	f.await(fmt.Sprintf("%q", want), func() bool {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		return len(f.got) >= len(want)
+	})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	byKey := func(a, b string) int { return strings.Compare(a[:1], b[:1]) }
+	slices.SortStableFunc(f.got, byKey)
+	slices.SortStableFunc(want, byKey)
+	if !slices.Equal(f.got, want) {
+		f.Errorf("got %q, not %q", f.got, want)
+	}
+	f.got = nil
+}
+
+func (f *feed) set(key, fault string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.fail[key] = fault
+}
+
+func (f *feed) position(group string) (int64, changehandler.Note) {
+	f.Helper()
+	tp := kafka.TopicPartition{Topic: f.topic}
+	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []kafka.TopicPartition{tp})
+	if err != nil {
+		f.Fatal(err)
+	}
+	note, _ := changehandler.ParseNote(at[tp].Note)
+	return at[tp].Offset, note
+}
+
+// An instance that fails holds up itself only, also when the consumer is started again: what was
+// dealt with does not come again.
+func TestOneFails(t *testing.T) {
+	f := newFeed(t)
+	cfg := f.config("mails")
+	f.set("b", "no such address")
+	w, stop := f.run(cfg)
+	f.write("a 1", "b 2", "a 3", "b 4", "c 5")
+	f.gets("a 1", "a 3", "c 5")
+	f.await("it is noted", func() bool {
+		_, note := f.position("mails")
+		return note.Next == 5 && note.Failing == 1 && strings.HasPrefix(note.Fault(), `instance "b" fails, change `) && strings.HasSuffix(note.Fault(), `: no such address`)
+	})
+	if offset, _ := f.position("mails"); offset != 1 {
+		t.Errorf("the position is %d, and the change at 1 is needed", offset)
+	}
+	f.await("the status says so", func() bool { n, fault, _ := w.Status(); return n == 3 && strings.Contains(fault, "no such address") })
+	stop()
+	// The log has changes twice after another processor has taken over.
+	f.write("b 4", "c 5", "c 6", "a 8", "a 7", "a 8")
+	_, stop = f.run(cfg)
+	f.gets("c 6", "a 7", "a 8")
+	f.set("b", "")
+	f.gets("b 2", "b 4")
+	f.await("all is dealt with", func() bool { offset, note := f.position("mails"); return offset == 11 && note.Fault() == "" })
+	stop()
+}
+
+// A new consumer begins with what is published after it, or with all. It must know how changes are
+// numbered, as a record may come again.
+func TestNew(t *testing.T) {
+	f := newFeed(t)
+	f.write("a 1", "a 2", "a 1", "a 2", "a 3 copied")
+	time.Sleep(2 * time.Millisecond) // timestamps have ms
+	later := f.config("later")
+	later.All, later.Since = false, time.Now()
+	time.Sleep(2 * time.Millisecond)
+	f.write("a 2", "b 4")
+	_, stop := f.run(later) // the database has nothing yet
+	f.gets("b 4")
+	stop()
+	_, stop = f.run(f.config("all"))
+	f.gets("a 1", "a 2", "b 4")
+	stop()
+	// The database has everything.
+	f.written(kafka.Watermark{Next: 7, Number: 4})
+	later.Group += ".2"
+	if err := changehandler.Keep(t.Context(), later); err != nil {
+		t.Fatal(err)
+	}
+	if offset, note := f.position("later.2"); offset != 5 || note.Number != 3 {
+		t.Errorf("a consumer that does not run yet begins at %d after change %d", offset, note.Number)
+	}
+	_, stop = f.run(later)
+	f.gets("b 4")
+	stop()
+}
+
+type assigned struct{}
+
+func (assigned) Assigned([]kafka.TopicPartition)      {}
+func (assigned) Revoked([]kafka.TopicPartition, bool) {}
+
+// Who had a position, and has none any more, does not begin again by himself.
+func TestForgotten(t *testing.T) {
+	f := newFeed(t)
+	cfg := f.config("mails").ForgetAfter(time.Millisecond)
+	f.write("a 1")
+	time.Sleep(3 * time.Millisecond) // timestamps have ms
+	w, stop := f.run(cfg)
+	defer stop()
+	f.await("it says so", func() bool { _, fault, _ := w.Status(); return strings.Contains(fault, "reset-offsets") })
+}
+
+// A panic is an error, and what is no change holds up its instance.
+func TestFaults(t *testing.T) {
+	f := newFeed(t)
+	cfg := f.config("mails")
+	do, calls := cfg.Do, 0
+	cfg.Do = func(ctx context.Context, c *rkcyv1.Change) error {
+		if c.GetKey() == "a" {
+			if calls++; calls < 3 {
+				panic("oh")
+			}
+		}
+		return do(ctx, c)
+	}
+	if _, err := f.producer.Deliver(t.Context(), []kafka.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Number: 1}}).Wait(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	f.write("a 2", "d 3", "c 4")
+	w, stop := f.run(cfg)
+	defer stop()
+	f.gets("a 2", "c 4")
+	f.await("it says so", func() bool {
+		_, fault, _ := w.Status()
+		return strings.Contains(fault, `"d" fails, change at-0: not a change`)
+	})
+	f.set("skip", "at-0")
+	f.gets("d 3")
+}
+
+// A note fits into what brokers take.
+func TestNote(t *testing.T) {
+	t.Parallel()
+	n := changehandler.Note{Number: 1 << 60, Next: 1 << 60, Open: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512), Error: strings.Repeat("<", 5000), ID: txn.NewID().String()}
+	if text := n.String(); len(text) > 4096 {
+		t.Errorf("%d bytes", len(text))
+	}
+	if _, err := changehandler.ParseNote("7"); err == nil {
+		t.Error("the note of a database is taken for that of a consumer")
+	}
+}
+
+// written notes how far the primary target is.
+func (f *feed) written(at kafka.Watermark) {
+	f.Helper()
+	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.await("the database is noted", func() bool {
+		_, _ = group.Poll(f.Context(), 1, 10*time.Millisecond)
+		return group.Commit(map[kafka.TopicPartition]kafka.Position{{Topic: f.topic}: at.Position()}) == nil
+	})
+	if err := group.Close(); err != nil {
+		f.Fatal(err)
+	}
+}
+
+// Of changes that share an offset, only those that were not dealt with come again.
+func TestPacks(t *testing.T) {
+	f := newFeed(t)
+	f.packs = true
+	f.write("a 1", "b 2", "c 3", "a 4", "b 5", "c 6")
+	f.set("b", "no such address")
+	_, stop := f.run(f.config("mails"))
+	f.gets("a 1", "a 4", "c 3", "c 6")
+	stop()
+	f.set("b", "")
+	time.Sleep(2 * time.Millisecond) // timestamps have ms
+	later := f.config("later")
+	later.All = false
+	f.write("a 7", "b 8", "c 9")
+	_, stop = f.run(f.config("mails"))
+	f.gets("b 2", "b 5", "a 7", "b 8", "c 9")
+	stop()
+	// A new consumer gets all of its first pack, though the database has only a part.
+	f.written(kafka.Watermark{Next: 2, Number: 8})
+	_, stop = f.run(later)
+	f.gets("a 7", "b 8", "c 9")
+	stop()
+}
+
+func TestStatusReportsGapUntilItCloses(t *testing.T) {
+	f := newFeed(t)
+	f.write("a 1", "a 3")
+	w, stop := f.run(f.config("gap"))
+	defer stop()
+	await := func(want string) {
+		t.Helper()
+		for end := time.Now().Add(2 * time.Minute); ; time.Sleep(10 * time.Millisecond) {
+			_, failing, _ := w.Status()
+			if failing == want {
+				return
+			}
+			if time.Now().After(end) {
+				t.Fatalf("failing is %q, want %q", failing, want)
+			}
+		}
+	}
+	await(f.topic + "[0] lacks change number 2, although later changes have arrived")
+	f.write("a 2", "a 3")
+	await("")
+}

@@ -1,0 +1,266 @@
+package changehandler
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// partition is one that a worker owns. The worker's goroutine reads it, and one goroutine for each
+// instance with open changes works on these.
+type partition struct {
+	w       *Worker
+	tp      kafka.TopicPartition
+	started bool
+	paused  bool
+	fault   string // why it cannot be started
+	told    kafka.Position
+
+	more, run       context.Context //nolint:containedctx // of the goroutines
+	endNew, endRuns context.CancelFunc
+	running         sync.WaitGroup
+
+	mu sync.Mutex
+	cursor
+	open   []*change
+	bytes  int
+	queues map[string][]*change // of open, by instance; the first is worked on
+}
+
+// change is one that was read and is not dealt with.
+type change struct {
+	*rkcyv1.Change
+	offset int64
+	number uint64 // the same as before if the record has none
+	before uint64 // number of the change before it
+	came   time.Time
+	size   int
+	fault  error // why it cannot be read
+	tries  int
+	failed string // the last error
+}
+
+// id names the change; one that cannot be read by its place.
+func (c *change) id() string { return cmp.Or(ID(c.Change), fmt.Sprint("at-", c.offset)) }
+
+func newPartition(w *Worker, tp kafka.TopicPartition) *partition {
+	p := &partition{w: w, tp: tp, paused: true, queues: map[string][]*change{}}
+	p.more, p.endNew = context.WithCancel(context.Background())
+	p.run, p.endRuns = context.WithCancel(context.Background())
+	return p
+}
+
+// end waits for the calls that run, up to a limit, and cancels them then.
+func (p *partition) end(limit time.Duration) {
+	defer p.endRuns()
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		p.running.Wait()
+	}()
+	cancel := time.AfterFunc(limit, p.endRuns)
+	defer cancel.Stop()
+	select {
+	case <-done:
+	case <-time.After(max(limit, 0) + time.Second):
+		p.w.cfg.Logger.Warn("a consumer does not stop, though its context has ended; another process begins with the same change", "group", p.w.cfg.Group, "partition", p.tp.Partition)
+	}
+}
+
+// begin takes over where the group is.
+func (p *partition) begin(offset int64, at Note) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.cursor = newCursor(offset, at)
+}
+
+// full reports whether nothing more is to be read.
+func (p *partition) full() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return len(p.open) >= openMost || p.bytes >= openBytes
+}
+
+// take reads a record and has somebody work on it, if it is a change that counts.
+func (p *partition) take(r kafka.Record) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c := &change{offset: r.Offset, before: p.number, came: r.Time, size: len(r.Value)}
+	if !p.cursor.take(&r) {
+		return
+	}
+	c.number = p.number
+	// A copy, since it may stay open for long, and would keep its whole pack.
+	if c.Change, c.fault = wire.Change(bytes.Clone(r.Value)); c.fault != nil {
+		c.Change = &rkcyv1.Change{Key: string(r.Key)}
+	} else if len(c.GetTxnId()) == 0 {
+		return // idempotency records, or a parent's copy of its children
+	}
+	p.open, p.bytes = append(p.open, c), p.bytes+c.size
+	key := c.GetKey()
+	p.queues[key] = append(p.queues[key], c)
+	if len(p.queues[key]) == 1 {
+		p.running.Go(func() { p.work(c) })
+	}
+}
+
+// work deals with a change and those of the same instance that follow.
+func (p *partition) work(c *change) {
+	for c != nil && p.deal(c) {
+		p.w.dealt.Add(1)
+		p.mu.Lock()
+		p.open, p.bytes = slices.DeleteFunc(p.open, func(o *change) bool { return o == c }), p.bytes-c.size
+		queue := p.queues[c.GetKey()][1:]
+		if p.queues[c.GetKey()] = queue; len(queue) > 0 {
+			c = queue[0]
+		} else {
+			delete(p.queues, c.GetKey())
+			c = nil
+		}
+		p.mu.Unlock()
+	}
+}
+
+// deal calls the function until it has dealt with a change; false: the partition ends.
+func (p *partition) deal(c *change) bool {
+	for pause := retryFirst; ; pause = min(2*pause, retryMost) {
+		select {
+		case p.w.calls <- struct{}{}:
+		case <-p.more.Done():
+			return false
+		}
+		err := p.more.Err()
+		if err == nil {
+			err = p.call(c)
+		}
+		<-p.w.calls
+		switch {
+		case err == nil:
+			return true
+		case p.more.Err() != nil:
+			return false
+		}
+		if p.w.cfg.Skip(c.id()) {
+			p.w.cfg.Logger.Warn("a consumer passes over a change, as an operator said", "group", p.w.cfg.Group, "key", c.GetKey(), "change", c.id(), "error", err)
+			return true
+		}
+		p.mu.Lock()
+		news := c.failed != err.Error()
+		c.failed, c.tries = err.Error(), c.tries+1
+		p.mu.Unlock()
+		if news {
+			p.w.cfg.Logger.Warn("a consumer failed; trying again", "group", p.w.cfg.Group, "key", c.GetKey(), "partition", p.tp.Partition, "offset", c.offset, "error", err)
+		}
+		select {
+		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter
+		case <-p.more.Done():
+			return false
+		}
+	}
+}
+
+// call calls the function once. A panic is an error.
+func (p *partition) call(c *change) (err error) {
+	if c.fault != nil {
+		return c.fault
+	}
+	defer func() {
+		if r := recover(); r != nil {
+			p.w.cfg.Logger.Error("a consumer panicked", "group", p.w.cfg.Group, "key", c.GetKey(), "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			err = fmt.Errorf("panic: %v", r)
+		}
+	}()
+	ctx, cancel := context.WithTimeoutCause(p.run, callTimeout, fmt.Errorf("not done after %v", callTimeout))
+	defer cancel()
+	if err = p.w.cfg.Do(ctx, c.Change); err != nil && ctx.Err() != nil {
+		err = errors.Join(context.Cause(ctx), err)
+	}
+	return err
+}
+
+// position returns what the group is to know. ok is false while what was dealt with before is
+// read again.
+func (p *partition) position() (at kafka.Position, ok bool) {
+	offset, note, _ := p.look()
+	return kafka.Position{Offset: offset, Note: note.String()}, p.started && p.read >= p.until
+}
+
+// look returns the offset of the first open change, what is open, and when the oldest of it came.
+func (p *partition) look() (offset int64, n Note, oldest time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.started {
+		return 0, Note{Error: p.fault}, oldest
+	}
+	offset, n = p.read, Note{Number: p.number}
+	for i, c := range p.open {
+		if i == 0 {
+			offset, n.Number, n.Next, oldest = c.offset, c.before, p.read, c.came
+		}
+		n.add(c.number)
+		if c.failed == "" {
+			continue
+		}
+		if n.Failing++; n.Failing == 1 {
+			n.Key, n.Error, n.ID = c.GetKey(), c.failed, c.id()
+		}
+	}
+	return offset, n, oldest
+}
+
+// cursor is how far a partition was read.
+type cursor struct {
+	order  kafka.Sequence
+	read   int64  // offset of the next record
+	number uint64 // of the last change that was read
+	// Before until, only the numbers in left were not dealt with when it was read before.
+	until int64
+	left  map[uint64]bool
+	// highest is the highest number that was read. Above number, it shows a gap.
+	highest uint64
+}
+
+// gap describes the change that the cursor is waiting for, or returns "" if none is missing.
+func (c *cursor) gap(tp kafka.TopicPartition) string {
+	if c.highest <= c.number {
+		return ""
+	}
+	return fmt.Sprintf("%s[%d] lacks change number %d, although later changes have arrived", tp.Topic, tp.Partition, c.number+1)
+}
+
+func newCursor(offset int64, at Note) cursor {
+	c := cursor{read: offset, number: at.Number, until: at.Next, left: map[uint64]bool{}}
+	c.order.Begin(at.Number)
+	for _, n := range at.numbers() {
+		c.left[n] = true
+	}
+	return c
+}
+
+// take reads a record, and reports whether somebody has to deal with it.
+func (c *cursor) take(r *kafka.Record) bool {
+	if r.Offset < c.read {
+		return false
+	}
+	c.read, c.highest = r.Next(), max(c.highest, r.Number)
+	if !c.order.Take(r) {
+		return false
+	}
+	if r.Number != 0 {
+		c.number = r.Number
+	}
+	// A copy is in a former generation of the topic, too.
+	copied := slices.ContainsFunc(r.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
+	return !copied && (r.Offset >= c.until || c.left[c.number])
+}

@@ -1,0 +1,214 @@
+package changehandler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Publisher sends the events of changes to their topics, each once: a Kafka transaction has them, and the
+// position up to which they were sent. Several share the partitions.
+type Publisher struct {
+	cfg Config
+	// encode returns the records for what a change has published.
+	encode func(context.Context, *rkcyv1.Change) ([]kafka.Record, error)
+	group  *kafka.Group
+	out    *kafka.Transactor // nil until it is needed
+	given  []kafka.TopicPartition
+	parts  map[kafka.TopicPartition]*cursor
+	told   map[kafka.TopicPartition]kafka.Position
+	last   time.Time
+
+	sent    atomic.Uint64
+	failing atomic.Pointer[string]
+}
+
+const (
+	// publishMost is how many changes are read for a transaction.
+	publishMost = 1000
+	// publishTimeout bounds a transaction, also once Run has been told to end.
+	publishTimeout = 10 * time.Second
+)
+
+// NewPublisher returns a publisher. Run starts it. Of the configuration, it does not need Do and Skip.
+func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]kafka.Record, error)) *Publisher {
+	return &Publisher{cfg: cfg, encode: encode, parts: map[kafka.TopicPartition]*cursor{}, told: map[kafka.TopicPartition]kafka.Position{}}
+}
+
+// Status is that of a Worker. sent counts events.
+func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
+	if f := p.failing.Load(); f != nil {
+		failing = *f
+	}
+	return p.sent.Load(), failing, oldest
+}
+
+// Assigned implements kafka.Listener.
+func (p *Publisher) Assigned(tps []kafka.TopicPartition) { p.given = append(p.given, tps...) }
+
+// Revoked implements kafka.Listener. There is no transaction then, as both belong to one goroutine.
+func (p *Publisher) Revoked([]kafka.TopicPartition, bool) {
+	p.given = nil
+	clear(p.parts)
+	clear(p.told)
+}
+
+// Run publishes until ctx ends, or until something has failed, after which another publisher can go on.
+func (p *Publisher) Run(ctx context.Context) error {
+	admin, err := kafka.NewAdmin(p.cfg.Log)
+	if err != nil {
+		return fmt.Errorf("events: %w", err)
+	}
+	defer admin.Close()
+	p.group, err = kafka.NewGroup(p.cfg.Log, kafka.GroupConfig{
+		Group: p.cfg.Group, Topics: []string{p.cfg.Topic}, SessionTimeout: p.cfg.SessionTimeout, AwaitTransactions: true,
+	}, p)
+	if err != nil {
+		return fmt.Errorf("events: %w", err)
+	}
+	defer func() {
+		if p.out != nil {
+			p.out.Close()
+		}
+		_ = p.group.Close() // if it has not been
+	}()
+	for ctx.Err() == nil {
+		if err := p.turn(ctx, admin); err != nil && ctx.Err() == nil {
+			p.fail(err)
+			return errors.Join(fmt.Errorf("events: %w", err), p.group.Close())
+		}
+	}
+	return p.group.Close()
+}
+
+// fail has the status say what is wrong, which it reads from the position.
+func (p *Publisher) fail(err error) {
+	text := err.Error()
+	p.failing.Store(&text)
+	at := map[kafka.TopicPartition]kafka.Position{}
+	for tp, told := range p.told {
+		if note, bad := ParseNote(told.Note); bad == nil {
+			note.Error = text
+			at[tp] = kafka.Position{Offset: told.Offset, Note: note.String()}
+			break // once is enough
+		}
+	}
+	if err := p.group.Commit(at); err != nil {
+		p.cfg.Logger.Debug("the status cannot say what is wrong with events", "group", p.cfg.Group, "error", err)
+	}
+}
+
+// turn reads changes and publishes what they have.
+func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
+	records, err := p.group.Poll(ctx, publishMost, 100*time.Millisecond)
+	if err != nil {
+		return err
+	}
+	if err := p.start(ctx, admin); err != nil {
+		return err
+	}
+	// What has begun is finished, also after ctx has ended.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
+	defer cancel()
+	var events []kafka.Record
+	for i := range records {
+		r := &records[i]
+		part := p.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		if part == nil || !part.take(r) {
+			continue
+		}
+		c, err := wire.Change(r.Value)
+		if err != nil {
+			return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+		}
+		if len(c.GetEvents()) == 0 {
+			continue
+		}
+		own, err := p.encode(ctx, c)
+		if err != nil {
+			return fmt.Errorf("events of %s %q: %w", p.cfg.Concern, c.GetKey(), err)
+		}
+		events = append(events, own...)
+	}
+	if len(events) == 0 && time.Since(p.last) < tellInterval {
+		return nil
+	}
+	p.last = time.Now()
+	at := map[kafka.TopicPartition]kafka.Position{}
+	for tp, part := range p.parts {
+		note := Note{Number: part.number}
+		if part.read < part.until {
+			note.Next = part.until
+		}
+		if now := (kafka.Position{Offset: part.read, Note: note.String()}); now != p.told[tp] {
+			at[tp] = now
+		}
+	}
+	if len(events) == 0 {
+		err = p.group.Commit(at)
+	} else {
+		err = p.publish(ctx, events, at)
+	}
+	if err != nil {
+		return err
+	}
+	for tp, now := range at {
+		p.told[tp] = now
+	}
+	var gaps []string
+	for tp, part := range p.parts {
+		if gap := part.gap(tp); gap != "" {
+			gaps = append(gaps, gap)
+		}
+	}
+	slices.Sort(gaps)
+	p.failing.Store(new(strings.Join(gaps, "; ")))
+	return nil
+}
+
+func (p *Publisher) publish(ctx context.Context, events []kafka.Record, at map[kafka.TopicPartition]kafka.Position) (err error) {
+	if p.out == nil {
+		if p.out, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group); err != nil {
+			return err
+		}
+	}
+	if err := p.out.Commit(ctx, events, p.group, at); err != nil {
+		return err
+	}
+	p.sent.Add(uint64(len(events)))
+	return nil
+}
+
+// start begins to read partitions that were given.
+func (p *Publisher) start(ctx context.Context, admin *kafka.Admin) error {
+	if len(p.given) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*askTimeout) // the transaction of who has died has to end
+	defer cancel()
+	at, err := p.group.Committed(ctx, p.given)
+	if err != nil {
+		return err
+	}
+	for _, tp := range p.given {
+		from, note, err := p.cfg.place(ctx, admin, tp, at[tp])
+		if err != nil {
+			return err
+		}
+		begun := newCursor(from.Offset, note)
+		if err := p.group.Start(tp, from.Offset); err != nil {
+			return err
+		}
+		p.parts[tp], p.told[tp] = &begun, at[tp]
+	}
+	p.given = nil
+	return nil
+}

@@ -1,0 +1,471 @@
+package trigger
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// sourceRecords is from how many records on, that an edge has in hand of a source, it reads no
+	// more. It goes on with half of that.
+	sourceRecords = 256
+	// sourceCommit is how often the position is committed that was reached.
+	sourceCommit = time.Second
+)
+
+// ServeSources uses the records of the published sources until ctx ends.
+func (r *Runner) ServeSources(ctx context.Context) {
+	type worker struct {
+		of   *platformv1.Source
+		stop context.CancelFunc
+	}
+	workers := map[string]worker{}
+	var running sync.WaitGroup
+	defer running.Wait()
+	tick := time.NewTicker(scheduleInterval)
+	defer tick.Stop()
+	for last := (*registry.State)(nil); ctx.Err() == nil; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		state, wanted := r.State(), map[string]*platformv1.Source{}
+		if state == last {
+			continue
+		}
+		last = state
+		for _, c := range state.Current.GetConfig().GetSources() {
+			// A program of an earlier version leaves what it does not have to others.
+			if state.SourcePaused(c.GetName()) == nil && edge.CheckCall(c.GetMethod(), nil) == nil {
+				wanted[c.GetName()] = c
+			}
+		}
+		for name, w := range workers {
+			if !proto.Equal(w.of, wanted[name]) {
+				w.stop()
+				delete(workers, name)
+			}
+		}
+		for name, c := range wanted {
+			if _, runs := workers[name]; !runs {
+				own, stop := context.WithCancel(ctx)
+				workers[name] = worker{c, stop}
+				running.Go(func() {
+					defer stop()
+					supervise.Run(own, r.Logger, "source "+name, func(ctx context.Context) error { return r.useSource(ctx, r.Names, c) })
+				})
+			}
+		}
+	}
+}
+
+// source is this edge's share of the records of a source.
+type source struct {
+	*platformv1.Source
+	runner   *Runner
+	names    topology.Names
+	group    *kafka.Group
+	producer *kafka.Producer
+	// given are partitions that are to be started. full says that the others are not read.
+	given []kafka.TopicPartition
+	full  bool
+
+	calls sync.WaitGroup
+	mu    sync.Mutex
+	parts map[kafka.TopicPartition]*intake
+	// waiting are records behind one with the same key that is in use.
+	waiting map[string][]*taken
+	inHand  int
+}
+
+// intake is what this edge has of a partition.
+type intake struct {
+	ctx  context.Context //nolint:containedctx // ends when the partition goes to others
+	stop context.CancelFunc
+	// next is the offset of the next record to read, and list what was read before it and is not
+	// committed, in order.
+	next int64
+	list []*taken
+	// Records before until may have been used by others, since begun.
+	until     int64
+	begun     time.Time
+	committed kafka.Position
+}
+
+// taken is a record that is in use, or was and is not committed.
+type taken struct {
+	kafka.Record
+	in    *intake
+	begun time.Time
+	done  bool
+}
+
+// position is where the next owner of the partition has to begin, with a note on what may have
+// been used behind that, and since when.
+func (p *intake) position() kafka.Position {
+	at, begun := kafka.Position{Offset: p.next}, time.Time{}
+	if len(p.list) > 0 {
+		at.Offset, begun = p.list[0].Offset, p.list[0].begun
+	}
+	for _, t := range p.list {
+		if t.begun.Before(begun) {
+			begun = t.begun
+		}
+	}
+	if p.next < p.until {
+		begun = p.begun
+	}
+	if !begun.IsZero() {
+		at.Note = fmt.Sprintf("%d %d", max(p.next, p.until), begun.UnixMilli())
+	}
+	return at
+}
+
+// useSource uses records of a source until ctx ends or something fails.
+func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
+	s := &source{Source: c, runner: r, names: names, parts: map[kafka.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
+	if s.producer, err = kafka.NewProducer(r.Log); err != nil {
+		return err
+	}
+	defer s.producer.Close()
+	s.group, err = kafka.NewGroup(r.Log, kafka.GroupConfig{
+		Group: names.SourceGroup(c.GetName()), Topics: []string{c.GetTopic(), names.SourceTopic()}, SessionTimeout: r.SessionTimeout,
+	}, s)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		err = errors.Join(err, s.group.Close())
+		s.calls.Wait()
+	}()
+	var next []*taken
+	for committed := time.Now(); ctx.Err() == nil; {
+		records, err := s.group.Poll(ctx, sourceRecords, 50*time.Millisecond)
+		if err == nil {
+			err = s.start(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		next = append(next, s.take(records)...)
+		if len(next) > 0 || time.Since(committed) > sourceCommit {
+			// What is used now is noted before: if all edges are away for long, nobody uses it again.
+			switch err := s.commit(); {
+			case err == nil:
+				committed = time.Now()
+				for _, t := range next {
+					s.use(t)
+				}
+				next = nil
+			case time.Since(committed) > max(4*s.runner.SessionTimeout, time.Minute):
+				return err
+			default: // partitions are about to move, which the next Poll tells
+				r.Logger.Debug("the position of a source is not committed yet", "source", c.GetName(), "error", err)
+			}
+		}
+		if err := s.bound(); err != nil {
+			return err
+		}
+	}
+	return s.commit() // what has ended; the rest is used by others, or later
+}
+
+// bound stops reading while there is much in hand.
+func (s *source) bound() error {
+	s.mu.Lock()
+	full := s.inHand >= sourceRecords || s.full && s.inHand > sourceRecords/2
+	all := slices.Collect(maps.Keys(s.parts))
+	s.mu.Unlock()
+	if full == s.full || len(all) == 0 {
+		return nil
+	}
+	s.full = full
+	if full {
+		return s.group.Pause(all...)
+	}
+	return s.group.Resume(all...)
+}
+
+// Assigned implements kafka.Listener.
+func (s *source) Assigned(tps []kafka.TopicPartition) { s.given = append(s.given, tps...) }
+
+// Revoked implements kafka.Listener. What is in use is used again by the next owner, which gets
+// the same results.
+func (s *source) Revoked(tps []kafka.TopicPartition, _ bool) {
+	s.given = slices.DeleteFunc(s.given, func(tp kafka.TopicPartition) bool { return slices.Contains(tps, tp) })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, tp := range tps {
+		if p := s.parts[tp]; p != nil {
+			p.stop()
+			delete(s.parts, tp)
+		}
+	}
+}
+
+// start begins to read partitions that were given.
+func (s *source) start(ctx context.Context) error {
+	if len(s.given) == 0 {
+		return nil
+	}
+	at, err := s.group.Committed(ctx, s.given)
+	if err != nil {
+		return err
+	}
+	admin, err := kafka.NewAdmin(s.runner.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	lows, err := admin.LowWatermarks(ctx, s.given)
+	if err != nil {
+		return err
+	}
+	ends, err := admin.EndOffsets(ctx, s.given)
+	if err != nil {
+		return err
+	}
+	for _, tp := range s.given {
+		p := &intake{committed: at[tp], next: at[tp].Offset}
+		switch {
+		case p.next < 0 && s.GetFrom() == "latest" && tp.Topic == s.GetTopic():
+			p.next = ends[tp]
+		case p.next < 0:
+			p.next = lows[tp]
+		case p.next < lows[tp]:
+			s.runner.Logger.Error("records of a source were deleted before they were used", "source", s.GetName(), "topic", tp.Topic, "partition", tp.Partition, "from", p.next, "to", lows[tp])
+			p.next = lows[tp]
+		}
+		var begunMs int64
+		if _, err := fmt.Sscanf(at[tp].Note, "%d %d", &p.until, &begunMs); err == nil {
+			p.begun = time.UnixMilli(begunMs)
+		}
+		p.ctx, p.stop = context.WithCancel(context.WithoutCancel(ctx))
+		s.mu.Lock()
+		s.parts[tp] = p
+		s.mu.Unlock()
+		if err := s.group.Start(tp, p.next); err != nil {
+			return err
+		}
+	}
+	s.given, s.full = nil, false // as they are started; bound sees to it
+	return nil
+}
+
+// take notes that records are about to be used.
+func (s *source) take(records []kafka.Record) (out []*taken) {
+	now := s.runner.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range records {
+		p := s.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		if p == nil || r.Offset < p.next {
+			continue // a partition that went, or a record that is read again after a pause
+		}
+		t := &taken{Record: r, in: p, begun: now}
+		if r.Offset < p.until {
+			t.begun = p.begun
+		}
+		p.next = r.Offset + 1
+		s.inHand++
+		p.list = append(p.list, t)
+		out = append(out, t)
+	}
+	return out
+}
+
+// commit notes how far the source is, if that has changed.
+func (s *source) commit() error {
+	s.mu.Lock()
+	at := map[kafka.TopicPartition]kafka.Position{}
+	for tp, p := range s.parts {
+		for len(p.list) > 0 && p.list[0].done {
+			p.list = p.list[1:]
+		}
+		if now := p.position(); now != p.committed {
+			at[tp] = now
+		}
+	}
+	s.mu.Unlock()
+	if err := s.group.Commit(at); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for tp, now := range at {
+		if p := s.parts[tp]; p != nil {
+			p.committed = now
+		}
+	}
+	return nil
+}
+
+// use makes the call of a record when the ones before it with the same key have ended.
+func (s *source) use(t *taken) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if key := string(t.Key); key != "" {
+		before, waits := s.waiting[key]
+		if waits {
+			s.waiting[key] = append(before, t)
+			return
+		}
+		s.waiting[key] = nil
+	}
+	s.calls.Go(func() {
+		for t := t; t != nil; t = s.after(t) {
+			s.call(t)
+		}
+	})
+}
+
+// after returns the next record with the same key.
+func (s *source) after(t *taken) *taken {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inHand--
+	key := string(t.Key)
+	t.done = t.in.ctx.Err() == nil
+	if key == "" {
+		return nil
+	}
+	list := s.waiting[key]
+	if len(list) == 0 {
+		delete(s.waiting, key)
+		return nil
+	}
+	s.waiting[key] = list[1:]
+	return list[0]
+}
+
+// call makes a request of a record, and quarantines the record if that is refused for good.
+func (s *source) call(t *taken) {
+	ctx, q := t.in.ctx, &rkcyv1.Quarantined{
+		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
+	}
+	key, begun := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.begun
+	if t.Topic == s.names.SourceTopic() {
+		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Number == 0 {
+			return
+		}
+		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Number) // the same for a record that was redriven twice
+		if sent := time.UnixMilli(q.GetTimeMs()); sent.Before(begun) {
+			begun = sent
+		}
+	}
+	asJSON := s.GetFormat() == "json"
+	body, err := requestIn(q.GetValue(), t.Headers, asJSON)
+	var txnIDs string
+	if err == nil {
+		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, begun,
+			&edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})
+	}
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	q.TimeMs, q.Reason, q.Fate, q.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), fateOf(err, txnIDs), nil
+	value, err := proto.Marshal(q)
+	if err != nil { // cannot happen
+		s.runner.Logger.Error("a record of a source is lost", "source", s.GetName(), "record", key, "error", err)
+		return
+	}
+	// Whoever quarantines it once more writes the same record, which readers take once.
+	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
+	record := kafka.Record{
+		Topic: s.names.ErrorTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Number: 1,
+	}
+	s.runner.Logger.Warn("a record of a source is quarantined", "source", s.GetName(), "record", key, "reason", q.GetReason())
+	for {
+		if _, err = s.producer.Deliver(ctx, []kafka.Record{record}).Wait(ctx); err == nil || ctx.Err() != nil {
+			return
+		}
+		s.runner.Logger.Warn("a record of a source is not quarantined yet", "source", s.GetName(), "record", key, "error", err)
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// idempotencyHome is the Concern whose error topic has records of sources, too.
+func (r *Runner) idempotencyHome() string {
+	return r.State().Current.GetConfig().GetIdempotencyHome()
+}
+
+// fateOf says what became of a request that failed. It may have become several transactions.
+func fateOf(err error, txnIDs string) rkcyv1.Fate {
+	for _, d := range status.Convert(err).Details() {
+		info, ok := d.(*errdetails.ErrorInfo)
+		switch {
+		case ok && (info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown ||
+			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // it was used while the source had another method
+			return rkcyv1.Fate_FATE_UNCERTAIN
+		case ok && errdetail.KeptEffects(info.GetMetadata()):
+			return rkcyv1.Fate_FATE_CUT_OFF
+		}
+	}
+	if txnIDs != "" {
+		return rkcyv1.Fate_FATE_CUT_OFF
+	}
+	return rkcyv1.Fate_FATE_REFUSED
+}
+
+// requestIn returns the request in the value of a record: the data of a CloudEvent, and without the
+// frame that clients of a schema registry put before it, which is a zero byte, the id of the schema,
+// and for protobuf the place of the message in its file.
+func requestIn(value []byte, headers []kafka.Header, asJSON bool) ([]byte, error) {
+	for _, h := range headers {
+		if strings.EqualFold(h.Key, "content-type") && strings.HasPrefix(string(h.Value), "application/cloudevents+json") {
+			var event struct{ Data json.RawMessage }
+			err := json.Unmarshal(value, &event)
+			return event.Data, err
+		}
+	}
+	switch {
+	case value == nil:
+		return nil, errors.New("the record has no value")
+	case len(value) == 0 || value[0] != 0: // neither JSON nor a message begins so
+		return value, nil
+	case len(value) < 5:
+		return nil, errors.New("the frame of the schema registry is cut off")
+	}
+	value = value[5:]
+	if asJSON {
+		return value, nil
+	}
+	for more, first := int64(1), true; more > 0; more-- {
+		number, n := binary.Varint(value)
+		if n <= 0 {
+			return nil, errors.New("the frame of the schema registry is cut off")
+		}
+		if value = value[n:]; first { // how many follow
+			more, first = 1+number, false
+		}
+	}
+	return value, nil
+}

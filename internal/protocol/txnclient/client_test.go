@@ -1,0 +1,590 @@
+package txnclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txntest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// fakeLog is a Sender that hands what is sent to answer.
+type fakeLog struct {
+	mu     sync.Mutex
+	sent   []*rkcyv1.Visit
+	answer func(ctx context.Context, v *rkcyv1.Visit) error
+}
+
+func (l *fakeLog) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
+	r := &rkcyv1.ProcessRecord{}
+	if err := proto.Unmarshal(value, r); err != nil {
+		return err
+	}
+	if topic != "things" || partition != 1 || string(key) != "k" {
+		return errors.New("sent to the wrong place")
+	}
+	l.mu.Lock()
+	l.sent = append(l.sent, r.GetVisit())
+	l.mu.Unlock()
+	if l.answer != nil {
+		return l.answer(ctx, r.GetVisit())
+	}
+	return nil
+}
+
+func newTestClient(t *testing.T, change func(*Config)) (*Client, *fakeLog) {
+	t.Helper()
+	log := &fakeLog{}
+	cfg := Config{Router: txntest.OneTopic{}, Sender: log, EdgeID: 7, ReplyPartition: 3}
+	if change != nil {
+		change(&cfg)
+	}
+	c, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c, log
+}
+
+func deliver(t *testing.T, c *Client, r *rkcyv1.Response) {
+	t.Helper()
+	raw, err := proto.Marshal(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Deliver(raw); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func oneStep() (*txn.Builder, *txn.Handle[*rkcyv1.Visit]) {
+	b := txn.New()
+	return b, txn.Add(b, txntest.VisitStep("k"))
+}
+
+func isUnknown(err error) bool {
+	e := txn.AsError(err)
+	return e != nil && e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown
+}
+
+func TestClientConfigIsChecked(t *testing.T) {
+	err := Config{MaxInFlight: -1, MaxBytes: txnplan.MaxRecordBytes}.WithDefaults().Validate()
+	for _, want := range []string{"router", "sender", "negative", "MaxBytes"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v does not name %s", err, want)
+		}
+	}
+	if _, err := New(Config{}); err == nil {
+		t.Error("a client with nothing to work with")
+	}
+}
+
+func TestClientRun(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	raw, err := proto.Marshal(&rkcyv1.Visit{Attempt: 9})
+	if err != nil {
+		t.Fatal(err)
+	}
+	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		id := v.GetTxn().GetId()
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 8, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // of another edge
+		other := txn.NewID()
+		deliver(t, c, &rkcyv1.Response{TxnId: other[:], Edge: 7}) // nobody waits for it
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Attempts: 2, Results: []*rkcyv1.StepResult{{Value: raw, Version: 4}}})
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // again
+		return nil
+	}
+	b, h := oneStep()
+	res, err := c.Run(t.Context(), b)
+	if err != nil {
+		t.Fatal(err)
+	}
+	sent := log.sent[0]
+	if res.ID != txn.ID(sent.GetTxn().GetId()) || res.Attempts != 2 || res.Version(0) != 4 || string(res.Raw(0)) != string(raw) {
+		t.Errorf("%+v", res)
+	}
+	if got, err := h.Result(res); err != nil || got.GetAttempt() != 9 {
+		t.Errorf("%v, %v", got, err)
+	}
+	if sent.GetAttempt() != 1 || sent.GetTxn().GetReplyTo().GetPartition() != 3 || sent.GetTxn().GetReplyTo().GetEdge() != 7 {
+		t.Errorf("sent %v", sent)
+	}
+	if err := protocol.CheckVisit(sent); err != nil {
+		t.Error(err)
+	}
+	if c.InFlight() != 0 {
+		t.Error("it still waits")
+	}
+}
+
+// One instance that everybody wants leaves room for the others.
+func TestWantedInstance(t *testing.T) {
+	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 80 })
+	sent := make(chan struct{}, 1)
+	log.answer = func(context.Context, *rkcyv1.Visit) error { sent <- struct{}{}; return nil }
+	run := func(access rkcyv1.Access) error {
+		b := txn.New()
+		b.AddStep(txn.Step{Concern: "thing", Key: "k", Command: "Do", Access: access})
+		_, err := c.Run(t.Context(), b)
+		return err
+	}
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	defer c.Close()
+	for range 20 {
+		waiting.Go(func() {
+			if err := run(rkcyv1.Access_ACCESS_WRITE); !isUnknown(err) {
+				t.Error(err)
+			}
+		})
+		<-sent
+	}
+	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `20 transactions that change thing "k"`) {
+		t.Errorf("one more: %v", err)
+	}
+	waiting.Go(func() { // reads do not wait for each other
+		if err := run(rkcyv1.Access_ACCESS_READ); !isUnknown(err) {
+			t.Error(err)
+		}
+	})
+	<-sent
+}
+
+func TestClientRefusals(t *testing.T) {
+	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = 1000 })
+	run := func(steps ...txn.Step) error {
+		b := txn.New()
+		for _, s := range steps {
+			b.AddStep(s)
+		}
+		_, err := c.Run(t.Context(), b)
+		return err
+	}
+	if err := run(); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("no step: %v", err)
+	}
+	if err := run(txn.Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.UpdatePayload{Value: make([]byte, 1000)}}); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("too large: %v", err)
+	}
+	if err := run(txn.Step{Concern: "nothing", Key: "k", Command: "Do"}); txn.CodeOf(err) != errcode.Unimplemented {
+		t.Errorf("unknown Concern: %v", err)
+	}
+	if err := run(txn.Step{Concern: "thing\xff", Key: "k", Command: "Do"}); txn.CodeOf(err) != errcode.InvalidArgument {
+		t.Errorf("Concern that is no text: %v", err)
+	}
+	if len(log.sent) != 0 || c.InFlight() != 0 {
+		t.Errorf("%d were sent, %d wait", len(log.sent), c.InFlight())
+	}
+	log.answer = func(context.Context, *rkcyv1.Visit) error { return txn.Errorf(errcode.Unavailable, "brokers away") }
+	err := run(txntest.VisitStep("k").Step)
+	if txn.CodeOf(err) != errcode.Unavailable || isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
+		t.Errorf("send failed: %v", err)
+	}
+}
+
+func TestClientAnswersWithErrors(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b").ToProto()})
+		return nil
+	}
+	b, _ := oneStep()
+	_, err := c.Run(t.Context(), b)
+	e := txn.AsError(err)
+	if txn.CodeOf(err) != errcode.FailedPrecondition || e.Message != "poor" || e.Details["a"] != "b" || e.Details[errdetail.TxnID] == "" || isUnknown(err) {
+		t.Errorf("%v", err)
+	}
+	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7})
+		return nil
+	}
+	b, _ = oneStep()
+	if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.Internal {
+		t.Errorf("an answer without results: %v", err)
+	}
+}
+
+func TestClientDeadlines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, nil)
+		sentDeadline := func() time.Duration {
+			v := log.sent[len(log.sent)-1].GetTxn()
+			return time.Duration(v.GetDeadlineMs()-v.GetSubmitTimeMs()) * time.Millisecond
+		}
+		past, cancel := context.WithTimeout(t.Context(), -time.Second)
+		defer cancel()
+		b, _ := oneStep()
+		if _, err := c.Run(past, b); txn.CodeOf(err) != errcode.DeadlineExceeded || isUnknown(err) || len(log.sent) != 0 {
+			t.Errorf("deadline passed before: %v, %d sent", err, len(log.sent))
+		}
+		gone, cancel := context.WithCancel(t.Context())
+		cancel()
+		b, _ = oneStep()
+		if _, err := c.Run(gone, b); txn.CodeOf(err) != errcode.Cancelled || isUnknown(err) || len(log.sent) != 0 {
+			t.Errorf("cancelled before: %v, %d sent", err, len(log.sent))
+		}
+		// After it was sent, nobody knows.
+		soon, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		b, _ = oneStep()
+		if _, err := c.Run(soon, b); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
+			t.Errorf("no answer: %v", err)
+		}
+		if d := sentDeadline(); d != 5*time.Second {
+			t.Errorf("the deadline of the context became %v", d)
+		}
+		stop, cancel := context.WithCancel(t.Context())
+		log.answer = func(context.Context, *rkcyv1.Visit) error { cancel(); return nil }
+		b, _ = oneStep()
+		if _, err := c.Run(stop, b); txn.CodeOf(err) != errcode.Cancelled || !isUnknown(err) {
+			t.Errorf("cancelled while it ran: %v", err)
+		}
+		log.answer = func(ctx context.Context, _ *rkcyv1.Visit) error { <-ctx.Done(); return ctx.Err() }
+		soon, cancel = context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		b, _ = oneStep()
+		if _, err := c.Run(soon, b); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) {
+			t.Errorf("deadline during send: %v", err)
+		}
+		// Without a deadline the default counts, and the client waits a
+		// little longer than the processors work.
+		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+			go func() {
+				time.Sleep(31 * time.Second) // of the synctest clock
+				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: &rkcyv1.Error{Code: errcode.DeadlineExceeded}})
+			}()
+			return nil
+		}
+		b, _ = oneStep()
+		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.DeadlineExceeded || isUnknown(err) {
+			t.Errorf("answer of a processor: %v", err)
+		}
+		if d := sentDeadline(); d != 30*time.Second {
+			t.Errorf("the default deadline is %v", d)
+		}
+		log.answer = nil
+		far, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		b, _ = oneStep()
+		if _, err := c.Run(far, b); !isUnknown(err) {
+			t.Error(err)
+		}
+		if d := sentDeadline(); d != time.Hour {
+			t.Errorf("a deadline in an hour became %v", d)
+		}
+		before := len(log.sent)
+		farther, cancel := context.WithTimeout(t.Context(), txn.MaxTimeout+time.Second)
+		defer cancel()
+		b, _ = oneStep()
+		if _, err := c.Run(farther, b); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "24h") || len(log.sent) != before {
+			t.Errorf("a deadline past the limit: %v, %d sent", err, len(log.sent)-before)
+		}
+		if c.InFlight() != 0 {
+			t.Errorf("%d still wait", c.InFlight())
+		}
+	})
+}
+
+// A delayed transaction has its time from its start on, however far that is.
+func TestClientDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, nil)
+		delayed := func(delay time.Duration) *txn.Builder {
+			b, _ := oneStep()
+			b.NotBefore(time.Now().Add(delay))
+			return b
+		}
+		minute, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		const months = 200 * 24 * time.Hour
+		for _, delay := range []time.Duration{-time.Hour, 0, 10 * time.Minute, months} {
+			for ctx, most := range map[context.Context]time.Duration{t.Context(): 30 * time.Second, minute: time.Minute} {
+				submitted := time.Now()
+				if _, err := c.Submit(ctx, delayed(delay)); err != nil {
+					t.Fatalf("%v: %v", delay, err)
+				}
+				start := submitted.Add(max(delay, 0))
+				sent := log.sent[len(log.sent)-1].GetTxn()
+				if !time.UnixMilli(sent.GetDeadlineMs()).Equal(start.Add(most)) || !time.UnixMilli(sent.GetEffectiveTimeMs()).Equal(start) {
+					t.Errorf("%v: deadline %v and effective time %v after the submission", delay,
+						time.UnixMilli(sent.GetDeadlineMs()).Sub(submitted), time.UnixMilli(sent.GetEffectiveTimeMs()).Sub(submitted))
+				}
+			}
+		}
+		// Whoever waits is told the end, or at once that it will not be.
+		before := len(log.sent)
+		if _, err := c.Run(minute, delayed(time.Minute)); txn.CodeOf(err) != errcode.InvalidArgument || len(log.sent) != before {
+			t.Errorf("a wait that ends before the start: %v, %d sent", err, len(log.sent)-before)
+		}
+		// Who leaves before the start is not refused.
+		if result, id, err := c.RunFor(minute, delayed(months), time.Second); result != nil || id == (txn.ID{}) || err != nil {
+			t.Errorf("waited for a second: %v, %v, %v", result, id, err)
+		}
+		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+			go func() {
+				time.Sleep(months + time.Second) // of the synctest clock
+				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
+			}()
+			return nil
+		}
+		if _, err := c.Run(t.Context(), delayed(months)); err != nil {
+			t.Errorf("waited for months: %v", err)
+		}
+	})
+}
+
+func TestClientLimitAndClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 3 })
+		errs := make(chan error, 3)
+		for range 3 {
+			go func() {
+				b, _ := oneStep()
+				_, err := c.Run(t.Context(), b)
+				errs <- err
+			}()
+		}
+		synctest.Wait()
+		if c.InFlight() != 3 {
+			t.Fatalf("%d in flight", c.InFlight())
+		}
+		b, _ := oneStep()
+		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.ResourceExhausted || len(log.sent) != 3 {
+			t.Errorf("one more: %v, %d sent", err, len(log.sent))
+		}
+		id := log.sent[0].GetTxn().GetId()
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Results: []*rkcyv1.StepResult{{}}})
+		if err := <-errs; err != nil {
+			t.Error(err)
+		}
+		c.Close()
+		for range 2 {
+			if err := <-errs; txn.CodeOf(err) != errcode.Unavailable || !isUnknown(err) {
+				t.Errorf("waited when the client was closed: %v", err)
+			}
+		}
+		b, _ = oneStep()
+		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.Unavailable || isUnknown(err) || len(log.sent) != 3 {
+			t.Errorf("after Close: %v", err)
+		}
+		c.Close() // again
+	})
+}
+
+func TestDeliverRefusesNonsense(t *testing.T) {
+	c, _ := newTestClient(t, nil)
+	if c.Deliver([]byte{0xff}) == nil {
+		t.Error("bytes")
+	}
+	raw, err := proto.Marshal(&rkcyv1.Response{Edge: 7, TxnId: []byte("short")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if c.Deliver(raw) == nil {
+		t.Error("short id")
+	}
+}
+
+func FuzzDeliver(f *testing.F) {
+	id := txn.NewID()
+	raw, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:], Edge: 7, Results: []*rkcyv1.StepResult{{}}})
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(raw)
+	f.Add([]byte{})
+	f.Fuzz(func(t *testing.T, raw []byte) {
+		c, _ := newTestClient(t, nil)
+		_ = c.Deliver(raw)
+		r := &rkcyv1.Response{}
+		if proto.Unmarshal(raw, r) == nil {
+			if e := protocol.ErrorFromProto(r.GetError()); e != nil {
+				_ = e.Error()
+				if _, err := proto.Marshal(e.ToProto()); err != nil {
+					t.Error(err)
+				}
+			}
+		}
+	})
+}
+
+// Whatever inputs say and results contain, ApplyInputs does not panic.
+func FuzzApplyInputs(f *testing.F) {
+	f.Add("txn.id", "txn.id", "rkcy.v1.Visit", []byte{})
+	f.Add("", "", "rkcy.v1.Visit", []byte{8, 1})
+	f.Add("participants", "participants", "rkcy.v1.Visit", []byte{0x2a, 0})
+	f.Add("details", "txn.headers", "rkcy.v1.Error", []byte{})
+	f.Fuzz(func(t *testing.T, from, to, typ string, value []byte) {
+		p := &rkcyv1.Visit{}
+		if txnplan.ApplyInputs(p, []*rkcyv1.Input{{FromType: typ, FromPath: from, ToPath: to}}, []*rkcyv1.StepResult{{Value: value}}) == nil {
+			if _, err := proto.Marshal(p); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+// waiting runs transactions to their end; wrapped has a runner behind it.
+type (
+	waiting struct{ txn.Runner }
+	wrapped struct{ txn.Runner }
+)
+
+func (w wrapped) Unwrap() txn.Runner { return w.Runner }
+
+// Submit finds who need not wait.
+func TestSubmit(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	b, _ := oneStep()
+	id, err := txn.Submit(t.Context(), wrapped{c}, b)
+	if err != nil || len(log.sent) != 1 || id != txn.ID(log.sent[0].GetTxn().GetId()) {
+		t.Errorf("%v, %v", id, err)
+	}
+	if _, err := txn.Submit(t.Context(), wrapped{waiting{c}}, b); txn.CodeOf(err) != errcode.Unimplemented || len(log.sent) != 1 {
+		t.Errorf("a runner that waits: %v", err)
+	}
+}
+
+// Who sets no deadline waits for the end of a saga that calls another service.
+func TestClientWaitsForOtherServices(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := newTestClient(t, nil)
+		b, start := txn.Saga(), time.Now()
+		txn.Add(b, txntest.Thing("pay", "k").WithoutCompensation().Outside(time.Hour))
+		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.DeadlineExceeded || time.Since(start) != time.Hour+32*time.Second {
+			t.Errorf("%v after %v", err, time.Since(start))
+		}
+	})
+}
+
+// RunFor waits as long as it is told, and no longer; the transaction goes on.
+func TestClientRunFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := newTestClient(t, nil)
+		for _, wait := range []time.Duration{0, time.Second} {
+			start := time.Now()
+			b, _ := oneStep()
+			result, id, err := c.RunFor(t.Context(), b, wait)
+			sent := log.sent[len(log.sent)-1]
+			if result != nil || err != nil || id != txn.ID(sent.GetTxn().GetId()) || time.Since(start) != wait || c.InFlight() != 0 {
+				t.Errorf("%v: %v, %v, %v after %v", wait, result, id, err, time.Since(start))
+			}
+			if sent.GetTxn().GetDeadlineMs() != start.Add(30*time.Second).UnixMilli() {
+				t.Error("the wait is not the deadline of the transaction")
+			}
+		}
+		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+			deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{Version: 4}}})
+			return nil
+		}
+		b, _ := oneStep()
+		if result, id, err := c.RunFor(t.Context(), b, time.Second); err != nil || result.ID != id || result.SubjectVersion(b) != 4 {
+			t.Errorf("%v, %v", result, err)
+		}
+		b, _ = oneStep()
+		if result, _, err := c.RunFor(txn.WithExplain(t.Context()), b, 0); result != nil || txn.AsError(err).Details[errdetail.Plan] == "" {
+			t.Errorf("%v, %v", result, err)
+		}
+	})
+}
+
+// tenPartitions has a partition for each last digit of a key.
+type tenPartitions struct{}
+
+func (tenPartitions) Route(concern, key string) (string, int32, error) {
+	return concern, int32(key[len(key)-1] - '0'), nil
+}
+
+func (tenPartitions) IdempotencyHome() string { return "thing" }
+
+// Large transactions visit one partition after the other, small ones go by keys alone.
+func TestLargePlanGoesByPartition(t *testing.T) {
+	for _, n := range []int{txnplan.ManyVisits, 1000} {
+		b, log := txn.New(), &fakeLog{}
+		for i := range n {
+			b.AddStep(txn.Step{Concern: "thing", Key: fmt.Sprintf("%04d", i), Command: "Do"})
+		}
+		c, err := New(Config{Router: tenPartitions{}, Sender: anywhere{log}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Submit(t.Context(), b); err != nil {
+			t.Fatal(err)
+		}
+		moves, built := 0, log.sent[0].GetTxn()
+		last := int32(-1)
+		for _, v := range built.GetVisits() {
+			if _, p, _ := (tenPartitions{}).Route("thing", built.GetSteps()[v.GetSteps()[0]].GetKey()); p != last {
+				moves, last = moves+1, p
+			}
+		}
+		if large := n > txnplan.ManyVisits; large != txnplan.IsLarge(built) || large && moves != 10 || !large && moves != n {
+			t.Errorf("%d visits: %d times to another partition", n, moves)
+		}
+	}
+}
+
+// anywhere is a fakeLog for all topics.
+type anywhere struct{ log *fakeLog }
+
+func (a anywhere) Send(ctx context.Context, _ string, _ int32, _, value []byte) error {
+	return a.log.Send(ctx, "things", 1, []byte("k"), value)
+}
+
+// The id is told once the transaction is in the log, and before its end; not at
+// all if it never got there.
+func TestWithSubmitted(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	var told []txn.ID
+	ctx, cancel := context.WithCancel(t.Context())
+	ctx = WithSubmitted(ctx, func(id txn.ID) {
+		told = append(told, id)
+		cancel() // nobody waits any more, but the id is known
+	})
+	b, _ := oneStep()
+	if _, err := c.Run(ctx, b); txn.CodeOf(err) != errcode.Cancelled {
+		t.Errorf("got %v", err)
+	}
+	if len(told) != 1 || len(log.sent) != 1 || told[0] != txn.ID(log.sent[0].GetTxn().GetId()) {
+		t.Errorf("told %v, sent %v", told, log.sent)
+	}
+	log.answer = func(context.Context, *rkcyv1.Visit) error { return errors.New("away") }
+	b, _ = oneStep()
+	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("told") }), b); err == nil {
+		t.Error("submitted")
+	}
+}
+
+func TestOnlyUnawaitedTransactionsAreAccepted(t *testing.T) {
+	c, log := newTestClient(t, nil)
+	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
+		return nil
+	}
+	step := func() *txn.Builder { b, _ := oneStep(); return b }
+	_, run := c.Run(t.Context(), step())
+	_, try := c.TryFor(t.Context(), step(), time.Minute)
+	_, submit := c.Submit(t.Context(), step())
+	_, _, runFor := c.RunFor(t.Context(), step(), time.Minute)
+	if err := errors.Join(run, try, submit, runFor); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []bool{false, false, true, true} {
+		if got := log.sent[i].GetTxn().GetAccepted(); got != want {
+			t.Errorf("transaction %d: accepted is %v, want %v", i, got, want)
+		}
+	}
+}

@@ -1,0 +1,147 @@
+package txnclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// explain notes the plan of a transaction. It returns the error that stands for all
+// plans, unless the transaction only reads, and is to be run.
+func explain(e *txnctx.Explanation, b *txn.Builder, router txnplan.Router) error {
+	once := *b // the builder is still needed where the transaction runs
+	once.Router = router
+	t, err := once.Build(txn.NewID(), time.Now(), time.Now().Add(time.Minute), nil)
+	if err != nil {
+		return err
+	}
+	text, err := Explain(t, router)
+	if err != nil {
+		return err
+	}
+	e.Lock()
+	defer e.Unlock()
+	e.Plans = append(e.Plans, text)
+	if b.ReadOnly() {
+		return nil
+	}
+	return plansError(e)
+}
+
+// plansError is the plans as an error. The lock is held.
+func plansError(e *txnctx.Explanation) error {
+	return txn.Errorf(errcode.Aborted, "%s", strings.Join(e.Plans, "then, with what that returned:\n")).With(errdetail.Plan, "explained")
+}
+
+// ExplainedBy returns what a request with ctx has to answer that has ended with err: the
+// plans of its transactions if ctx is of WithExplain and it ran some, else err.
+func ExplainedBy(ctx context.Context, err error) error {
+	e := txnctx.ExplanationOf(ctx)
+	if e == nil {
+		return err
+	}
+	e.Lock()
+	defer e.Unlock()
+	refused, ok := errors.AsType[*txn.Error](err)
+	if len(e.Plans) == 0 || err != nil && !ok || ok && refused.Details[errdetail.Plan] != "" {
+		return err
+	}
+	if ok {
+		e.Plans = append(e.Plans, fmt.Sprintf("the request is refused: %q\n", refused.Message))
+	}
+	return plansError(e)
+}
+
+// Explain describes how a transaction will run, visit by visit, for people.
+func Explain(t *rkcyv1.Transaction, router txnplan.Router) (string, error) {
+	var b strings.Builder
+	n := len(t.GetVisits())
+	mode := "isolated"
+	if txnplan.IsSaga(t) {
+		mode = "saga"
+	}
+	fmt.Fprintf(&b, "%s transaction, %s in %s\n", mode, count(len(t.GetSteps()), "step"), count(n, "visit"))
+	for i, p := range t.GetVisits() {
+		v := &rkcyv1.Visit{Txn: t, Visit: uint32(i)} //nolint:gosec // < MaxSteps
+		concern, key := protocol.Instance(v)
+		topic, partition, err := router.Route(concern, key)
+		if err != nil {
+			return "", err
+		}
+		fmt.Fprintf(&b, "%d. %s %q at %s[%d]: %s\n", i+1, concern, key, topic, partition, visitEffect(v))
+		for _, s := range p.GetSteps() {
+			step := t.GetSteps()[s]
+			fmt.Fprintf(&b, "   step %d %s%s\n", s, step.GetCommand(), stepNotes(step))
+		}
+	}
+	return b.String(), nil
+}
+
+func count(n int, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return fmt.Sprintf("%d %ss", n, what)
+}
+
+func visitEffect(v *rkcyv1.Visit) string {
+	reads := true
+	for _, i := range protocol.StepsOf(v) {
+		reads = reads && v.GetTxn().GetSteps()[i].GetAccess() == rkcyv1.Access_ACCESS_READ
+	}
+	switch {
+	case v.GetTxn().GetSteps()[protocol.StepsOf(v)[0]].GetOutside():
+		return "waits for another service, and locks nothing"
+	case len(v.GetTxn().GetVisits()) == 1 && reads:
+		return "reads the committed value, waits for nobody"
+	case len(v.GetTxn().GetVisits()) == 1:
+		return "commits at once, takes no hold"
+	case txnplan.IsSaga(v.GetTxn()):
+		return "commits at once, and others see it"
+	case protocol.IsLast(v):
+		return "the commit point: answer and commit markers are written together"
+	case reads:
+		return "takes a shared hold"
+	default:
+		return "prepares under an exclusive hold"
+	}
+}
+
+func stepNotes(s *rkcyv1.Step) string {
+	var notes []string
+	for _, in := range s.GetInputs() {
+		notes = append(notes, fmt.Sprintf("%s from step %d", whole(in.GetToPath(), "payload"), in.GetFromStep()))
+	}
+	for _, c := range s.GetSkipWhen() {
+		notes = append(notes, fmt.Sprintf("skipped when %s of step %d is %s %s", c.GetFromPath(), c.GetFromStep(),
+			strings.ToLower(strings.TrimPrefix(c.GetOperator().String(), "OPERATOR_")), strings.Trim(strconv.Quote(c.GetValue()), `"`)))
+	}
+	if s.GetPrecondition() != nil {
+		notes = append(notes, "requires "+protocol.DescribePrecondition(s.GetPrecondition()))
+	}
+	if s.GetCompensation() != "" {
+		notes = append(notes, "undone by "+s.GetCompensation())
+	}
+	if len(notes) == 0 {
+		return ""
+	}
+	return " (" + strings.Join(notes, "; ") + ")"
+}
+
+func whole(path, what string) string {
+	if path == "" {
+		return what
+	}
+	return path
+}

@@ -1,0 +1,150 @@
+package txnclient
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// probePause is the time between two probes for an idempotency record that does not exist yet.
+const probePause = 50 * time.Millisecond
+
+// writes reports whether a transaction may have an effect.
+func writes(t *rkcyv1.Transaction) bool {
+	return slices.ContainsFunc(t.GetSteps(), func(s *rkcyv1.Step) bool {
+		return s.GetAccess() != rkcyv1.Access_ACCESS_READ || s.GetOutside()
+	})
+}
+
+// exchangeKeyed is exchange for a transaction of a request that has an idempotency key.
+// See txnctx.Request for the rules.
+func (c *Client) exchangeKeyed(ctx context.Context, request *txnctx.Request, t *rkcyv1.Transaction, w waitMode) (*rkcyv1.Response, error) {
+	var err error
+	if !writes(t) {
+		if t.Idempotency, err = request.Read(t); err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
+		}
+		return c.exchange(ctx, t, w)
+	}
+	if !request.Lock(ctx) {
+		return nil, notSubmitted(ctx)
+	}
+	defer request.Unlock()
+	if err := request.Stopped(); err != nil {
+		return nil, err
+	}
+	if err := c.verify(ctx, request, t); err != nil {
+		return nil, err
+	}
+	if t.Idempotency, err = request.Write(t); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "idempotency: %w", err)
+	}
+	record := t.GetIdempotency()
+	if original := request.Substituted(record); original != nil {
+		return nil, stop(request, errDiverged(original))
+	}
+	r, err := c.exchange(ctx, t, w)
+	switch {
+	case err != nil, protocol.MayRunAgain(r.GetError()):
+		request.Failed(record)
+		return r, err
+	case r == nil:
+		contested := request.Contested(record)
+		request.Pass(record)
+		if contested { // it must not be reported as accepted if it was dropped
+			err = c.verify(ctx, request, t)
+		}
+		if err != nil && request.Stopped() == nil {
+			err = txn.Errorf(errcode.Unavailable, "transaction %v was submitted, but could not be verified", txn.ID(t.GetId())).
+				With(errdetail.TxnID, txn.ID(t.GetId()).String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
+			request.Stop(err)
+		}
+		return nil, err
+	case keyReused(r):
+		request.Stop(errorOf(txn.ID(t.GetId()), r))
+		return r, nil
+	case len(r.GetOriginalTxnId()) == 0, request.Matches(record, r):
+		request.Pass(nil)
+		return r, nil
+	case r.GetError().GetDetails()[errdetail.Precondition] != "" && !errdetail.KeptEffects(r.GetError().GetDetails()):
+		// The original lost an optimistic race here and probably tried again. So may this request.
+		request.Pass(nil)
+		return nil, txn.Errorf(errcode.FailedPrecondition,
+			"an earlier request with this idempotency key failed a precondition at this point; nothing was done").
+			With(errdetail.Precondition, r.GetError().GetDetails()[errdetail.Precondition])
+	default:
+		return nil, stop(request, errDiverged(r))
+	}
+}
+
+// verify checks the signature of the previous write of a request, if its response was not awaited.
+// In a retry, that write may have been dropped as the duplicate of a different transaction, and
+// next could be that transaction. The probe carries the steps of next, but never runs them.
+func (c *Client) verify(ctx context.Context, request *txnctx.Request, next *rkcyv1.Transaction) error {
+	record := request.Unverified()
+	if record == nil {
+		return nil
+	}
+	probe := proto.CloneOf(next)
+	probe.Idempotency = proto.CloneOf(record)
+	probe.Idempotency.Probe, probe.Accepted, probe.NotBeforeMs = true, false, 0
+	for {
+		id := txn.NewID()
+		probe.Id = id[:]
+		r, err := c.exchange(ctx, probe, waitMode{})
+		switch {
+		case ctx.Err() != nil:
+			return notSubmitted(ctx)
+		case err != nil:
+			return txn.Errorf(errcode.Unavailable, "the transaction was not submitted, since the previous one of the request could not be verified: %w", err)
+		case keyReused(r):
+			return stop(request, errorOf(id, r))
+		case r.GetError() != nil && r.GetError().GetCode() != errcode.NotFound:
+			return errorOf(id, r)
+		case len(r.GetOriginalTxnId()) == 0: // the probe has overtaken the write
+		case request.Matches(record, r):
+			return nil
+		default:
+			return stop(request, errDiverged(r))
+		}
+		select {
+		case <-time.After(probePause):
+		case <-ctx.Done():
+			return notSubmitted(ctx)
+		}
+	}
+}
+
+func stop(request *txnctx.Request, err *txn.Error) error {
+	request.Stop(err)
+	return err
+}
+
+// keyReused reports whether the coordinator rejected a key that belongs to another request.
+func keyReused(r *rkcyv1.Response) bool {
+	return r.GetError().GetDetails()[errdetail.Field] == "idempotency_key" && len(r.GetOriginalTxnId()) == 0
+}
+
+// errDiverged returns the error for a retry that runs another transaction than the original request did.
+func errDiverged(original *rkcyv1.Response) *txn.Error {
+	id, _ := protocol.IDFromBytes(original.GetOriginalTxnId()) // the coordinator has validated it
+	outcome := "took effect"
+	switch failure := original.GetError(); {
+	case failure != nil:
+		outcome = "failed with " + errcode.Name(failure.GetCode())
+	case len(original.GetResults()) == 0: // the response to a probe
+		outcome = "was accepted"
+	}
+	return txn.Errorf(errcode.AlreadyExists,
+		"an earlier request with this idempotency key ran a different transaction, %v, which %s; this retry changes nothing more, look up the result by that id",
+		id, outcome).With(errdetail.OriginalTxnID, id.String())
+}

@@ -1,0 +1,70 @@
+package txnclient
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// What is one below a limit, or at it, is accepted; one above it is refused, and
+// nothing is submitted.
+func TestLimitsAreExact(t *testing.T) {
+	const most = 3000
+	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = most })
+	step := txn.Step{Concern: "thing", Key: "k", Command: "Do"}
+	submit := func(ctx context.Context, steps ...txn.Step) error {
+		b := txn.New()
+		for _, s := range steps {
+			b.AddStep(s)
+		}
+		_, err := c.Submit(ctx, b)
+		return err
+	}
+	// A transaction as large as the one with a payload of n bytes.
+	ofBytes := func(n int) error {
+		s := step
+		s.Payload = &rkcyv1.UpdatePayload{Value: make([]byte, n)}
+		return submit(t.Context(), s)
+	}
+	if err := ofBytes(2000); err != nil {
+		t.Fatal(err)
+	}
+	around := proto.Size(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: log.sent[0]}}) - 2000
+	for name, l := range map[string]struct {
+		limit int
+		try   func(n int) error
+	}{
+		"bytes of a key": {txnplan.MaxKeyBytes, func(n int) error { return txnplan.CheckKey(strings.Repeat("k", n)) }},
+		"steps": {txnplan.MaxSteps, func(n int) error {
+			b := txn.New()
+			for range n {
+				b.AddStep(step)
+			}
+			_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Minute), nil)
+			return err
+		}},
+		"bytes of an idempotency key": {txnplan.MaxIdempotencyKeyBytes, func(n int) error {
+			_, err := txn.WithIdempotency(t.Context(), strings.Repeat("k", n), []byte("f"))
+			return err
+		}},
+		"bytes of a transaction": {most, func(n int) error { return ofBytes(n - around) }},
+	} {
+		for _, n := range []int{l.limit - 1, l.limit, l.limit + 1} {
+			before := len(log.sent)
+			err := l.try(n)
+			if (err == nil) != (n <= l.limit) {
+				t.Errorf("%s: %d of %d: %v", name, n, l.limit, err)
+			}
+			if err != nil && len(log.sent) != before {
+				t.Errorf("%s: refused and submitted", name)
+			}
+		}
+	}
+}

@@ -1,0 +1,355 @@
+package codegen
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/pluginpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// object is a JSON object.
+type object = map[string]any
+
+// member returns the object nested in o at the given path, creating it if necessary.
+func member(o object, names ...string) object {
+	for _, name := range names {
+		next, ok := o[name].(object)
+		if !ok {
+			next = object{}
+			o[name] = next
+		}
+		o = next
+	}
+	return o
+}
+
+// media returns the application/json media type object of a request body or response, or nil if
+// there is none.
+func media(of any) object {
+	o, _ := of.(object)
+	content, _ := o["content"].(object)
+	out, _ := content["application/json"].(object)
+	return out
+}
+
+func ref(kind, name string) object { return object{"$ref": "#/components/" + kind + "/" + name} }
+
+// OpenAPI wraps protoc-gen-openapiv3 and post-processes its documents. It renames fields to their
+// .proto names and adds the edge's headers, error responses and examples to each operation.
+func OpenAPI(program compile.Generator) compile.Generator {
+	return func(ctx context.Context, request *pluginpb.CodeGeneratorRequest) ([]compile.File, error) {
+		files, err := program(ctx, request)
+		if err != nil {
+			return nil, err
+		}
+		types, err := protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: request.GetProtoFile()})
+		if err != nil {
+			return nil, err
+		}
+		for i, f := range files {
+			source, err := types.FindFileByPath(strings.TrimSuffix(f.Name, ".openapi.json") + ".proto")
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", f.Name, err)
+			}
+			if files[i].Content, err = finishOpenAPI(f.Content, source, types); err != nil {
+				return nil, fmt.Errorf("%s: %w", f.Name, err)
+			}
+		}
+		return files, nil
+	}
+}
+
+func finishOpenAPI(content string, source protoreflect.FileDescriptor, types *protoregistry.Files) (string, error) {
+	doc, shared := object{}, object{}
+	if err := json.Unmarshal([]byte(content), &doc); err != nil {
+		return "", err
+	}
+	if err := json.Unmarshal(edgev1.OpenAPI, &shared); err != nil {
+		return "", err
+	}
+	for _, kind := range []string{"parameters", "headers", "responses"} {
+		member(doc, "components")[kind] = member(shared, "components", kind)
+	}
+	schemas := member(doc, "components", "schemas")
+	for _, name := range []string{statusSchema, pendingSchema} {
+		schemas[name] = member(shared, "components", "schemas", name)
+	}
+	for name, schema := range schemas {
+		d, err := types.FindDescriptorByName(protoreflect.FullName(name))
+		if md, ok := d.(protoreflect.MessageDescriptor); err == nil && ok {
+			schema, _ := schema.(object)
+			renameFields(schema, md)
+			markNull(schema, md)
+		}
+	}
+	for path, item := range member(doc, "paths") {
+		item, _ := item.(object)
+		for verb, o := range item {
+			o, _ := o.(object)
+			if err := finishOperation(doc, o, verb == "get", source); err != nil {
+				return "", fmt.Errorf("%s %s: %w", strings.ToUpper(verb), path, err)
+			}
+		}
+	}
+	if err := onePathEach(doc); err != nil {
+		return "", err
+	}
+	out, err := json.MarshalIndent(struct { // a struct keeps the conventional key order
+		OpenAPI    any `json:"openapi"`
+		Info       any `json:"info"`
+		Tags       any `json:"tags,omitempty"`
+		Paths      any `json:"paths"`
+		Components any `json:"components"`
+	}{doc["openapi"], member(doc, "info"), doc["tags"], doc["paths"], doc["components"]}, "", "  ")
+	return string(out) + "\n", err
+}
+
+const (
+	statusSchema  = "google.rpc.Status"
+	pendingSchema = "rkcy.edge.v1.Pending"
+	exampleTxn    = "019aab31-7c52-7d8e-9f3a-2b6c4d8e0f12"
+)
+
+// renameFields renames a schema's properties to their .proto names, which responses use.
+func renameFields(schema object, md protoreflect.MessageDescriptor) {
+	properties, _ := schema["properties"].(object)
+	for i := range md.Fields().Len() {
+		fd := md.Fields().Get(i)
+		if p, ok := properties[fd.JSONName()]; ok && fd.JSONName() != fd.TextName() {
+			delete(properties, fd.JSONName())
+			properties[fd.TextName()] = p
+		}
+	}
+}
+
+// markNull marks message-typed fields as nullable, because responses have null for unset messages.
+func markNull(schema object, md protoreflect.MessageDescriptor) {
+	properties, _ := schema["properties"].(object)
+	for i := range md.Fields().Len() {
+		fd := md.Fields().Get(i)
+		p, ok := properties[fd.TextName()].(object)
+		if !ok || fd.Message() == nil || fd.IsList() || fd.IsMap() || fd.ContainingOneof() != nil {
+			continue
+		}
+		one := object{"anyOf": []any{p, object{"type": "null"}}}
+		if text, ok := p["description"]; ok {
+			delete(p, "description")
+			one["description"] = text
+		}
+		properties[fd.TextName()] = one
+	}
+}
+
+var (
+	pathVariable = regexp.MustCompile(`\{[^}]*\}`)
+	// binding matches the operation ID suffix of a method's additional HTTP bindings.
+	binding = regexp.MustCompile(`_\d+$`)
+)
+
+// onePathEach merges paths that differ only in their variable names, because OpenAPI forbids such
+// duplicates. It also shortens dotted variable names to their last component.
+func onePathEach(doc object) error {
+	paths, named := member(doc, "paths"), map[string]string{} // named is keyed by the path without variable names
+	for _, path := range slices.Sorted(maps.Keys(paths)) {
+		item, _ := paths[path].(object)
+		to := pathVariable.ReplaceAllStringFunc(path, func(v string) string {
+			name := strings.Trim(v, "{}")
+			return "{" + name[strings.LastIndexByte(name, '.')+1:] + "}"
+		})
+		bare := pathVariable.ReplaceAllString(path, "{}")
+		if have, ok := named[bare]; ok {
+			to = have
+		}
+		named[bare] = to
+		if to == path {
+			continue
+		}
+		delete(paths, path)
+		old, now := pathVariable.FindAllString(path, -1), pathVariable.FindAllString(to, -1)
+		for method, operation := range item {
+			o, _ := operation.(object)
+			parameters, _ := o["parameters"].([]any)
+			for _, p := range parameters {
+				if p, _ := p.(object); p["in"] == "path" {
+					if i := slices.Index(old, fmt.Sprintf("{%v}", p["name"])); i >= 0 {
+						p["name"] = strings.Trim(now[i], "{}")
+					}
+				}
+			}
+			into := member(paths, to)
+			if _, twice := into[method]; twice {
+				return fmt.Errorf("%s %s is also described as %s", method, to, path)
+			}
+			into[method] = operation
+		}
+	}
+	return nil
+}
+
+// failures maps HTTP status codes to the error responses that operations share.
+var failures = map[string]string{
+	"400": "BadRequest", "401": "Unauthenticated", "403": "Forbidden", "404": "NotFound", "409": "Conflict", "412": "PreconditionFailed",
+	"413": "TooLarge", "429": "Overloaded", "503": "Unavailable", "504": "DeadlineExceeded",
+}
+
+// finishOperation adds the edge's headers, responses and examples to an operation. The platform's
+// own operations do not address instances, so they get no conditional or transaction headers.
+func finishOperation(doc, operation object, reads bool, source protoreflect.FileDescriptor) error {
+	id, _ := operation["operationId"].(string)
+	service, name, _ := strings.Cut(binding.ReplaceAllString(id, ""), "_")
+	var options *edgev1.MethodOptions
+	if s := source.Services().ByName(protoreflect.Name(service)); s != nil {
+		if m := s.Methods().ByName(protoreflect.Name(name)); m != nil {
+			body, _ := media(operation["requestBody"])["schema"].(object)
+			renameFields(body, m.Input())
+			if !binding.MatchString(id) {
+				options, _ = proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+			}
+		}
+	}
+	ofPlatform := strings.HasPrefix(source.Path(), "rkcy/")
+	responses := member(operation, "responses")
+	for code, failure := range failures {
+		if reads && (code == "409" || code == "413") || ofPlatform && code == "412" {
+			continue
+		}
+		responses[code] = ref("responses", failure)
+	}
+	responseHeaders, requestHeaders := []string{"Traceparent", "RateLimit", "RateLimit-Policy"}, []string{"Grpc-Timeout", "Traceparent"}
+	if !ofPlatform {
+		responseHeaders, requestHeaders = append(responseHeaders, "ETag", "Rkcy-Txn-Id"), append(requestHeaders, "If-Match", "If-None-Match")
+		if reads {
+			responses["304"] = object{"description": "The response matches an entity tag in If-None-Match.", "headers": headerRefs("ETag", "Traceparent")}
+		} else {
+			requestHeaders = append(requestHeaders, "Idempotency-Key", "Prefer")
+			responses["202"] = object{
+				"description": "The transaction is in the log, and the client asked not to wait for its outcome.",
+				"headers":     headerRefs("Location", "Preference-Applied", "Rkcy-Txn-Id", "Traceparent"),
+				"content":     object{"application/json": object{"schema": ref("schemas", pendingSchema)}},
+			}
+		}
+	}
+	maps.Copy(member(responses, "200", "headers"), headerRefs(responseHeaders...))
+	list, _ := operation["parameters"].([]any)
+	slices.Sort(requestHeaders)
+	for _, name := range requestHeaders {
+		list = append(list, ref("parameters", name))
+	}
+	operation["parameters"] = list
+	for _, e := range []struct {
+		of   any
+		text string
+	}{{operation["requestBody"], options.GetRequestExample()}, {responses["200"], options.GetResponseExample()}, {responses["202"], ""}} {
+		if err := exemplify(doc, e.of, e.text); err != nil {
+			return fmt.Errorf("invalid example %s: %w", e.text, err)
+		}
+	}
+	return nil
+}
+
+func headerRefs(names ...string) object {
+	out := object{}
+	for _, name := range names {
+		out[name] = ref("headers", name)
+	}
+	return out
+}
+
+// exemplify adds an example to a JSON request body or response. If text is empty, it derives the
+// example from the schema.
+func exemplify(doc object, of any, text string) error {
+	body := media(of)
+	if body == nil {
+		return nil
+	}
+	if text != "" {
+		var value any
+		err := json.Unmarshal([]byte(text), &value)
+		body["example"] = value
+		return err
+	}
+	schema, _ := body["schema"].(object)
+	body["example"] = exampleOf(doc, schema, "", 0)
+	return nil
+}
+
+// exampleOf returns an example value for a schema. name is the field name.
+func exampleOf(doc, schema object, name string, depth int) any {
+	const deepest = 5
+	if to, ok := schema["$ref"].(string); ok {
+		schema, _ = member(doc, "components", "schemas")[strings.TrimPrefix(to, "#/components/schemas/")].(object)
+	}
+	for _, choice := range []string{"anyOf", "oneOf"} {
+		if of, ok := schema[choice].([]any); ok && len(of) > 0 {
+			first, _ := of[0].(object)
+			return exampleOf(doc, first, name, depth)
+		}
+	}
+	if values, ok := schema["enum"].([]any); ok && len(values) > 0 {
+		return values[len(values)-1] // the first value usually means "unspecified"
+	}
+	switch schema["type"] {
+	case "object":
+		out := object{}
+		properties, _ := schema["properties"].(object)
+		for field, s := range properties {
+			if s, ok := s.(object); ok && depth < deepest {
+				out[field] = exampleOf(doc, s, field, depth+1)
+			}
+		}
+		if of, ok := schema["additionalProperties"].(object); ok && depth < deepest {
+			out["name"] = exampleOf(doc, of, "value", depth+1)
+		}
+		return out
+	case "array":
+		items, _ := schema["items"].(object)
+		if depth >= deepest {
+			return []any{}
+		}
+		return []any{exampleOf(doc, items, strings.TrimSuffix(name, "s"), depth+1)}
+	case "boolean":
+		return true
+	case "integer", "number":
+		return 1
+	case "string":
+		return exampleText(schema, name)
+	default:
+		return object{}
+	}
+}
+
+func exampleText(schema object, name string) string {
+	switch format, _ := schema["format"].(string); {
+	case format == "int64" || format == "uint64":
+		return "5"
+	case format == "date-time":
+		return "2026-01-02T15:04:05Z"
+	case format == "byte" || format == "bytes":
+		return "AAE="
+	case name == "@type":
+		return "type.googleapis.com/google.protobuf.Empty"
+	case name == "txn_id" || name == "original_txn_id":
+		return exampleTxn
+	case name == "location":
+		return "/v1/txns/" + exampleTxn
+	case name == "":
+		return "text"
+	case name == "id" || strings.HasSuffix(name, "_id"):
+		return strings.TrimSuffix(strings.TrimSuffix(name, "id"), "_") + "1"
+	default:
+		return name
+	}
+}

@@ -1,0 +1,176 @@
+package importer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/mod/modfile"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Config configures an import.
+type Config struct {
+	// DSN is the database connection string, as in postgres.Config.
+	DSN string
+	// Dir is the project directory, which contains go.mod.
+	Dir string
+	// Protos is the root directory of the .proto files, relative to Dir.
+	Protos string
+	// Out is the .proto file to write, relative to Protos.
+	Out string
+	// Tables lists the tables to import, in SQL syntax. If it is empty, Run writes no file.
+	Tables []string
+	Choices
+	// StorageRole is the database role passed to postgres.Guards.
+	StorageRole string
+	// Verify makes Run check that every row survives a round trip through its mapping. See
+	// postgres.Target.Verify.
+	Verify bool
+}
+
+// Refused is an error that the user must fix; retrying will not help.
+type Refused struct{ error }
+
+func refuse(format string, args ...any) error { return Refused{fmt.Errorf(format, args...)} }
+
+// Run writes the .proto file and prints a report to stdout. It does not modify the database.
+func (c Config) Run(ctx context.Context, stdout io.Writer) error {
+	file := filepath.Join(c.Dir, c.Protos, c.Out)
+	if len(c.Tables) > 0 {
+		if err := c.write(ctx, file, stdout); err != nil {
+			return err
+		}
+	}
+	if c.Verify {
+		return c.verify(ctx, file, stdout)
+	}
+	return nil
+}
+
+func (c Config) write(ctx context.Context, file string, stdout io.Writer) error {
+	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
+		return refuse("%s exists; choose another file with --out, or delete it", file)
+	}
+	raw, err := os.ReadFile(filepath.Join(c.Dir, "go.mod"))
+	if err != nil {
+		return refuse("go.mod not found; run this command in the project's root directory")
+	}
+	tables, err := Read(ctx, c.DSN, c.Tables...)
+	if err != nil {
+		return err
+	}
+	messages := Decide(tables, c.Choices)
+	var refusals []string
+	for _, m := range messages {
+		for _, why := range m.Refused {
+			refusals = append(refusals, m.Table.Name+": "+why)
+		}
+	}
+	if len(refusals) > 0 {
+		return refuse("nothing was written, because some tables cannot be imported as they are\n\t%s", strings.Join(refusals, "\n\t"))
+	}
+	protoDir := path.Dir(filepath.ToSlash(c.Out))
+	parts := strings.Split(protoDir, "/")
+	if protoDir == "." {
+		parts = []string{strings.TrimSuffix(path.Base(c.Out), ".proto")}
+	}
+	goPackage := path.Join(modfile.ModulePath(raw), filepath.ToSlash(c.Protos), protoDir) + ";" + strings.Join(parts, "")
+	text := Proto(messages, strings.Join(parts, "."), goPackage)
+	if err := compile.Write(filepath.Join(c.Dir, c.Protos), []compile.File{{Name: c.Out, Content: text}}); err != nil {
+		return err
+	}
+	_, err = io.WriteString(stdout, Report(messages)+fmt.Sprintf("\nWrote %s. Next: go tool rkcy gen\n", file))
+	return err
+}
+
+func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error {
+	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), file)
+	if err != nil {
+		return Refused{err}
+	}
+	var mappings []storage.Mapping
+	for _, c := range concerns {
+		mappings = append(mappings, c.Mapping)
+	}
+	target, err := postgres.Open(postgres.Config{DSN: c.DSN, Mappings: mappings})
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	mismatches := 0
+	for _, c := range concerns {
+		found, err := target.Verify(ctx, c.Mapping.Concern, c.Fit)
+		if err != nil {
+			return err
+		}
+		mismatches += found.Faults
+		if _, err := fmt.Fprintf(stdout, "%s: %d rows, %d would change\n", c.Mapping.Table, found.Rows, found.Faults); err != nil {
+			return err
+		}
+		for _, f := range found.First {
+			if _, err := fmt.Fprintf(stdout, "  %s\n", f); err != nil {
+				return err
+			}
+		}
+	}
+	if mismatches > 0 {
+		return refuse("%d rows would change when written back; fix the rows or the fields in %s, and run this command again with --verify and without --table", mismatches, file)
+	}
+	return nil
+}
+
+// Guard makes the database reject writes by other programs to the imported columns. See
+// postgres.Guards.
+func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
+	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
+	if err != nil {
+		return Refused{err}
+	}
+	var mappings []storage.Mapping
+	var tables []string
+	for _, m := range concerns {
+		mappings, tables = append(mappings, m.Mapping), append(tables, m.Mapping.Table)
+		for _, values := range m.Values {
+			mappings = append(mappings, storage.UniqueMapping(values, &storage.Values{Of: m.Mapping}))
+		}
+	}
+	if err := postgres.Grant(ctx, c.DSN, postgres.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
+		return Refused{err}
+	} else if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(stdout, "Other programs can no longer change these tables, except for omitted and read-only columns: %s\n", strings.Join(tables, ", "))
+	return err
+}
+
+// Eject drops the platform's tables (see postgres.Eject), including the tables that reserve the
+// unique values of imported tables.
+func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
+	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
+	if err != nil {
+		return Refused{err}
+	}
+	var values, kept []string
+	for _, c := range concerns {
+		values, kept = append(values, c.Values...), append(kept, c.Mapping.Table)
+	}
+	if err := postgres.Eject(ctx, c.DSN, values); txn.CodeOf(err) == errcode.FailedPrecondition {
+		return Refused{err}
+	} else if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(stdout, "Dropped the platform's tables. These tables keep their original definitions and current data: %s\n", strings.Join(kept, ", "))
+	return err
+}

@@ -1,0 +1,109 @@
+package importer
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Mapped is the Concern of an existing table, built from descriptors instead of generated code.
+type Mapped struct {
+	Mapping storage.Mapping
+	Fit     func(time.Time, proto.Message) error
+	// Values names the tables that reserve the Concern's unique values.
+	Values []string
+}
+
+// Load compiles a .proto file and returns its Concerns that map existing tables. protos is the
+// import root and must contain file.
+func Load(ctx context.Context, protos, file string) ([]Mapped, error) {
+	name, err := filepath.Rel(protos, file)
+	if err != nil || strings.HasPrefix(name, "..") {
+		return nil, fmt.Errorf("%s is not in directory %s", file, protos)
+	}
+	request, err := compile.Compile(ctx, []string{protos}, filepath.ToSlash(name))
+	if err != nil {
+		return nil, err
+	}
+	files, err := protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: request.GetProtoFile()})
+	if err != nil {
+		return nil, err
+	}
+	desc, err := files.FindFileByPath(filepath.ToSlash(name))
+	if err != nil {
+		return nil, err
+	}
+	var out []Mapped
+	for i := range desc.Messages().Len() {
+		m := desc.Messages().Get(i)
+		if options, _ := proto.GetExtension(m.Options(), rkcyv1.E_Concern).(*rkcyv1.ConcernOptions); options.GetExisting() {
+			mapped, err := mappingOf(m, options)
+			if err != nil {
+				return nil, err
+			}
+			out = append(out, mapped)
+		}
+	}
+	return out, nil
+}
+
+// mappingOf builds at run time the mapping that the generator would emit for a message.
+func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptions) (Mapped, error) {
+	newMessage := func() proto.Message { return dynamicpb.NewMessage(desc) }
+	m := storage.Mapping{Concern: string(desc.Name()), Table: options.GetTable(), Schema: options.GetSchema(), Existing: true, New: newMessage}
+	var numbers []protowire.Number
+	name := options.GetName()
+	if name == "" {
+		name = snake(string(desc.Name()))
+	}
+	m.Concern = name
+	var values []string
+	for _, u := range options.GetUnique() {
+		values = append(values, cmp.Or(u.GetName(), name+"_"+strings.Join(u.GetColumn(), "_")))
+	}
+	for i := range desc.Fields().Len() {
+		fd := desc.Fields().Get(i)
+		if err := column.CheckDescribed(fd); err != nil {
+			return Mapped{}, fmt.Errorf("field %s: %w", fd.FullName(), err)
+		}
+		field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		if field.GetTransient() {
+			continue
+		}
+		if field.GetUnique() {
+			values = append(values, name+"_"+string(fd.Name()))
+		}
+		numbers = append(numbers, fd.Number())
+		described := column.Described(fd)
+		if described == nil {
+			described = []*rkcyv1.Column{{Name: string(fd.Name()), Type: column.Type(fd)}}
+		}
+		for _, c := range described {
+			m.Columns = append(m.Columns, storage.Column{
+				Name: c.GetName(), Type: c.GetType(), Text: column.Textual(fd), Key: field.GetKey(), NotNull: !field.GetKey() && (!column.Nullable(fd) || c.GetNotNull()),
+				ReadOnly: c.GetReadOnly(),
+			})
+		}
+	}
+	if err := column.CheckConstraints(desc); err != nil {
+		return Mapped{}, fmt.Errorf("message %s: %w", desc.FullName(), err)
+	}
+	codec := column.NewCodec(newMessage, numbers...)
+	m.Encode, m.Decode = codec.Encode, codec.Decode
+	return Mapped{Mapping: m, Fit: column.Fit(newMessage()), Values: values}, m.Validate()
+}

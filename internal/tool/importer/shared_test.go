@@ -1,0 +1,169 @@
+package importer
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const sharedTables = `CREATE TYPE side AS ENUM ('left', 'right');
+CREATE TABLE seat (since timestamptz, side side, price integer NOT NULL, lowest integer NOT NULL DEFAULT 0, holder text NOT NULL, PRIMARY KEY (since, side), CONSTRAINT lowest CHECK (price >= lowest));
+CREATE TABLE venue (id integer PRIMARY KEY, name text UNIQUE);
+INSERT INTO seat VALUES ('2026-01-02 03:04:05.6+00', 'left', 5, 0, 'anna');`
+
+// Changes by other programs to their columns are detected in any commit order. Their writes to the
+// platform's columns are rejected.
+func TestSharedTables(t *testing.T) {
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	conn, err := pgx.Connect(t.Context(), dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(context.Background()) }()
+	execute := func(sql string) {
+		t.Helper()
+		if _, err := conn.Exec(t.Context(), sql); err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+	}
+	execute("SET timezone = 'Asia/Tokyo';" + sharedTables)
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "go.mod"), []byte("module example.com/hall\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	cfg := Config{DSN: dsn, Dir: dir, Protos: "proto", Out: "hall.proto", Tables: []string{"seat", "venue"}, Choices: Choices{ReadOnly: []string{"seat.price", "venue"}}}
+	if err := cfg.Run(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "constraint lowest cannot be checked before the commit: CHECK (price >= lowest): the platform and other programs") {
+		t.Errorf("a constraint on columns of two owners: %v", err)
+	}
+	cfg.Accept = []string{"lowest"}
+	if err := cfg.Run(t.Context(), &out); err != nil {
+		t.Fatal(err)
+	}
+	concerns, err := Load(t.Context(), filepath.Join(dir, "proto"), filepath.Join(dir, "proto/hall.proto"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{concerns[0].Mapping, concerns[1].Mapping}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer target.Close()
+	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := target.CheckSchema(t.Context()); err == nil || !strings.Contains(err.Error(), "table venue has no trigger rkcy_changed") {
+		t.Errorf("without triggers: %v", err)
+	}
+	draft, err := target.Draft(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	up, down, _ := strings.Cut(draft, "-- +goose Down")
+	execute(up + down + up)
+	if err := target.CheckSchema(t.Context()); err != nil {
+		t.Error(err)
+	}
+
+	const seat = "2026-01-02T03:04:05.6Z/left"
+	keys, mark, err := target.Changed(t.Context(), "")
+	if err != nil || keys != nil || mark == "" {
+		t.Fatalf("at first: %v, %q, %v", keys, mark, err)
+	}
+	changed := func(want string) {
+		t.Helper()
+		if keys, mark, err = target.Changed(t.Context(), mark); err != nil || strings.Join(append(keys["seat"], keys["venue"]...), " ") != want {
+			t.Errorf("other programs have changed %v, %v; want %s", keys, err, want)
+		}
+	}
+	execute("BEGIN; UPDATE seat SET price = 6")
+	other, err := pgx.Connect(t.Context(), dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = other.Close(context.Background()) }()
+	if _, err := other.Exec(t.Context(), "INSERT INTO venue VALUES (1, 'a')"); err != nil {
+		t.Fatal(err)
+	}
+	changed("1") // of a transaction that began later
+	execute("COMMIT")
+	changed(seat)
+	changed("")
+	if keys, _, err := target.Changed(t.Context(), "99999999999:99999999999:"); err != nil || keys != nil {
+		t.Errorf("after a mark of another database: %v, %v", keys, err)
+	}
+
+	// The platform writes only its columns, even if its copy of the price is stale or the row is
+	// rejected.
+	holder := func(name string, parked map[string]string, from int64) {
+		t.Helper()
+		have, err := target.Load(t.Context(), "seat", []string{seat})
+		if err != nil || have[seat] == nil {
+			t.Fatalf("%v, %v", have, err)
+		}
+		m := concerns[0].Mapping.New()
+		if err := proto.Unmarshal(have[seat].GetValue(), m); err != nil {
+			t.Fatal(err)
+		}
+		fields := m.ProtoReflect().Descriptor().Fields()
+		m.ProtoReflect().Set(fields.ByName("holder"), protoreflect.ValueOfString(name))
+		m.ProtoReflect().Set(fields.ByName("price"), protoreflect.ValueOfInt32(1))
+		value, err := proto.Marshal(m)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Parked: parked,
+			Changes: []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}}}}); err != nil {
+			t.Fatal(err)
+		}
+		if have, err = target.Load(t.Context(), "seat", []string{seat}); err != nil {
+			t.Fatal(err)
+		}
+		if err := proto.Unmarshal(have[seat].GetValue(), m); err != nil || m.ProtoReflect().Get(fields.ByName("holder")).String() != name || m.ProtoReflect().Get(fields.ByName("price")).Int() != 6 {
+			t.Errorf("the seat is %v, %v; want %s, 6", m, err, name)
+		}
+	}
+	holder("bert", nil, 0)
+	holder("carl", map[string]string{seat: "a reason"}, 1)
+	changed("")
+
+	for _, c := range []struct{ role, sql, refused string }{
+		{"", "UPDATE seat SET price = 7", ""},
+		{"", "INSERT INTO seat VALUES (now(), 'right', 1, 0, '')", ""},
+		{"", "UPDATE seat SET holder = ''", "UPDATE of table seat is reserved for the Concern seat"},
+		{"", "DELETE FROM seat", "DELETE of table seat"},
+		{"", "DELETE FROM venue", ""},
+		{"", "TRUNCATE venue", "TRUNCATE of table venue"},
+		{"", "SET LOCAL rkcy.writer = 'on'; UPDATE seat SET holder = ''", ""},
+		{"nobody", "SET LOCAL rkcy.writer = 'on'; UPDATE seat SET holder = ''", "UPDATE of table seat"},
+	} {
+		cfg.StorageRole = c.role
+		if err := cfg.Guard(t.Context(), &out); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := conn.Exec(t.Context(), c.sql); c.refused == "" && err != nil || c.refused != "" && (err == nil || !strings.Contains(err.Error(), c.refused)) {
+			t.Errorf("%s: %v", c.sql, err)
+		}
+	}
+	execute("DELETE FROM rkcy_parked")
+	if err := cfg.Eject(t.Context(), &out); err != nil {
+		t.Error(err)
+	}
+	execute("DELETE FROM seat")
+
+	if err := column.Keep(concerns[1].Mapping.New())(nil, concerns[1].Mapping.New()); err == nil || !strings.Contains(err.Error(), "only other programs insert and delete rows of Venue") {
+		t.Errorf("a deletion: %v", err)
+	}
+}

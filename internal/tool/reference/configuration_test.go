@@ -1,0 +1,81 @@
+package reference_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// Configuration returns the page of the platform file: every field, with its comment, default
+// and rule in rkcy/platform/v1/file.proto, which is below folder.
+func Configuration(ctx context.Context, folder string) (string, error) {
+	file, err := compiled(ctx, folder, "rkcy/platform/v1/file.proto")
+	if err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	b.WriteString(`# The platform file
+
+Made from ` + "`proto/rkcy/platform/v1/file.proto`" + ` by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale.
+
+Write it in YAML or JSON, and name it with ` + "`-f FILE`" + `; without, a program uses the one that is built in. ` + "`" + platformfile.EnvKafkaBootstrap + "`" + ` replaces ` + "`kafka.bootstrap`" + `,
+` + "`" + platformfile.EnvPostgresDSN + "`" + ` the ` + "`dsn`" + ` of the primary target; flags replace both. Durations are written ` + "`500ms`, `30s`, `24h`, `7d`, `forever`" + `, sizes
+` + "`1048576`, `512KiB`, `1MiB`, `2GiB`" + `.
+
+| field | type | default | limits | |
+|---|---|---|---|---|
+`)
+	fields(&b, file, file.Messages().ByName("File"), "")
+	return b.String(), nil
+}
+
+func fields(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect.MessageDescriptor, path string) {
+	for i := range m.Fields().Len() {
+		f := m.Fields().Get(i)
+		name := path + string(f.Name())
+		if f.Message() != nil && !f.IsMap() && f.Message().ParentFile() == file {
+			if f.IsList() {
+				name += "[]"
+			}
+			fields(b, file, f.Message(), name+".")
+			continue
+		}
+		rule, kind := ruleOf(f), "text"
+		switch {
+		case f.IsMap():
+			kind = "map of text"
+		case f.Message() != nil:
+			kind = "fields of a message"
+		case f.IsList():
+			kind = "list of text"
+		case f.Kind() == protoreflect.BoolKind:
+			kind = "true, false"
+		case f.Kind() != protoreflect.StringKind:
+			kind = "number"
+		case rule.GetDuration() != "":
+			kind = "duration"
+		case rule.GetSize() != "":
+			kind = "size"
+		}
+		value := ""
+		if f.HasDefault() {
+			value = code(f.Default().String())
+		}
+		limits := rule.GetRange() + rule.GetDuration() + rule.GetSize() + rule.GetForm() + strings.Join(rule.GetOneOf(), ", ")
+		fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s |\n", name, kind, value, limits, cell(comment(file, f)))
+	}
+}
+
+// ruleOf returns the rule of a field of a file that was compiled, and so does not know the
+// types of its options.
+func ruleOf(f protoreflect.FieldDescriptor) *platformv1.Rule {
+	own := (&platformv1.File{}).ProtoReflect().Descriptor().ParentFile().Messages().ByName(f.Parent().Name()).Fields().ByName(f.Name())
+	rule, _ := proto.GetExtension(own.Options(), platformv1.E_Rule).(*platformv1.Rule)
+	return rule
+}

@@ -1,0 +1,290 @@
+package reference_test
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+)
+
+// printed is what a command writes with --json.
+type printed struct {
+	// as says how often: "" or "list of".
+	as string
+	// what is a type as PACKAGE.Name, a message as in its .proto file, or text.
+	what string
+}
+
+// How often a command writes a value.
+const (
+	once  = ""
+	aList = "list of "
+)
+
+// jsonCommands are the commands that have a --json of their own, but for those that say
+// themselves which message they print.
+func jsonCommands() map[string]printed {
+	return map[string]printed{
+		"config history": {aList, "cli.shownVersion"}, "config show": {aList, "cli.shownSet"},
+		"db status": {aList, "cli.tablesStatus"}, "doctor": {aList, "cli.finding"}, "platform acls": {aList, "kafka.ACL"}, "platform replace": {once, "cli.replaceResult"},
+	}
+}
+
+// JSON returns the page of what the commands of a program write with --json: the
+// fields of its types, with their comments in the source, which is in the folders of
+// its packages.
+func JSON(program *cobra.Command, folders ...string) (string, error) {
+	p := &outputs{types: map[string]*structure{}}
+	for _, folder := range folders {
+		if err := p.read(folder); err != nil {
+			return "", err
+		}
+	}
+	commands := jsonCommands()
+	var b strings.Builder
+	b.WriteString(`# What commands print with --json
+
+Made from the source by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale. Fields are added now and then, and keep their
+names and meanings; pass over those that you do not know. A field that is *left out* may be missing when it is empty. A command that has found problems, or has
+done a part only, prints the object and ends with an exit code that is not 0; one that has done nothing prints an error only. Messages are those of ` + "`proto/`" + ` as JSON, with numbers
+of 64 bits as text. What commands of requests print (` + "`edge`" + `) is the answer of the service.
+
+| command | prints |
+|---|---|
+`)
+	var faults []string
+	walk(program, func(c *cobra.Command) {
+		name := strings.TrimPrefix(c.CommandPath(), program.Name()+" ")
+		out, known := commands[name]
+		if m := c.Annotations["answer"]; m != "" {
+			fmt.Fprintf(&b, "| `%s` | %s |\n", name, m)
+			return
+		}
+		if has := c.LocalFlags().Lookup("json") != nil; has != known && name != "sim" { // which is the example's own
+			faults = append(faults, name)
+		}
+		if known {
+			delete(commands, name)
+			fmt.Fprintf(&b, "| `%s` | %s%s |\n", name, out.as, p.link(out.what))
+		}
+	})
+	for name := range commands {
+		faults = append(faults, name)
+	}
+	if len(faults) > 0 {
+		slices.Sort(faults)
+		return "", fmt.Errorf("jsonCommands and the commands that have --json differ in %s", strings.Join(faults, ", "))
+	}
+	for i := 0; i < len(p.wanted); i++ { // link adds to it
+		t := p.types[p.wanted[i]]
+		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| field | type | |\n|---|---|---|\n", title(p.wanted[i]), t.comment)
+		for _, f := range p.flat(t) {
+			comment := f.comment
+			if f.omitted {
+				comment = strings.TrimSpace(comment + " *Left out.*")
+			}
+			fmt.Fprintf(&b, "| `%s` | %s | %s |\n", f.name, p.kind(f), cell(comment))
+		}
+	}
+	return b.String(), nil
+}
+
+// structure is a struct that is written as JSON.
+type structure struct {
+	pkg, comment string
+	fields       []field
+}
+
+type field struct {
+	pkg, name, comment string
+	omitted            bool
+	kind               ast.Expr
+	// embedded is a type whose fields are those of this one.
+	embedded bool
+}
+
+type outputs struct {
+	types  map[string]*structure
+	wanted []string // types in order of their sections
+}
+
+// title is the heading of a type.
+func title(name string) string {
+	_, short, _ := strings.Cut(name, ".")
+	return strings.ToUpper(short[:1]) + short[1:]
+}
+
+// link returns the name of a type, with a link where it has a section.
+func (p *outputs) link(name string) string {
+	if p.types[name] == nil {
+		if strings.Contains(name, ".") {
+			return "message `" + name + "`"
+		}
+		return name
+	}
+	if !slices.Contains(p.wanted, name) {
+		p.wanted = append(p.wanted, name)
+	}
+	return fmt.Sprintf("[%s](#%s)", title(name), strings.ToLower(title(name)))
+}
+
+// flat returns the fields of a type, those of embedded ones among them.
+func (p *outputs) flat(t *structure) []field {
+	var out []field
+	for _, f := range t.fields {
+		if !f.embedded {
+			out = append(out, f)
+		} else if e := p.types[typeName(f.pkg, f.kind)]; e != nil {
+			out = append(out, p.flat(e)...)
+		}
+	}
+	return out
+}
+
+// typeName returns a type as PACKAGE.Name.
+func typeName(pkg string, e ast.Expr) string {
+	switch t := e.(type) {
+	case *ast.StarExpr:
+		return typeName(pkg, t.X)
+	case *ast.SelectorExpr:
+		if id, ok := t.X.(*ast.Ident); ok {
+			return id.Name + "." + t.Sel.Name
+		}
+	case *ast.Ident:
+		if !token.IsExported(t.Name) && (t.Name == strings.ToLower(t.Name)) {
+			return t.Name // of the language
+		}
+		return pkg + "." + t.Name
+	}
+	return ""
+}
+
+// kind names the type of a field.
+func (p *outputs) kind(f field) string {
+	if t, ok := f.kind.(*ast.ArrayType); ok {
+		f.kind = t.Elt
+		return "list of " + p.kind(f)
+	}
+	if _, ok := f.kind.(*ast.MapType); ok {
+		return "map of text"
+	}
+	name := typeName(f.pkg, f.kind)
+	switch name {
+	case "bool":
+		return "true, false"
+	case "string", "registry.Kind":
+		return "text"
+	case "int", "int32", "int64", "uint32", "uint64":
+		return "number"
+	case "time.Time":
+		return "time, RFC 3339"
+	case "any", "json.RawMessage":
+		return "an object, decoded"
+	}
+	if p.types[name] == nil && p.types[f.pkg+"."+name] != nil { // a name without capitals
+		name = f.pkg + "." + name
+	}
+	return p.link(name)
+}
+
+// read takes the structs of a folder.
+func (p *outputs) read(folder string) error {
+	return parseFolder(folder, func(set *token.FileSet, file *ast.File) {
+		for _, d := range file.Decls {
+			g, ok := d.(*ast.GenDecl)
+			if !ok {
+				continue
+			}
+			for _, s := range g.Specs {
+				spec, ok := s.(*ast.TypeSpec)
+				if !ok {
+					continue
+				}
+				if fields, ok := spec.Type.(*ast.StructType); ok {
+					t := structOf(set, file.Name.Name, fields)
+					t.comment = sentence(spec.Name.Name, g.Doc.Text())
+					p.types[file.Name.Name+"."+spec.Name.Name] = t
+				}
+			}
+		}
+	})
+}
+
+// sentence makes the comment of a type one that does not name it.
+func sentence(name, comment string) string {
+	text := strings.TrimPrefix(strings.Join(strings.Fields(comment), " "), name+" ")
+	text = strings.TrimPrefix(strings.TrimPrefix(text, "is "), "are ")
+	return strings.ToUpper(text[:min(1, len(text))]) + text[min(1, len(text)):]
+}
+
+func structOf(set *token.FileSet, pkg string, s *ast.StructType) *structure {
+	t := &structure{pkg: pkg}
+	renamed := map[string]string{}
+	last, line := "", 0
+	for _, f := range s.Fields.List {
+		if f.Doc != nil || set.Position(f.Pos()).Line != line+1 { // one comment is for all right below it
+			last = strings.Join(strings.Fields(f.Doc.Text()), " ")
+		}
+		line = set.Position(f.End()).Line
+		if len(f.Names) == 0 {
+			t.fields = append(t.fields, field{pkg: pkg, kind: f.Type, embedded: true})
+			continue
+		}
+		if f.Tag == nil {
+			continue
+		}
+		tag, err := strconv.Unquote(f.Tag.Value)
+		if err != nil {
+			continue
+		}
+		name, options, _ := strings.Cut(reflect.StructTag(tag).Get("json"), ",")
+		if name == "" || name == "-" {
+			continue
+		}
+		renamed[f.Names[0].Name] = name
+		t.fields = append(t.fields, field{pkg: pkg, name: name, comment: last, omitted: options == "omitempty", kind: f.Type})
+	}
+	for i := range t.fields {
+		words := strings.Split(strings.ReplaceAll(t.fields[i].comment, "; nil ", "; null "), " ")
+		for k, w := range words {
+			plain := strings.TrimRight(w, ",.;:)")
+			if name := renamed[plain]; name != "" {
+				words[k] = "`" + name + "`" + strings.TrimPrefix(w, plain)
+			}
+		}
+		t.fields[i].comment = strings.Join(words, " ")
+	}
+	for i := len(t.fields) - 1; i > 0; i-- { // one that is for the field above, and does not name this one
+		if f := &t.fields[i]; f.comment == t.fields[i-1].comment && !strings.Contains(f.comment, "`"+f.name+"`") {
+			f.comment = ""
+		}
+	}
+	return t
+}
+
+// parseFolder calls fn with each source file of a folder that is not a test.
+func parseFolder(folder string, fn func(*token.FileSet, *ast.File)) error {
+	names, err := filepath.Glob(filepath.Join(folder, "*.go"))
+	if err != nil || len(names) == 0 {
+		return fmt.Errorf("no source in %s: %w", folder, err)
+	}
+	for _, name := range names {
+		if strings.HasSuffix(name, "_test.go") {
+			continue
+		}
+		set := token.NewFileSet()
+		file, err := parser.ParseFile(set, name, nil, parser.ParseComments)
+		if err != nil {
+			return err
+		}
+		fn(set, file)
+	}
+	return nil
+}

@@ -1,0 +1,74 @@
+package reference_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+)
+
+// Proto returns the page of the options of .proto files, from the folder that has
+// rkcy/v1/options.proto.
+func Proto(ctx context.Context, folder string) (string, error) {
+	const name = "rkcy/v1/options.proto"
+	file, err := compiled(ctx, folder, name)
+	if err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	b.WriteString(`# Options of .proto files
+
+Made from ` + "`proto/" + name + "`" + ` by ` + "`go test ./internal/tool/reference -update`" + `; a test fails when this page is stale. What they are for:
+[the model](../guide/model.md).
+`)
+	extensions := file.Extensions()
+	for i := range extensions.Len() {
+		x := extensions.Get(i)
+		m := x.Message()
+		on := "a " + strings.ToLower(strings.TrimSuffix(string(x.ContainingMessage().Name()), "Options"))
+		if on == "a method" {
+			on = "an rpc"
+		}
+		fmt.Fprintf(&b, "\n## %s: of %s\n\n%s\n\n| | type | |\n|---|---|---|\n", code("("+string(x.FullName())+")"), on, comment(file, m))
+		options(&b, file, m, "")
+	}
+	return b.String(), nil
+}
+
+// compiled returns a file with its comments, which generated code leaves out.
+func compiled(ctx context.Context, folder, name string) (protoreflect.FileDescriptor, error) {
+	request, err := compile.Compile(ctx, []string{folder}, name)
+	if err != nil {
+		return nil, err
+	}
+	files, err := protodesc.NewFiles(&descriptorpb.FileDescriptorSet{File: request.GetProtoFile()})
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return files.FindFileByPath(name)
+}
+
+// options writes a row for each field of a message, and of the messages in it.
+func options(b *strings.Builder, file protoreflect.FileDescriptor, m protoreflect.MessageDescriptor, within string) {
+	for k := range m.Fields().Len() {
+		f := m.Fields().Get(k)
+		kind := f.Kind().String()
+		if f.IsList() {
+			kind += ", repeated"
+		}
+		fmt.Fprintf(b, "| `%s%s` | %s | %s |\n", within, f.Name(), kind, cell(comment(file, f)))
+		if f.Message() != nil {
+			options(b, file, f.Message(), within+string(f.Name())+".")
+		}
+	}
+}
+
+// comment returns what stands before a declaration.
+func comment(file protoreflect.FileDescriptor, d protoreflect.Descriptor) string {
+	return strings.TrimSpace(file.SourceLocations().ByDescriptor(d).LeadingComments)
+}

@@ -1,0 +1,116 @@
+package reference_test
+
+import (
+	"flag"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/edge"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/logic"
+	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/sim"
+	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
+	"github.com/rocketcycle/rocketcycle/internal/cli"
+	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/tool/scaffold"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+)
+
+var update = flag.Bool("update", false, "write the pages of docs/reference")
+
+const root = "../../.."
+
+// rpg is the command line of the example, whose package cannot be imported.
+func rpg(t *testing.T) *cobra.Command {
+	t.Helper()
+	file, err := os.ReadFile(filepath.Join(root, "examples", "rpg", "platform.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	app := node.Application{
+		Name: "rpg",
+		Concerns: []node.Concern{
+			{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: rpgv1.PlayerMapping()},
+			{Definition: rpgv1.NewCharacter(logic.Character{}), Mapping: store.CharacterMapping()},
+		},
+		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
+		Services:       edge.Services, Service: rpgv1.File_rpg_v1_edge_proto.Services().ByName("RpgService"), OpenAPI: rpgv1.OpenAPI,
+		Migrations: db.Migrations(), PlatformFile: file,
+	}
+	app.Commands = []*cobra.Command{sim.NewCommand(app.Mappings())}
+	return cli.New(app)
+}
+
+// upToDate compares a page with what it has to be.
+func upToDate(t *testing.T, name, want string, words ...string) {
+	t.Helper()
+	for _, w := range words {
+		if !strings.Contains(want, w) {
+			t.Errorf("%s lacks %q", name, w)
+		}
+	}
+	page := filepath.Join(root, "docs", "reference", name)
+	if *update {
+		if err := os.WriteFile(page, []byte(want), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := os.ReadFile(page); err != nil || string(got) != want {
+		t.Errorf("docs/reference/%s is stale (%v); run go test ./internal/tool/reference -update", name, err)
+	}
+}
+
+func TestOptions(t *testing.T) {
+	page := Options(rpg(t), cli.NewTool(scaffold.Commands()...))
+	upToDate(t, "options.md", page, "### rpg run\n", "`--embedded`", "### rkcy new\n", "`--replace PATH`", "### rpg edge create player\n", "### rpg sim\n", "`--idempotency-key")
+}
+
+func TestJSON(t *testing.T) {
+	var folders []string
+	for _, name := range []string{"cli", "kafka"} {
+		folders = append(folders, filepath.Join(root, "internal", name))
+	}
+	page, err := JSON(rpg(t), folders...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	upToDate(t, "json.md", page,
+		"| `platform update` | message `rkcy.admin.v1.UpdatePlatformResponse` |", "| `watch` | message `rkcy.admin.v1.WatchedRecord`, one a line |", "| `db status` | list of [TablesStatus](#tablesstatus) |", "| `status` | message `rkcy.admin.v1.PlatformStatus` |")
+	if _, err := JSON(cli.NewTool(scaffold.Commands()...), folders...); err == nil || !strings.Contains(err.Error(), "doctor") {
+		t.Errorf("commands that are not there: %v", err)
+	}
+	if _, err := JSON(rpg(t), "nowhere"); err == nil {
+		t.Error("a page without a source")
+	}
+}
+
+func TestConfiguration(t *testing.T) {
+	page, err := Configuration(t.Context(), filepath.Join(root, "proto"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	upToDate(t, "configuration.md", page,
+		"| `concerns[].partitions` | number | `4` | 1 to 4096 | ", "| `processor.cache_bytes` | size | `256MiB` | 1MiB to 1TiB | ", "| `edge.default_timeout` | duration | `30s` | 1ms to 10m | ",
+		"| `concerns[].retention.error` | duration | `30d` | 1m to forever | ", "| `storage.targets[].role` | text | `primary` | primary, secondary | ")
+	for _, line := range strings.Split(page, "\n") {
+		if strings.HasPrefix(line, "| `") && strings.HasSuffix(line, "|  |") && !strings.Contains(line, "name`") {
+			t.Errorf("nothing is said of a field; give it a comment: %s", line)
+		}
+	}
+}
+
+func TestProto(t *testing.T) {
+	page, err := Proto(t.Context(), filepath.Join(root, "proto"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	upToDate(t, "proto.md", page, "`(rkcy.v1.concern)`: of a message", "| `key` | bool | Marks the key.", "| `copy` | string, repeated |", "of an rpc")
+	if _, err := Proto(t.Context(), "nowhere/at/all"); err != nil {
+		t.Errorf("what is linked in is found without the folder: %v", err)
+	}
+}

@@ -1,0 +1,181 @@
+package scaffold
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+)
+
+// Commands returns the rkcy subcommands new, gen, import, guard and eject.
+func Commands() []*cobra.Command {
+	return []*cobra.Command{newNew(), newGen(), newImport(), newGuard(), newEject()}
+}
+
+func usage(err error) error { return &edgecmd.ExitError{Code: edgecmd.ExitUsage, Err: err} }
+
+func refused(err error) error { return &edgecmd.ExitError{Code: edgecmd.ExitRefused, Err: err} }
+
+func newNew() *cobra.Command {
+	var module, dir, replace string
+	cmd := &cobra.Command{
+		Use:   "new NAME",
+		Short: "Create a project that builds, runs and has tests",
+		Long: `Create a project with one Concern and one transaction. It builds, runs and has tests.
+
+  rkcy new ledger
+  cd ledger
+  make run                 # everything in one process
+  make test
+
+NAME is the name of the program and of its platform. The directory must be empty or not
+exist. The project uses the same version of rocketcycle as this rkcy. If you built rkcy
+from a checkout, name the checkout with --replace.`,
+		Example: "  rkcy new ledger --module example.com/ledger\n  rkcy new ledger --replace ~/rocketcycle",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) != 1 {
+				return usage(fmt.Errorf("%s takes one argument, the name of the project, but got %d; see %s --help", cmd.CommandPath(), len(args), cmd.CommandPath()))
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			p, err := newProject(cmd.Context(), args[0], module, dir, replace)
+			if err != nil {
+				return usage(err)
+			}
+			return p.create(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+		},
+	}
+	cmd.Flags().StringVar(&module, "module", "", "`PATH` of the Go module (default: the name)")
+	cmd.Flags().StringVar(&dir, "dir", "", "`DIR` to create (default: the name)")
+	cmd.Flags().StringVar(&replace, "replace", "", "`PATH` of a checkout of rocketcycle to build with, instead of a released version")
+	return cmd
+}
+
+// create writes the project's files and generates its code.
+func (p *project) create(ctx context.Context, stdout, stderr io.Writer) error {
+	files, err := p.files()
+	if err != nil {
+		return err
+	}
+	if p.Replace != "" {
+		sums, err := p.sums()
+		if err != nil {
+			return err
+		}
+		files = append(files, compile.File{Name: "go.sum", Content: sums})
+	}
+	if err := compile.Write(p.dir, files); err != nil {
+		return err
+	}
+	again := func(err error, how string) error {
+		return fmt.Errorf("%w\nthe project is in %s; fix the problem, then run there: %s", err, p.dir, how)
+	}
+	// Resolve the generator tools first. Use -e because the generated packages do not exist yet.
+	var output bytes.Buffer
+	if _, err := goCommand(ctx, p.dir, &output, "mod", "tidy", "-e"); err != nil {
+		return again(fmt.Errorf("%w\n%s", err, bytes.TrimSpace(output.Bytes())), "go mod tidy -e && go tool rkcy gen && go mod tidy")
+	}
+	code, err := generate(ctx, p.dir, "proto", stderr)
+	if err != nil {
+		return again(err, "go tool rkcy gen && go mod tidy")
+	}
+	if err := compile.Write(filepath.Join(p.dir, "proto"), code); err != nil {
+		return err
+	}
+	if _, err := goCommand(ctx, p.dir, stderr, "mod", "tidy"); err != nil {
+		return again(err, "go mod tidy")
+	}
+	_, err = fmt.Fprintf(stdout, "Created %s in directory %s. Next:\n\n  cd %s\n  make run\n  make test\n", p.Name, p.dir, p.dir)
+	return err
+}
+
+// sums returns the combined go.sum entries of the checkout, whose dependencies the project shares.
+// go mod tidy later removes the unused ones.
+func (p *project) sums() (string, error) {
+	var lines []string
+	for _, name := range []string{"go.sum", filepath.Join("tools", "go.sum")} {
+		raw, err := os.ReadFile(filepath.Join(p.Replace, name))
+		if err != nil {
+			return "", err
+		}
+		lines = append(lines, strings.Split(strings.TrimSpace(string(raw)), "\n")...)
+	}
+	slices.Sort(lines)
+	return strings.Join(slices.Compact(lines), "\n") + "\n", nil
+}
+
+func newGen() *cobra.Command {
+	var protos string
+	var verify bool
+	cmd := &cobra.Command{
+		Use:   "gen",
+		Short: "Generate the code of a project from its .proto files",
+		Long: `Generate the code of a project from its .proto files: messages, handlers, steps and
+mappings of Concerns, and gRPC, HTTP and OpenAPI for services. The code is written next
+to the .proto files; code whose .proto file is gone is removed. You do not need protoc.
+
+Stored messages may still use removed definitions, so reserve the numbers of removed
+fields and enum values, and list removed commands in option (rkcy.v1.commands).retired.
+
+Run it in the directory that contains go.mod:
+
+  go tool rkcy gen`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return usage(fmt.Errorf("%s takes no argument, but got %q; see %s --help", cmd.CommandPath(), args[0], cmd.CommandPath()))
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error { return gen(cmd, ".", protos, verify) },
+	}
+	cmd.Flags().StringVar(&protos, "proto", "proto", "`DIR` that contains the .proto files")
+	cmd.Flags().BoolVar(&verify, "verify", false, "write nothing; fail if generated code is out of date")
+	return cmd
+}
+
+func gen(cmd *cobra.Command, dir, protos string, verify bool) error {
+	if _, err := os.Stat(filepath.Join(dir, "go.mod")); err != nil {
+		return usage(errors.New("go.mod not found; run this command in the project's root directory"))
+	}
+	if info, err := os.Stat(filepath.Join(dir, protos)); err != nil || !info.IsDir() {
+		return usage(fmt.Errorf("--proto: directory %s not found", protos))
+	}
+	files, err := generate(cmd.Context(), dir, protos, cmd.ErrOrStderr())
+	if err != nil {
+		return refused(err)
+	}
+	protoDir := filepath.Join(dir, protos)
+	if verify {
+		errs, err := compile.Compare(protoDir, files)
+		if err != nil {
+			return err
+		}
+		if len(errs) > 0 {
+			return refused(fmt.Errorf("generated code is out of date; run %s without --verify\n\t%s", cmd.CommandPath(), strings.Join(errs, "\n\t")))
+		}
+		_, err = fmt.Fprintf(cmd.OutOrStdout(), "%d generated files are up to date\n", len(files))
+		return err
+	}
+	removed, err := compile.Replace(protoDir, files)
+	for _, name := range removed {
+		if _, err := fmt.Fprintln(cmd.OutOrStdout(), "removed", name); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "%d files in %s\n", len(files), protos)
+	return err
+}

@@ -1,0 +1,357 @@
+package scaffold
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/mod/modfile"
+
+	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+)
+
+func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
+
+// root of the repository.
+func root(t *testing.T) string {
+	t.Helper()
+	at, err := filepath.Abs("../../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return at
+}
+
+func TestNewRejectsInvalidArguments(t *testing.T) {
+	dir := t.TempDir()
+	write := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	full := filepath.Dir(write("full/something", ""))
+	file := write("file", "")
+	other := filepath.Dir(write("other/go.mod", "module example.com/other\n"))
+	checkout := root(t)
+	for name, c := range map[string]struct {
+		name, module, dir, replace string
+		want                       []string
+	}{
+		"as it must be":      {"ticket-shop", "example.com/shop", filepath.Join(dir, "new"), checkout, nil},
+		"upper case":         {"Ledger", "", filepath.Join(dir, "a"), checkout, []string{`"Ledger"`, "lowercase"}},
+		"nothing":            {"", "", filepath.Join(dir, "a"), checkout, []string{"name"}},
+		"a path":             {"a/b", "", filepath.Join(dir, "a"), checkout, []string{`"a/b"`}},
+		"two hyphens":        {"a--b", "", filepath.Join(dir, "a"), checkout, []string{`"a--b"`}},
+		"hyphen at the end":  {"a-", "", filepath.Join(dir, "a"), checkout, []string{`"a-"`}},
+		"not UTF-8":          {"a\xff", "", filepath.Join(dir, "a"), checkout, []string{`\xff`}},
+		"too long":           {strings.Repeat("a", maxName+1), "", filepath.Join(dir, "a"), checkout, []string{"30"}},
+		"taken":              {"google", "", filepath.Join(dir, "a"), checkout, []string{"is reserved"}},
+		"no module":          {"a", "example.com/ shop", filepath.Join(dir, "a"), checkout, []string{"--module", "example.com/ shop"}},
+		"of Go":              {"a", "cmd/a", filepath.Join(dir, "a"), checkout, []string{"--module", "is reserved by Go"}},
+		"name of a package":  {"log", "", filepath.Join(dir, "a"), checkout, []string{"--module", `"log" is a standard library package`, "example.com/log"}},
+		"a package":          {"a", "encoding/json", filepath.Join(dir, "a"), checkout, []string{"--module", `"encoding/json" is a standard library package`}},
+		"not quite one":      {"log", "example.com/log", filepath.Join(dir, "new"), checkout, nil},
+		"not empty":          {"a", "", full, checkout, []string{"not empty", "something"}},
+		"a file":             {"a", "", file, checkout, []string{"not a directory"}},
+		"another module":     {"a", "", filepath.Join(dir, "a"), other, []string{"--replace", "no", "checkout"}},
+		"nowhere":            {"a", "", filepath.Join(dir, "a"), filepath.Join(dir, "nowhere"), []string{"--replace", "nowhere"}},
+		"no version":         {"a", "", filepath.Join(dir, "a"), "", []string{"--replace " + checkout}},
+		"everything at once": {"A", "", full, other, []string{`"A"`, "not empty", "--replace"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			args := []string{c.name, "--module", c.module, "--dir", c.dir, "--replace", c.replace}
+			if c.want == nil {
+				if _, err := newProject(t.Context(), c.name, c.module, c.dir, c.replace); err != nil {
+					t.Error(err)
+				}
+				return
+			}
+			err := execute(t, append([]string{"new", "--"}, args[:1]...), args[1:])
+			if e, ok := errors.AsType[*edgecmd.ExitError](err); !ok || e.Code != edgecmd.ExitUsage {
+				t.Fatalf("%v", err)
+			}
+			for _, w := range c.want {
+				if !strings.Contains(err.Error(), w) {
+					t.Errorf("no word of %q: %v", w, err)
+				}
+			}
+			if _, err := os.Stat(filepath.Join(dir, "a")); !errors.Is(err, os.ErrNotExist) {
+				t.Errorf("something was made: %v", err)
+			}
+		})
+	}
+}
+
+// A path may contain characters that go.mod treats as delimiters.
+func TestReplaceIsQuoted(t *testing.T) {
+	checkout := filepath.Join(t.TempDir(), "my code", "(rc)")
+	if err := os.MkdirAll(checkout, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(checkout, "go.mod"), []byte("module "+modulePath+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	p, err := newProject(t.Context(), "shop", "", filepath.Join(t.TempDir(), "shop"), checkout)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := p.files()
+	if err != nil {
+		t.Fatal(err)
+	}
+	at := slices.IndexFunc(files, func(f compile.File) bool { return f.Name == "go.mod" })
+	parsed, err := modfile.Parse("go.mod", []byte(files[at].Content), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := parsed.Replace[0].New.Path; got != p.Replace {
+		t.Errorf("replaced by %q, want %q", got, p.Replace)
+	}
+}
+
+// If the go command fails, its output is shown.
+func TestNewShowsGoCommandOutput(t *testing.T) {
+	t.Setenv("GOFLAGS", "-nonsense")
+	err := execute(t, []string{"new", "shop"}, []string{"--dir", filepath.Join(t.TempDir(), "shop"), "--replace", root(t)})
+	if err == nil || !strings.Contains(err.Error(), "go mod tidy -e: exit status") || !strings.Contains(err.Error(), "-nonsense") {
+		t.Errorf("the error does not name the problem: %v", err)
+	}
+}
+
+// A build from a checkout has a version, but that version cannot be downloaded.
+func TestReleased(t *testing.T) {
+	module := func(path, version, sum string) debug.Module {
+		return debug.Module{Path: path, Version: version, Sum: sum}
+	}
+	own := module(modulePath, "v1.2.3", "h1:x=")
+	replaced := own
+	replaced.Replace = &debug.Module{Path: "/somewhere"}
+	for name, c := range map[string]struct {
+		info debug.BuildInfo
+		want string
+	}{
+		"fetched":             {debug.BuildInfo{Main: own}, "v1.2.3"},
+		"a commit, fetched":   {debug.BuildInfo{Main: module(modulePath, "v0.0.0-20260101000000-0123456789ab", "h1:x=")}, "v0.0.0-20260101000000-0123456789ab"},
+		"a commit, built":     {debug.BuildInfo{Main: module(modulePath, "v0.0.0-20260101000000-0123456789ab+dirty", "")}, ""},
+		"a release, built":    {debug.BuildInfo{Main: module(modulePath, "v1.2.3", "")}, ""},
+		"without a version":   {debug.BuildInfo{Main: module(modulePath, "(devel)", "")}, ""},
+		"a tool of a project": {debug.BuildInfo{Main: module("example.com/a", "(devel)", ""), Deps: []*debug.Module{&own}}, "v1.2.3"},
+		"replaced there":      {debug.BuildInfo{Main: module("example.com/a", "(devel)", ""), Deps: []*debug.Module{&replaced}}, ""},
+		"another program":     {debug.BuildInfo{Main: module("example.com/a", "v1.0.0", "h1:y=")}, ""},
+	} {
+		if got := released(&c.info); got != c.want {
+			t.Errorf("%s: %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// execute runs a command with flags before its arguments.
+func execute(t *testing.T, args, flags []string) error {
+	t.Helper()
+	for _, cmd := range Commands() {
+		if cmd.Name() == args[0] {
+			cmd.SilenceErrors, cmd.SilenceUsage = true, true
+			cmd.SetArgs(append(flags, args[1:]...))
+			cmd.SetOut(t.Output())
+			cmd.SetErr(t.Output())
+			return cmd.ExecuteContext(t.Context())
+		}
+	}
+	t.Fatalf("no command %s", args[0])
+	return nil
+}
+
+func TestGenRejectsInvalidProjects(t *testing.T) {
+	t.Chdir(t.TempDir())
+	wants := func(err error, code int, word string) {
+		t.Helper()
+		if e, ok := errors.AsType[*edgecmd.ExitError](err); !ok || e.Code != code || !strings.Contains(e.Error(), word) {
+			t.Errorf("%v, want code %d and %q", err, code, word)
+		}
+	}
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitUsage, "go.mod")
+	wants(execute(t, []string{"gen", "now"}, nil), edgecmd.ExitUsage, "now")
+	wants(execute(t, []string{"new"}, nil), edgecmd.ExitUsage, "one argument")
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(os.WriteFile("go.mod", []byte("module example.com/a\n"), 0o600))
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitUsage, "directory proto not found")
+	must(os.Mkdir("proto", 0o755))
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "no .proto file")
+	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; option go_package = "example.com/a/proto"; message A { strin id = 1; }`), 0o600))
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "strin")
+	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+		message A { option (rkcy.v1.concern) = {}; string id = 1; }`), 0o600))
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "key")
+	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+		message A { option (rkcy.v1.concern) = {}; string id = 1 [(rkcy.v1.field).key = true]; }`), 0o600))
+	must(os.WriteFile("proto/gone.rkcy.go", []byte("// Code generated by protoc-gen-rkcy. DO NOT EDIT.\n// source: gone.proto\n"), 0o600))
+	wants(execute(t, []string{"gen"}, []string{"--verify"}), edgecmd.ExitRefused, "a.rkcy.go is missing")
+	must(execute(t, []string{"gen"}, nil))
+	must(execute(t, []string{"gen"}, []string{"--verify"}))
+	if _, err := os.Stat("proto/gone.rkcy.go"); !errors.Is(err, os.ErrNotExist) {
+		t.Error("a leftover file was not removed")
+	}
+	// Stored data may still contain a removed field.
+	must(os.WriteFile("proto/a.proto", []byte(`syntax = "proto3"; package a; import "rkcy/v1/options.proto"; option go_package = "example.com/a/proto";
+		message A { option (rkcy.v1.concern) = {}; string key = 2 [(rkcy.v1.field).key = true]; }`), 0o600))
+	before, err := os.ReadFile("proto/a.pb.go")
+	must(err)
+	wants(execute(t, []string{"gen"}, nil), edgecmd.ExitRefused, "a.proto:2: message A: field id = 1 was removed")
+	after, err := os.ReadFile("proto/a.pb.go")
+	must(err)
+	if !bytes.Equal(before, after) {
+		t.Error("code was generated all the same")
+	}
+}
+
+// A new project uses the same generator versions as the repository.
+func TestVersions(t *testing.T) {
+	versions := map[string]string{}
+	for _, name := range []string{"go.mod", "tools/go.mod"} {
+		raw, err := os.ReadFile(filepath.Join(root(t), name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := modfile.Parse(name, raw, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if f.Go.Version != goVersion {
+			t.Errorf("%s has go %s, new projects %s", name, f.Go.Version, goVersion)
+		}
+		for _, r := range f.Require {
+			versions[r.Mod.Path] = r.Mod.Version
+		}
+	}
+	if got := versions["github.com/grpc-ecosystem/grpc-gateway/v2"]; got != gatewayVersion {
+		t.Errorf("grpc-gateway is %s, of new projects %s", got, gatewayVersion)
+	}
+	if got := versions["google.golang.org/grpc/cmd/protoc-gen-go-grpc"]; got != goGRPCVersion {
+		t.Errorf("protoc-gen-go-grpc is %s, of new projects %s", got, goGRPCVersion)
+	}
+}
+
+// inProject runs a program in a project.
+func inProject(t *testing.T, dir string, env []string, program string, args ...string) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), env...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %s: %v\n%s", program, strings.Join(args, " "), err, out)
+	}
+	return string(out)
+}
+
+// A new project builds, passes its tests and runs without changes.
+func TestNew(t *testing.T) {
+	dir := t.TempDir()
+	// PostgreSQL runs as another user, which must be able to reach the directory.
+	for at := dir; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
+		if err := os.Chmod(at, 0o711); err != nil {
+			t.Fatal(err)
+		}
+	}
+	dir = filepath.Join(dir, "ticket-shop")
+	if err := execute(t, []string{"new", "ticket-shop"}, []string{"--module", "example.com/ticket-shop", "--dir", dir, "--replace", root(t)}); err != nil {
+		t.Fatal(err)
+	}
+	env := []string{"GOFLAGS=-mod=mod -ldflags=-w"}
+	if out := inProject(t, dir, env, "gofmt", "-l", "."); out != "" {
+		t.Errorf("not formatted: %s", out)
+	}
+	inProject(t, dir, env, "go", "vet", "./...")
+	inProject(t, dir, env, "make", "verify")
+	// A real project replaces the template's tables first.
+	example, aside := filepath.Join(dir, "db", "migrations", "00001_account.sql"), filepath.Join(dir, "account.sql")
+	if err := os.Rename(example, aside); err != nil {
+		t.Fatal(err)
+	}
+	inProject(t, dir, env, "go", "build", "./...")
+	if err := os.Rename(aside, example); err != nil {
+		t.Fatal(err)
+	}
+	if testing.Short() {
+		return
+	}
+	inProject(t, dir, env, "make", "test")
+	if out := inProject(t, dir, env, "make", "help"); !strings.Contains(out, "generate") {
+		t.Errorf("help: %s", out)
+	}
+	inProject(t, dir, env, "make", "build")
+
+	// Run the same command as "make run", on free ports.
+	ready := filepath.Join(dir, "ready.json")
+	cmd := exec.Command("build/ticket-shop", "run", "--embedded", "--http", "127.0.0.1:0", "--grpc", "127.0.0.1:0", "--ready-file", ready)
+	var out bytes.Buffer
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for late := time.After(2 * time.Minute); ; {
+		select {
+		case <-tick.C:
+		case err := <-ended:
+			t.Fatalf("it ended: %v\n%s", err, out.String())
+		case <-late:
+			_ = cmd.Process.Kill()
+			<-ended
+			t.Fatalf("it is not ready\n%s", out.String())
+		}
+		if raw, err := os.ReadFile(ready); err == nil && bytes.Contains(raw, []byte("}")) {
+			break
+		}
+	}
+	raw, err := os.ReadFile(ready)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, grpc, _ := strings.Cut(string(raw), `"grpc":`)
+	grpc = strings.Split(grpc, `"`)[1]
+	at := append(env, "TICKET_SHOP_EDGE="+grpc)
+	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=alice", "owner=Alice")
+	inProject(t, dir, at, "build/ticket-shop", "edge", "create", "account", "id=bob")
+	inProject(t, dir, at, "build/ticket-shop", "edge", "deposit", "id=alice", "amount=100")
+	if got := inProject(t, dir, at, "build/ticket-shop", "edge", "transfer", "from=alice", "to=bob", "amount=30"); !strings.Contains(got, "70") {
+		t.Errorf("transfer: %s", got)
+	}
+	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
+		t.Error(err)
+	}
+	select {
+	case err := <-ended:
+		if err != nil {
+			t.Errorf("it ended: %v\n%s", err, out.String())
+		}
+	case <-time.After(time.Minute):
+		_ = cmd.Process.Kill()
+		t.Errorf("it does not end\n%s", out.String())
+	}
+}

@@ -1,0 +1,66 @@
+package scaffold
+
+import (
+	"bytes"
+	"embed"
+	"fmt"
+	"go/format"
+	"io/fs"
+	"path"
+	"strings"
+	"text/template"
+
+	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
+)
+
+//go:embed template
+var templates embed.FS
+
+// files renders the templates of a new project. They use [[ and ]] as delimiters, because {{ occurs
+// in Go code.
+func (p *project) files() ([]compile.File, error) {
+	var out []compile.File
+	err := fs.WalkDir(templates, "template", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		raw, err := templates.ReadFile(name)
+		if err != nil {
+			return err
+		}
+		t, err := template.New(path.Base(name)).Delims("[[", "]]").Option("missingkey=error").Parse(string(raw))
+		if err != nil {
+			return err
+		}
+		var text bytes.Buffer
+		if err := t.Execute(&text, p); err != nil {
+			return err
+		}
+		content := text.Bytes()
+		if strings.HasSuffix(name, ".go.tmpl") { // formatting depends on the substituted names
+			if content, err = format.Source(content); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+		}
+		out = append(out, compile.File{Name: p.place(name), Content: string(content)})
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("template: %w", err)
+	}
+	return out, nil
+}
+
+// place returns the project-relative output path for a template.
+func (p *project) place(name string) string {
+	name = strings.TrimSuffix(strings.TrimPrefix(name, "template/"), ".tmpl")
+	switch {
+	case name == "gitignore":
+		return ".gitignore"
+	case name == "app_test.go":
+		return strings.ReplaceAll(p.Name, "-", "_") + "_app_test.go"
+	case strings.HasPrefix(name, "proto/"):
+		return path.Join("proto", p.ProtoPackage, "v1", strings.TrimPrefix(name, "proto/"))
+	}
+	return name
+}
