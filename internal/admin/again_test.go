@@ -39,7 +39,7 @@ func TestAgain(t *testing.T) {
 		var records []kafka.Record
 		for _, n := range numbers {
 			key, m := record(n)
-			r := kafka.Record{Topic: topic, Key: []byte(key), Number: n}
+			r := kafka.Record{Topic: topic, Key: []byte(key), Sequence: n}
 			if m != nil {
 				r.Value = marshal(t, m)
 			}
@@ -77,7 +77,7 @@ func TestAgain(t *testing.T) {
 	}
 
 	write(l.names.ErrorTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
-		return "k", &rkcyv1.Quarantined{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // small
+		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // small
 	})
 	list, err := l.ListErrors(t.Context(), &adminv1.ListErrorsRequest{Concern: "thing"})
 	if err != nil || len(list.GetErrors()) != 3 {
@@ -90,9 +90,9 @@ func TestAgain(t *testing.T) {
 		case 3:
 			return "a", nil
 		case 4:
-			return "b", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{Key: "b", TxnId: id(n)}}}
+			return "b", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{Key: "b", TxnId: id(n)}}}
 		}
-		return "a", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{Key: "a", TxnId: id(1)}}}
+		return "a", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{Key: "a", TxnId: id(1)}}}
 	})
 	waiting, err := l.ListTransactions(t.Context(), &adminv1.ListTransactionsRequest{})
 	if err != nil || len(waiting.GetTransactions()) != 1 || waiting.GetTransactions()[0].GetKey() != "b" {

@@ -48,7 +48,7 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 		err = feed(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r kafka.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{
 				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()), Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,
-			}, number: r.Number}
+			}, number: r.Sequence}
 			n := len(all)
 			for n > 0 && all[n-1].after(c) {
 				n-- // it comes late, or again

@@ -63,7 +63,7 @@ func TestLagOfPacks(t *testing.T) {
 	for _, changes := range []int{30, 3*countLimit + 30} {
 		var records []kafka.Record
 		for ; written < changes; written++ {
-			records = append(records, kafka.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Number: uint64(written + 1)})
+			records = append(records, kafka.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Sequence: uint64(written + 1)})
 		}
 		if _, err := l.producer.Deliver(t.Context(), kafka.PackChanges(records)).Wait(t.Context()); err != nil {
 			t.Fatal(err)

@@ -41,7 +41,7 @@ func outcomeOf(responses []*rkcyv1.Response) (o outcome) {
 		case len(r.GetOriginalTxnId()) > 0 || r.GetAttempts() == 0 || saga == errdetail.SagaStuck:
 			// A retry of another transaction never runs, and a stuck saga has not ended.
 		case r.GetError() == nil:
-			return outcome{abortedThrough: r.GetAttempts() - 1, committed: r.GetAttempts(), cut: r.GetCut(), final: r}
+			return outcome{abortedThrough: r.GetAttempts() - 1, committed: r.GetAttempts(), cut: r.GetReadEpoch(), final: r}
 		case r.GetAbortedLocks():
 			o.abortedThrough, o.final = max(o.abortedThrough, r.GetAttempts()), r
 		case r.GetAttempts() > 1 || saga != "":
@@ -57,7 +57,7 @@ func (o outcome) marker(id txn.ID, attempt uint32) *rkcyv1.Marker {
 	case attempt <= o.abortedThrough:
 		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt}
 	case attempt == o.committed:
-		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt, Commit: true, Cut: o.cut}
+		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt, Commit: true, ReadEpoch: o.cut}
 	}
 	return nil
 }

@@ -14,7 +14,7 @@ func TestOutcomeTrustsOnlyFinalResponses(t *testing.T) {
 	saga := func(state string) *rkcyv1.Response {
 		return &rkcyv1.Response{Attempts: 1, Error: &rkcyv1.Error{Code: errcode.Aborted, Details: map[string]string{errdetail.Saga: state}}}
 	}
-	commit, duplicate := &rkcyv1.Response{Attempts: 2, Cut: 7}, &rkcyv1.Response{Attempts: 1, Error: failure}
+	commit, duplicate := &rkcyv1.Response{Attempts: 2, ReadEpoch: 7}, &rkcyv1.Response{Attempts: 1, Error: failure}
 	for name, c := range map[string]struct {
 		responses []*rkcyv1.Response
 		// markers has a letter for each of the attempts 1 to 3: abort, commit, or ? for none.
@@ -38,7 +38,7 @@ func TestOutcomeTrustsOnlyFinalResponses(t *testing.T) {
 				markers += "?"
 			case !m.GetCommit():
 				markers += "a"
-			case m.GetCut() == commit.GetCut():
+			case m.GetReadEpoch() == commit.GetReadEpoch():
 				markers += "c"
 			}
 		}

@@ -48,7 +48,7 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 		return nil, err
 	}
 	defer reader.Close()
-	var all []*adminv1.QuarantinedRecord
+	var all []*adminv1.DeadLetter
 	for tp, begin := range from {
 		own, err := newestQuarantined(ctx, reader, NewDecoder(s.Types), tp, begin, until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
 		if err != nil {
@@ -56,7 +56,7 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 		}
 		all = append(all, own...)
 	}
-	slices.SortFunc(all, func(a, b *adminv1.QuarantinedRecord) int {
+	slices.SortFunc(all, func(a, b *adminv1.DeadLetter) int {
 		return cmp.Or(cmp.Compare(b.GetTimeMs(), a.GetTimeMs()), cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(b.GetOffset(), a.GetOffset()))
 	})
 	out := &adminv1.ListErrorsResponse{}
@@ -65,16 +65,16 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 }
 
 // record returns what a record of an error topic says, also of one that cannot be read.
-func (e *Record) record() *adminv1.QuarantinedRecord {
+func (e *Record) record() *adminv1.DeadLetter {
 	if e.quarantined != nil {
 		return e.quarantined
 	}
-	return &adminv1.QuarantinedRecord{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
+	return &adminv1.DeadLetter{Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), Reason: e.GetText(), Record: e.GetRecord()}
 }
 
 // note takes a note on a record: the first decides, and a later one can only say that what it
 // announces was sent.
-func note(on *adminv1.QuarantinedRecord, what string) {
+func note(on *adminv1.DeadLetter, what string) {
 	if on != nil && (on.GetDone() == "" || on.GetDone() == doneRedriving && what == doneRedriven) {
 		on.Done = what
 	}
@@ -82,11 +82,11 @@ func note(on *adminv1.QuarantinedRecord, what string) {
 
 // newestQuarantined reads one error topic, only its end if that has enough. What was done
 // with a record is noted behind it.
-func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp kafka.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.QuarantinedRecord, error) {
+func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp kafka.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)
-		var list []*adminv1.QuarantinedRecord
-		at := map[int64]*adminv1.QuarantinedRecord{}
+		var list []*adminv1.DeadLetter
+		at := map[int64]*adminv1.DeadLetter{}
 		var once order.Once
 		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r kafka.Record) error {
 			if !once.Take(&r) {
@@ -119,7 +119,7 @@ func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp
 }
 
 // GetError implements adminv1.PlatformServiceServer.
-func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*adminv1.QuarantinedRecord, error) {
+func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*adminv1.DeadLetter, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*a
 		return nil, err
 	}
 	defer reader.Close()
-	var found *adminv1.QuarantinedRecord
+	var found *adminv1.DeadLetter
 	decoder := NewDecoder(s.Types)
 	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r kafka.Record) error {
 		if found != nil {

@@ -75,16 +75,16 @@ func TestQuarantined(t *testing.T) {
 	l.Types = Types{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: payload}}
 	l.write(l.names.ErrorTopic("thing"), all, func(i int) (string, proto.Message) {
 		own := txn.NewID()
-		return fmt.Sprint(i), &rkcyv1.Quarantined{
+		return fmt.Sprint(i), &rkcyv1.DeadLetter{
 			Topic: "t", Partition: 3, Offset: int64(i), Key: fmt.Append(nil, i), TxnId: own[:], Reason: fmt.Sprint("Trouble ", i%1000),
 			Value: marshal(t, &rkcyv1.Step{Concern: "thing", Key: "k", Command: "Take", Payload: entry(t, "o")}),
 		}
 	})
 	l.write(l.names.ErrorTopic("thing"), 2, func(i int) (string, proto.Message) {
-		return "k", &rkcyv1.Quarantined{Redrive: &rkcyv1.Redrive{Offset: int64(all - 1 - i), Discarded: i == 1, Sent: i == 0}}
+		return "k", &rkcyv1.DeadLetter{Redrive: &rkcyv1.Redrive{Offset: int64(all - 1 - i), Discarded: i == 1, Sent: i == 0}}
 	})
 	l.write(l.names.ErrorTopic("other"), 1, func(int) (string, proto.Message) {
-		return "k", &rkcyv1.Quarantined{Topic: "t", Partition: 3, Reason: "nothing else"}
+		return "k", &rkcyv1.DeadLetter{Topic: "t", Partition: 3, Reason: "nothing else"}
 	})
 	for name, c := range map[string]struct {
 		filter *adminv1.ListErrorsRequest

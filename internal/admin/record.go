@@ -27,7 +27,7 @@ type Record struct {
 	touches []instance
 	// quarantined is what a record of an error topic says; nil of a note on an earlier one,
 	// whose offset is noteOn, else -1.
-	quarantined *adminv1.QuarantinedRecord
+	quarantined *adminv1.DeadLetter
 	noteOn      int64
 }
 
@@ -122,7 +122,7 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 			d.expand(e, m, nil)
 		}
 	case topology.KindError:
-		m := &rkcyv1.Quarantined{}
+		m := &rkcyv1.DeadLetter{}
 		if d.unmarshal(e, r.Value, m) {
 			d.quarantine(e, m)
 		}
@@ -214,7 +214,7 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 	case *rkcyv1.ProcessRecord_Visit:
 		d.visit(e, k.Visit)
 		e.What = "visit"
-		if k.Visit.GetClaim() {
+		if k.Visit.GetCheckIdempotency() {
 			e.What = "claim"
 		}
 	case *rkcyv1.ProcessRecord_Marker:
@@ -233,7 +233,7 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 	case *rkcyv1.ProcessRecord_Related:
 		e.What, e.Key = "related", k.Related.GetParent()
 		e.Text = relatedText(k.Related)
-	case *rkcyv1.ProcessRecord_AskPosition:
+	case *rkcyv1.ProcessRecord_PositionRequest:
 		e.What, e.Text = "position", "a list waits until the database has everything before this"
 	default:
 		e.What, e.Text = "undecodable", "a process record of a kind that is not known here"
@@ -276,7 +276,7 @@ func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 			}
 		}
 	}
-	if v.GetClaim() {
+	if v.GetCheckIdempotency() {
 		e.Key = v.GetTxn().GetIdempotency().GetKey()
 	}
 	e.Text = fmt.Sprintf("%s, visit %d of %d, attempt %d", strings.Join(commands, "+"), number+1, len(visits), v.GetAttempt())
@@ -324,22 +324,22 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		return
 	}
 	switch k := m.GetKind().(type) {
-	case *rkcyv1.StateRecord_Hold:
-		e.What, e.TxnId, e.Key = "hold", idText(k.Hold.GetTxnId()), k.Hold.GetKey()
-		e.Text = fmt.Sprintf("%s, attempt %d", accessText(k.Hold.GetAccess()), k.Hold.GetAttempt())
-	case *rkcyv1.StateRecord_Parked:
-		d.visit(e, k.Parked.GetVisit())
-		e.Key, e.What = k.Parked.GetKey(), parkedState(k.Parked)
-		if calls := CallsText(k.Parked); calls != "" {
+	case *rkcyv1.StateRecord_Lock:
+		e.What, e.TxnId, e.Key = "hold", idText(k.Lock.GetTxnId()), k.Lock.GetKey()
+		e.Text = fmt.Sprintf("%s, attempt %d", accessText(k.Lock.GetAccess()), k.Lock.GetAttempt())
+	case *rkcyv1.StateRecord_SuspendedVisit:
+		d.visit(e, k.SuspendedVisit.GetVisit())
+		e.Key, e.What = k.SuspendedVisit.GetKey(), parkedState(k.SuspendedVisit)
+		if calls := CallsText(k.SuspendedVisit); calls != "" {
 			e.Text += ", " + calls
 		}
-		if due := k.Parked.GetDueMs(); due > 0 {
+		if due := k.SuspendedVisit.GetDueMs(); due > 0 {
 			e.Text += ", due " + time.UnixMilli(due).UTC().Format(time.RFC3339Nano)
 		}
-	case *rkcyv1.StateRecord_Entry:
-		e.What, e.TxnId, e.Key = "entry", idText(k.Entry.GetTxnId()), k.Entry.GetKey()
-		if e.Text = "running"; k.Entry.GetOutcome() != nil {
-			e.Text = outcomeText(k.Entry.GetOutcome())
+	case *rkcyv1.StateRecord_IdempotencyRecord:
+		e.What, e.TxnId, e.Key = "entry", idText(k.IdempotencyRecord.GetTxnId()), k.IdempotencyRecord.GetKey()
+		if e.Text = "running"; k.IdempotencyRecord.GetOutcome() != nil {
+			e.Text = outcomeText(k.IdempotencyRecord.GetOutcome())
 		}
 	case *rkcyv1.StateRecord_IdempotencyBounds:
 		e.What, e.Text = "keys", "bounds of the completed idempotency records"
@@ -355,8 +355,8 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 		if c.GetWriter() != 0 {
 			e.Text += fmt.Sprintf(", journal %s[%d]@%d", c.GetJournalTopic(), c.GetJournalPartition(), c.GetJournalOffset())
 		}
-	case *rkcyv1.StateRecord_Cut:
-		e.What, e.Text = "cut", fmt.Sprintf("snapshots have what was decided before cut %d", k.Cut.GetNumber())
+	case *rkcyv1.StateRecord_ReadEpoch:
+		e.What, e.Text = "cut", fmt.Sprintf("snapshots have what was decided before cut %d", k.ReadEpoch.GetNumber())
 	case *rkcyv1.StateRecord_Deferred:
 		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
 	case *rkcyv1.StateRecord_Related:
@@ -369,7 +369,7 @@ func (d *Decoder) state(e *Record, r kafka.Record) {
 
 // quarantined reads a record of an error topic: what was quarantined, or a note on
 // an earlier one.
-func (d *Decoder) quarantine(e *Record, m *rkcyv1.Quarantined) {
+func (d *Decoder) quarantine(e *Record, m *rkcyv1.DeadLetter) {
 	d.expand(e, m, nil)
 	e.Key = text(m.GetKey())
 	if note := m.GetRedrive(); note != nil {
@@ -385,21 +385,21 @@ func (d *Decoder) quarantine(e *Record, m *rkcyv1.Quarantined) {
 	}
 	e.What, e.TxnId = "quarantined", idText(m.GetTxnId())
 	e.Text = fmt.Sprintf("%s[%d]@%d: %s", m.GetTopic(), m.GetPartition(), m.GetOffset(), m.GetReason())
-	e.quarantined = &adminv1.QuarantinedRecord{
+	e.quarantined = &adminv1.DeadLetter{
 		Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(), Reason: m.GetReason(), Record: e.GetRecord(),
-		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Fate: strings.ToLower(strings.TrimPrefix(m.GetFate().String(), "FATE_")),
+		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Fate: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
 	}
 }
 
-func parkedState(p *rkcyv1.Parked) string {
+func parkedState(p *rkcyv1.SuspendedVisit) string {
 	switch {
 	case p.GetStuck():
 		return StateStuck
-	case p.GetCalling() != nil:
+	case p.GetCall() != nil:
 		return StateCalling
 	case p.GetDueMs() > 0:
 		return StateTimed
-	case p.GetRestart():
+	case p.GetPlaceholder():
 		return stateRestarts
 	}
 	return StateParked

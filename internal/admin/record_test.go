@@ -60,10 +60,10 @@ func TestDecodeBytes(t *testing.T) {
 		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "refusal", "", []string{"gone"}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{TxnId: id[:], Key: "a", Pending: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "hold", "a", []string{`"owner":"pending"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, StateStuck, "b", []string{`"owner":"payload"`}},
-		{topology.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "quarantined", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
-		{topology.KindError, &rkcyv1.Quarantined{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "hold", "a", []string{`"owner":"pending"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, StateStuck, "b", []string{`"owner":"payload"`}},
+		{topology.KindError, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "quarantined", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
+		{topology.KindError, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
 		e := d.Decode(kafka.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
@@ -91,7 +91,7 @@ func TestDecodeRecorded(t *testing.T) {
 	for _, file := range files {
 		kind := map[string]topology.Kind{
 			"process": topology.KindProcess, "state": topology.KindState, "change": topology.KindStorage, "response": topology.KindResponse,
-			"quarantined": topology.KindError, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
+			"dead_letter": topology.KindError, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
 			continue // a payload
@@ -117,7 +117,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add("state", append(append([]byte{'h'}, id[:]...), 0, 0, 0, 1, 0, 0, 0, 0), []byte(nil))
 	f.Add("state", []byte("s"), []byte(nil))
 	f.Add("process", []byte("k\x1b[2J"), []byte("\xff\xfe"))
-	f.Add("error", []byte(nil), marshal(f, &rkcyv1.Quarantined{Reason: "\x1b]0;x\x07", Key: id[:]}))
+	f.Add("error", []byte(nil), marshal(f, &rkcyv1.DeadLetter{Reason: "\x1b]0;x\x07", Key: id[:]}))
 	f.Add("process", []byte(nil), marshal(f, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{
 		Txn: &rkcyv1.Transaction{Steps: []*rkcyv1.Step{{}}, Visits: []*rkcyv1.VisitPlan{{Steps: []uint32{7}}}}, Visit: 4_000_000_000,
 	}}}))

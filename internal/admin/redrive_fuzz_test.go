@@ -15,7 +15,7 @@ import (
 // FuzzErrorLog reads any record of an error topic. What may be redriven is a record
 // that a processor takes, at a place that there is.
 func FuzzErrorLog(f *testing.F) {
-	for _, pattern := range []string{"quarantined*.pb", "process*.pb"} {
+	for _, pattern := range []string{"dead_letter*.pb", "process*.pb"} {
 		files, err := filepath.Glob("../../internal/processor/testdata/wire/" + pattern)
 		if err != nil || len(files) == 0 {
 			f.Fatalf("no recordings: %v", err)
@@ -26,8 +26,8 @@ func FuzzErrorLog(f *testing.F) {
 				f.Fatal(err)
 			}
 			f.Add(raw)
-			for fate := range rkcyv1.Fate_name {
-				q, err := proto.Marshal(&rkcyv1.Quarantined{Fate: rkcyv1.Fate(fate), Value: raw, Key: []byte("k"), Topic: "rkcy.game.test.alpha.process.0002"})
+			for fate := range rkcyv1.Disposition_name {
+				q, err := proto.Marshal(&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition(fate), Value: raw, Key: []byte("k"), Topic: "rkcy.game.test.alpha.process.0002"})
 				if err != nil {
 					f.Fatal(err)
 				}

@@ -20,7 +20,7 @@ import (
 type quarantined struct {
 	concern string
 	offset  int64
-	q       *rkcyv1.Quarantined
+	q       *rkcyv1.DeadLetter
 	// done is the note on it that decides, nil if nothing was done yet, and decidedAt its offset.
 	// It is of begunMs, and the last word on the record of doneMs.
 	done            *rkcyv1.Redrive
@@ -37,7 +37,7 @@ type quarantined struct {
 }
 
 // newQuarantined reads what is in a quarantined record.
-func newQuarantined(concern string, offset int64, q *rkcyv1.Quarantined) *quarantined {
+func newQuarantined(concern string, offset int64, q *rkcyv1.DeadLetter) *quarantined {
 	r := &quarantined{concern: concern, offset: offset, q: q, age: protocol.Age{SubmitMs: cmp.Or(q.GetRecordTimeMs(), q.GetTimeMs())}}
 	if q.GetTxn() != nil {
 		r.visit = &rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}
@@ -78,7 +78,7 @@ func (r *quarantined) read() {
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
 		r.visit = k.Visit
-		if r.q.GetFate() != rkcyv1.Fate_FATE_UNREAD {
+		if r.q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_UNREADABLE {
 			// Only its transaction counts, which starts again.
 			r.visit = &rkcyv1.Visit{Txn: k.Visit.GetTxn(), Attempt: 1}
 		}
@@ -106,8 +106,8 @@ func (r *quarantined) begun() bool {
 
 // open says that the record may still be redriven, so that others wait for it.
 func (r *quarantined) open() bool {
-	f := r.q.GetFate()
-	return (f == rkcyv1.Fate_FATE_REFUSED || f == rkcyv1.Fate_FATE_UNREAD) && (r.done == nil || r.begun())
+	f := r.q.GetDisposition()
+	return (f == rkcyv1.Disposition_DISPOSITION_ABORTED || f == rkcyv1.Disposition_DISPOSITION_UNREADABLE) && (r.done == nil || r.begun())
 }
 
 // note takes a note on the record: the first decides, and a later one can only say that what it
@@ -177,12 +177,12 @@ func (l *errorLog) add(r kafka.Record) {
 		return
 	}
 	l.next[r.Topic] = r.Offset + 1
-	id := numbered{r.Topic, r.Writer, r.Number}
+	id := numbered{r.Topic, r.Writer, r.Sequence}
 	if again := l.had[id]; again != nil {
 		l.at[concern][r.Offset] = again
 		return
 	}
-	q := &rkcyv1.Quarantined{}
+	q := &rkcyv1.DeadLetter{}
 	if err := proto.Unmarshal(r.Value, q); err != nil {
 		return
 	}
@@ -195,7 +195,7 @@ func (l *errorLog) add(r kafka.Record) {
 	n := newQuarantined(concern, r.Offset, q)
 	l.all = append(l.all, n)
 	l.at[concern][r.Offset] = n
-	if r.Number != 0 {
+	if r.Sequence != 0 {
 		l.had[id] = n
 	}
 }

@@ -54,7 +54,7 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 // numbered returns out with the sequence number of r's redrive. Every attempt uses the same one, so
 // receivers accept the record once.
 func (p plan) numbered(r *quarantined, out kafka.Record) kafka.Record {
-	out.Writer, out.Number = writerid.Redrive(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
+	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
 	return out
 }
 
@@ -81,36 +81,36 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 	if r.done != nil && !r.begun() {
 		return nil, r.errDone()
 	}
-	switch r.q.GetFate() {
-	case rkcyv1.Fate_FATE_REFUSED, rkcyv1.Fate_FATE_UNREAD:
-	case rkcyv1.Fate_FATE_UNDOING:
+	switch r.q.GetDisposition() {
+	case rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_UNREADABLE:
+	case rkcyv1.Disposition_DISPOSITION_UNDOING:
 		return refuse("it is of a saga whose steps were undone; to run them again, send the request again")
-	case rkcyv1.Fate_FATE_COMPENSATING:
+	case rkcyv1.Disposition_DISPOSITION_COMPENSATING:
 		return refuse("it is a compensation, which is tried again by itself; once its saga is stuck, use \"txn retry\"")
-	case rkcyv1.Fate_FATE_CUT_OFF:
+	case rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE:
 		return refuse("it is of a saga whose first steps took effect and stay; to start it again would do them twice")
-	case rkcyv1.Fate_FATE_UNCERTAIN:
+	case rkcyv1.Disposition_DISPOSITION_UNCERTAIN:
 		return refuse("nobody can say whether it took effect; if it did not, send the record to its topic again")
-	case rkcyv1.Fate_FATE_LOST:
+	case rkcyv1.Disposition_DISPOSITION_LOST:
 		return refuse("it reports messages that the log has lost, so there is nothing to send; resolve the locks that \"status\" lists, then discard it")
-	case rkcyv1.Fate_FATE_UNTOLD:
+	case rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED:
 		return refuse("a parent was not told of a child; it is told again when the child changes, and what this record says may be old")
 	default:
-		return refuse("it is not known here what became of its transaction (%v); if a newer program wrote it, redrive it with that one", r.q.GetFate())
+		return refuse("it is not known here what became of its transaction (%v); if a newer program wrote it, redrive it with that one", r.q.GetDisposition())
 	}
 	switch {
 	case r.fault != nil:
 		return refuse("it cannot be read here either: %v; if a newer program wrote it, redrive it with that one, else discard it", r.fault)
 	case r.q.GetSource() != "" && !slices.ContainsFunc(p.router.Config().GetSources(), func(s *platformv1.Source) bool { return s.GetName() == r.q.GetSource() }):
 		return refuse("the platform file has no source %s any more", r.q.GetSource())
-	case r.q.GetFate() == rkcyv1.Fate_FATE_REFUSED && r.visit == nil && r.q.GetSource() == "":
+	case r.q.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED && r.visit == nil && r.q.GetSource() == "":
 		return refuse("it has no transaction in it")
 	}
 	send := p.asItIs
 	switch {
 	case r.q.GetSource() != "":
 		send = p.toSource
-	case r.q.GetFate() == rkcyv1.Fate_FATE_REFUSED:
+	case r.q.GetDisposition() == rkcyv1.Disposition_DISPOSITION_ABORTED:
 		send = p.again
 	}
 	return send(r)
@@ -162,11 +162,11 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	switch {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
-		if concern, key = protocol.Instance(r.visit); r.visit.GetClaim() {
-			concern, key = p.router.IdempotencyHome(), protocol.HomeKey(r.visit.GetTxn().GetIdempotency().GetKey())
+		if concern, key = protocol.Instance(r.visit); r.visit.GetCheckIdempotency() {
+			concern, key = p.router.IdempotencyHome(), protocol.CoordinatorKey(r.visit.GetTxn().GetIdempotency().GetKey())
 		}
 	case r.other.GetOutcome() != nil:
-		key = protocol.HomeKey(r.other.GetOutcome().GetKey())
+		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
 	case r.other.GetRelated() != nil:
 		key = r.other.GetRelated().GetParent()
 	default: // a marker, a cancel, a retry: it is about a transaction, and may come twice
@@ -240,7 +240,7 @@ func (r *quarantined) became() (txn.ID, bool) {
 
 // note returns the record that tells of what is done with another.
 func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (kafka.Record, error) {
-	value, err := proto.Marshal(&rkcyv1.Quarantined{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
+	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
 		return kafka.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
 	}

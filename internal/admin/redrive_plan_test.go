@@ -20,7 +20,7 @@ import (
 )
 
 func testConfig() *rkcyv1.PlatformConfig {
-	return &rkcyv1.PlatformConfig{Name: "game", Environment: "test", IdempotencyHome: "beta", Concerns: []*rkcyv1.ConcernConfig{
+	return &rkcyv1.PlatformConfig{Name: "game", Environment: "test", IdempotencyCoordinator: "beta", Concerns: []*rkcyv1.ConcernConfig{
 		{Name: "alpha", Partitions: 4, Generation: 2}, {Name: "beta", Partitions: 3, Generation: 1},
 	}}
 }
@@ -61,13 +61,13 @@ func visitRecord(t *testing.T, v *rkcyv1.Visit) []byte {
 	return marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }
 
-func refused(t *rkcyv1.Transaction) *rkcyv1.Quarantined {
-	return &rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_REFUSED, Txn: t, TxnId: t.GetId(), TimeMs: quarantineTime.UnixMilli(), Reason: "handler panicked"}
+func refused(t *rkcyv1.Transaction) *rkcyv1.DeadLetter {
+	return &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Txn: t, TxnId: t.GetId(), TimeMs: quarantineTime.UnixMilli(), Reason: "handler panicked"}
 }
 
-func unread(key string, value []byte) *rkcyv1.Quarantined {
-	return &rkcyv1.Quarantined{
-		Fate: rkcyv1.Fate_FATE_UNREAD, Key: []byte(key), Value: value, TimeMs: quarantineTime.UnixMilli(), Reason: "not a process record",
+func unread(key string, value []byte) *rkcyv1.DeadLetter {
+	return &rkcyv1.DeadLetter{
+		Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE, Key: []byte(key), Value: value, TimeMs: quarantineTime.UnixMilli(), Reason: "not a process record",
 		Topic: "rkcy.game.test.alpha.process.0002", Partition: 3,
 	}
 }
@@ -91,9 +91,9 @@ func TestRefusedStartsAgainAsNew(t *testing.T) {
 	p := testPlan()
 	was := transaction(5, "alpha/a", "beta/b", "alpha/added")
 	was.SubmittedSteps = 2
-	for name, q := range map[string]*rkcyv1.Quarantined{
+	for name, q := range map[string]*rkcyv1.DeadLetter{
 		"a step that panicked":          refused(was),
-		"a visit that could not be run": {Fate: rkcyv1.Fate_FATE_REFUSED, TimeMs: quarantineTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
+		"a visit that could not be run": {Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, TimeMs: quarantineTime.UnixMilli(), Value: visitRecord(t, &rkcyv1.Visit{Txn: was, Attempt: 3, Visit: 1, Participants: []*rkcyv1.Participant{{Topic: "x"}}})},
 	} {
 		r := newQuarantined("beta", 9, q)
 		s, err := p.prepare(r)
@@ -136,19 +136,19 @@ func TestWhatIsNotRedriven(t *testing.T) {
 	next := transaction(0, "alpha/a")
 	next.Wire = protocol.WireVersion + 1
 	for name, c := range map[string]struct {
-		q    *rkcyv1.Quarantined
+		q    *rkcyv1.DeadLetter
 		want string
 	}{
 		"of the next version": {refused(next), fmt.Sprintf("needs version %d of the protocol", protocol.WireVersion+1)},
-		"undone":              {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_UNDOING}, "undone"},
-		"compensating":        {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_COMPENSATING}, "txn retry"},
-		"cut off":             {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_CUT_OFF}, "twice"},
-		"untold":              {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_UNTOLD}, "parent"},
-		"of a newer program":  {&rkcyv1.Quarantined{Fate: 100}, "not known here what became"},
+		"undone":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_UNDOING}, "undone"},
+		"compensating":        {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_COMPENSATING}, "txn retry"},
+		"cut off":             {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE}, "twice"},
+		"untold":              {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED}, "parent"},
+		"of a newer program":  {&rkcyv1.DeadLetter{Disposition: 100}, "not known here what became"},
 		"without a kind":      {unread("a", marshal(t, &rkcyv1.ProcessRecord{})), "not known here"},
 		"garbage":             {unread("a", []byte("\xff")), "cannot be read here either"},
 		"a short marker":      {unread("a", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: []byte("x")}}})), "cannot be read"},
-		"no transaction":      {&rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_REFUSED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{}}})}, "no transaction"},
+		"no transaction":      {&rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_ABORTED, Value: marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{}}})}, "no transaction"},
 		"a Concern gone":      {gone, "gamma"},
 		"a broken plan":       {broken, "cannot be read"},
 		"a visit unready":     {unread("a", visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a")})), "attempt is 0"},
@@ -187,16 +187,16 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 		all = append(all, kafka.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
 	}
 	for name, c := range map[string]struct {
-		q    *rkcyv1.Quarantined
+		q    *rkcyv1.DeadLetter
 		want []kafka.TopicPartition
 		id   txn.ID
 	}{
 		"a visit":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
-		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, Claim: true})), one("beta", protocol.HomeKey("k")), txn.ID(own.GetId())},
+		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
 		"a marker":                        {unread("m", marker), []kafka.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unread("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
-			one("alpha", protocol.HomeKey("k")), txn.ID{}},
+			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
 		"what a parent is told": {unread("p", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Parent: "p"}}})),
 			one("alpha", "p"), txn.ID{}},
 	} {
@@ -223,7 +223,7 @@ func TestOrderOfRedrivenRecords(t *testing.T) {
 	young := newQuarantined("alpha", 0, refused(transaction(9, "alpha/a", "beta/b")))
 	old := newQuarantined("beta", 5, refused(transaction(1, "beta/b")))
 	other := newQuarantined("beta", 1, refused(transaction(0, "alpha/z")))
-	cut := newQuarantined("alpha", 2, &rkcyv1.Quarantined{Fate: rkcyv1.Fate_FATE_CUT_OFF, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
+	cut := newQuarantined("alpha", 2, &rkcyv1.DeadLetter{Disposition: rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE, Value: visitRecord(t, &rkcyv1.Visit{Txn: transaction(0, "alpha/a"), Attempt: 1})})
 	all := []*quarantined{young, old, other, cut}
 	if _, held := p.turn(all, young); held == nil || !strings.Contains(held.Error(), `record beta 5 is older and is on beta "b"`) {
 		t.Error(held)
@@ -270,7 +270,7 @@ func TestErrorLogAgain(t *testing.T) {
 	l := newErrorLog(testConfig())
 	topic := "rkcy.game.test.alpha.error.0001"
 	put := func(offset int64, writer, number uint64, value []byte) {
-		l.add(kafka.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Number: number})
+		l.add(kafka.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
 	}
 	one, two := marshal(t, refused(transaction(0, "alpha/a"))), marshal(t, refused(transaction(1, "alpha/a")))
 	put(0, 7, 1, one)
@@ -361,7 +361,7 @@ func TestBegunIsRepeated(t *testing.T) {
 	id := txn.NewID()
 	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
 	for name, c := range map[string]struct {
-		q          *rkcyv1.Quarantined
+		q          *rkcyv1.DeadLetter
 		idempotent bool
 	}{
 		"a transaction": {refused(transaction(0, "alpha/a")), false},
@@ -383,7 +383,7 @@ func TestBegunIsRepeated(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s, a year later: %v", name, err)
 		}
-		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer || a.Number != b.Number || (a.Number == 0) != c.idempotent {
+		if a, b := first.records[0], again.records[0]; again.id != first.id || a.Writer != b.Writer || a.Sequence != b.Sequence || (a.Sequence == 0) != c.idempotent {
 			t.Errorf("%s: %+v, then %+v", name, first, again)
 		}
 		young := newQuarantined("alpha", 6, refused(transaction(quarantineTime.UnixMilli(), "alpha/a")))

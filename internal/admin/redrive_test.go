@@ -95,7 +95,7 @@ func (w *ward) sent(key string) (times, ids int) {
 	if _, err := r.ReadTo(w.Context(), kafka.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning, func(r kafka.Record) error {
 		if string(r.Key) == key {
 			times++
-			seen[r.Writer+r.Number] = true
+			seen[r.Writer+r.Sequence] = true
 		}
 		return nil
 	}); err != nil {

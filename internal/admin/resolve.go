@@ -275,7 +275,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", decision, err)
 		}
 		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost")
-		r.outcome = outcome{abortedThrough: attempt - 1, committed: attempt, cut: r.change.GetCut()}
+		r.outcome = outcome{abortedThrough: attempt - 1, committed: attempt, cut: r.change.GetReadEpoch()}
 	}
 	r.outcome.final = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
 	if !r.recorded() {

@@ -345,7 +345,7 @@ func (l *looker) count(ctx context.Context) error {
 	err := l.reader.FollowMany(ctx, from, until, func(batch []kafka.Record) error {
 		for _, r := range batch {
 			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			l.at.newest[tp] = max(l.at.newest[tp], r.Number)
+			l.at.newest[tp] = max(l.at.newest[tp], r.Sequence)
 			for _, group := range asking[tp] {
 				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] {
 					l.at.counted[group][tp]++

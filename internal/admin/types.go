@@ -255,7 +255,7 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 			return x.bytes(value, x.types.result(x.concern, x.steps[0].GetCommand()))
 		}
 		return x.untyped(value)
-	case *rkcyv1.Instance, *rkcyv1.RelatedInstance, *rkcyv1.ConfigInstance, *rkcyv1.Change, *rkcyv1.Hold:
+	case *rkcyv1.Instance, *rkcyv1.RelatedInstance, *rkcyv1.ConfigInstance, *rkcyv1.Change, *rkcyv1.Lock:
 		return x.bytes(value, x.types.instance(x.concern))
 	case *rkcyv1.Event:
 		if found, err := protoregistry.GlobalTypes.FindMessageByURL(m.GetType()); err == nil {
@@ -268,7 +268,7 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 			return x.untyped(value)
 		}
 		return x.message(t.ProtoReflect())
-	case *rkcyv1.Quarantined:
+	case *rkcyv1.DeadLetter:
 		if name == "key" {
 			return text(value)
 		}
@@ -278,7 +278,7 @@ func (x expander) field(of protoreflect.Message, name string, value []byte) any 
 }
 
 // quarantined returns the record, or the step whose handler failed, that is kept.
-func (x expander) quarantined(q *rkcyv1.Quarantined) any {
+func (x expander) quarantined(q *rkcyv1.DeadLetter) any {
 	if len(q.GetTxnId()) > 0 {
 		step := &rkcyv1.Step{}
 		if err := proto.Unmarshal(q.GetValue(), step); err == nil && step.GetCommand() != "" {

@@ -105,7 +105,7 @@ func TestSensitiveFields(t *testing.T) {
 	}{
 		"response":        {names.ResponseTopic(), response},
 		"its transaction": {names.ResponseTopic(), &rkcyv1.Response{Txn: asked}},
-		"idempotency key": {names.StateTopic("thing"), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: &rkcyv1.Entry{Key: "k", Outcome: response}}}},
+		"idempotency key": {names.StateTopic("thing"), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: &rkcyv1.IdempotencyRecord{Key: "k", Outcome: response}}}},
 		"unknown command": {names.ProcessTopic("thing"), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{
 			Txn: &rkcyv1.Transaction{Steps: []*rkcyv1.Step{{Concern: "thing", Command: "New", Payload: secret}}},
 		}}}},

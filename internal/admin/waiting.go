@@ -134,7 +134,7 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 			}
 			if w := take(state); w != nil {
 				w.Concern, w.Partition = concerns[r.Topic], r.Partition
-				if p := state.GetHold().GetPending(); p != nil {
+				if p := state.GetLock().GetIntent(); p != nil {
 					w.Pending = Tree(s.Types.Value(w.GetConcern(), p))
 				}
 				live[tp][string(r.Key)] = w
@@ -155,17 +155,17 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 
 func waitingOf(r *rkcyv1.StateRecord) *waiting {
 	switch k := r.GetKind().(type) {
-	case *rkcyv1.StateRecord_Hold:
+	case *rkcyv1.StateRecord_Lock:
 		return &waiting{WaitingTransaction: &adminv1.WaitingTransaction{
-			TxnId: idText(k.Hold.GetTxnId()), State: StateHolds, Key: k.Hold.GetKey(), Access: accessText(k.Hold.GetAccess()),
-			SubmittedMs: k.Hold.GetSubmitTimeMs(), Attempt: k.Hold.GetAttempt(),
+			TxnId: idText(k.Lock.GetTxnId()), State: StateHolds, Key: k.Lock.GetKey(), Access: accessText(k.Lock.GetAccess()),
+			SubmittedMs: k.Lock.GetSubmitTimeMs(), Attempt: k.Lock.GetAttempt(),
 		}}
-	case *rkcyv1.StateRecord_Parked:
-		v := k.Parked.GetVisit()
+	case *rkcyv1.StateRecord_SuspendedVisit:
+		v := k.SuspendedVisit.GetVisit()
 		w := &adminv1.WaitingTransaction{
-			TxnId: idText(v.GetTxn().GetId()), State: parkedState(k.Parked), Key: k.Parked.GetKey(), Access: accessText(k.Parked.GetAccess()),
-			SubmittedMs: v.GetTxn().GetSubmitTimeMs(), DueMs: k.Parked.GetDueMs(), Attempt: v.GetAttempt(), Reason: v.GetUndo().GetMessage(),
-			Calls: CallsText(k.Parked),
+			TxnId: idText(v.GetTxn().GetId()), State: parkedState(k.SuspendedVisit), Key: k.SuspendedVisit.GetKey(), Access: accessText(k.SuspendedVisit.GetAccess()),
+			SubmittedMs: v.GetTxn().GetSubmitTimeMs(), DueMs: k.SuspendedVisit.GetDueMs(), Attempt: v.GetAttempt(), Reason: v.GetUndo().GetMessage(),
+			Calls: CallsText(k.SuspendedVisit),
 		}
 		if v.GetUndo() == nil {
 			w.DeadlineMs = v.GetTxn().GetDeadlineMs()
@@ -173,14 +173,14 @@ func waitingOf(r *rkcyv1.StateRecord) *waiting {
 		for _, s := range v.GetTxn().GetSteps() {
 			w.Commands = append(w.Commands, s.GetConcern()+"."+s.GetCommand())
 		}
-		return &waiting{w, k.Parked.GetSequence()}
+		return &waiting{w, k.SuspendedVisit.GetSequence()}
 	}
 	return nil
 }
 
 // CallsText says what is known of a step that calls another service; "" if none does.
-func CallsText(p *rkcyv1.Parked) string {
-	c := p.GetCalling()
+func CallsText(p *rkcyv1.SuspendedVisit) string {
+	c := p.GetCall()
 	if c == nil {
 		return ""
 	}
@@ -214,13 +214,13 @@ func whereabout(r *rkcyv1.StateRecord, id txn.ID) *waiting {
 	if w := waitingOf(r); w != nil && w.GetTxnId() == id.String() {
 		return w
 	}
-	e, state := r.GetEntry(), ""
+	e, state := r.GetIdempotencyRecord(), ""
 	switch {
 	case e == nil || e.GetOutcome() != nil: // it has its answer
 		return nil
 	case string(e.GetTxnId()) == string(id[:]):
 		state = stateClaims
-	case slices.ContainsFunc(e.GetWaiters(), func(w *rkcyv1.Waiter) bool { return string(w.GetTxnId()) == string(id[:]) }):
+	case slices.ContainsFunc(e.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool { return string(w.GetTxnId()) == string(id[:]) }):
 		state = stateRepeats
 	default:
 		return nil

@@ -12,8 +12,8 @@ import (
 func TestWhereaboutsOfClaims(t *testing.T) {
 	id := func(n byte) (out txn.ID) { out[15] = n; return out }
 	first, repeat, other := id(1), id(2), id(3)
-	entry := &rkcyv1.Entry{Key: "k", TxnId: first[:], Waiters: []*rkcyv1.Waiter{{TxnId: repeat[:]}}}
-	record := &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: entry}}
+	entry := &rkcyv1.IdempotencyRecord{Key: "k", TxnId: first[:], Waiters: []*rkcyv1.WaitingRetry{{TxnId: repeat[:]}}}
+	record := &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: entry}}
 	for _, c := range []struct {
 		id   txn.ID
 		want string

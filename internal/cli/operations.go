@@ -324,7 +324,7 @@ func printRecords(w io.Writer, out *adminv1.ReadRecordsResponse) {
 	}
 }
 
-func printError(w io.Writer, e *adminv1.QuarantinedRecord) {
+func printError(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 	p("%s %d, quarantined %s: %s", e.GetConcern(), e.GetOffset(), moment(e.GetTimeMs()), e.GetReason())
 	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(), firstOf(e.GetTxnId(), "none"), e.GetKey())

@@ -84,8 +84,8 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 	}
 	defer producer.Close()
 	if _, err := producer.Deliver(t.Context(), []kafka.Record{
-		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Number: 1 << 60},
-		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Number: 7},
+		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Sequence: 1 << 60},
+		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Sequence: 7},
 	}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}

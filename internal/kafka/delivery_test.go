@@ -17,8 +17,8 @@ func TestDeliver(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 2), within(t, time.Minute)
 	numbers := []kafka.Record{
-		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Number: 1},
-		{Topic: b.topic, Key: []byte("k"), Headers: []kafka.Header{{Key: "h", Value: []byte("v")}}, Number: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
+		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Sequence: 1},
+		{Topic: b.topic, Key: []byte("k"), Headers: []kafka.Header{{Key: "h", Value: []byte("v")}}, Sequence: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
 		{Topic: b.topic, Partition: 1, Value: []byte("b")},
 	}
 	last := must[map[kafka.TopicPartition]int64](t)(b.p.Deliver(ctx, numbers).Wait(ctx))
@@ -37,7 +37,7 @@ func TestDeliver(t *testing.T) {
 	}
 	for i := range got {
 		want := numbers[i]
-		if got[i].Number != want.Number || got[i].Writer != want.Writer || !bytes.Equal(got[i].Value, want.Value) || (got[i].Value == nil) != (want.Value == nil) ||
+		if got[i].Sequence != want.Sequence || got[i].Writer != want.Writer || !bytes.Equal(got[i].Value, want.Value) || (got[i].Value == nil) != (want.Value == nil) ||
 			!slices.EqualFunc(got[i].Headers, want.Headers, func(a, b kafka.Header) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) }) {
 			t.Errorf("read %+v, want %+v", got[i], want)
 		}

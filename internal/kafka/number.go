@@ -18,8 +18,8 @@ func message(r *Record) *kafka.Message {
 	if r.dated != 0 {
 		m.Timestamp = time.UnixMilli(r.dated)
 	}
-	if r.Number != 0 {
-		value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+8), r.Number)
+	if r.Sequence != 0 {
+		value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+8), r.Sequence)
 		if r.Writer != 0 {
 			value = binary.BigEndian.AppendUint64(value, r.Writer)
 		}
@@ -40,7 +40,7 @@ func record(m *kafka.Message) Record {
 		if h.Key == headerNumber {
 			number, n := binary.Uvarint(h.Value)
 			if n > 0 {
-				r.Number = number
+				r.Sequence = number
 				if rest := h.Value[n:]; len(rest) == 8 {
 					r.Writer = binary.BigEndian.Uint64(rest)
 				}
@@ -87,19 +87,19 @@ func (s *Sequence) Last() uint64 { return s.last }
 
 // IsDuplicate reports whether r was accepted before.
 func (s *Sequence) IsDuplicate(r *Record) bool {
-	return r.Number != 0 && (r.Number < s.last || r.Number == s.last && r.Offset != s.offset)
+	return r.Sequence != 0 && (r.Sequence < s.last || r.Sequence == s.last && r.Offset != s.offset)
 }
 
 // Take reports whether r is the next record, and advances if so. A record that is neither next
 // nor a duplicate follows a gap. Records without a number are always accepted.
 func (s *Sequence) Take(r *Record) bool {
-	if r.Number == 0 {
+	if r.Sequence == 0 {
 		return true
 	}
-	if _, n := SplitSequenceNumber(r.Number); s.IsDuplicate(r) || s.started && r.Number > s.last+1 && n != 1 {
+	if _, n := SplitSequenceNumber(r.Sequence); s.IsDuplicate(r) || s.started && r.Sequence > s.last+1 && n != 1 {
 		return false
 	}
-	*s = Sequence{started: true, last: r.Number, offset: r.Offset}
+	*s = Sequence{started: true, last: r.Sequence, offset: r.Offset}
 	return true
 }
 

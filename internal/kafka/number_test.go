@@ -23,7 +23,7 @@ func TestSequence(t *testing.T) {
 			s.Begin(4)
 			var got []uint64
 			for i, n := range c.numbers {
-				if s.Take(&kafka.Record{Offset: int64(i), Number: n}) {
+				if s.Take(&kafka.Record{Offset: int64(i), Sequence: n}) {
 					got = append(got, n)
 				}
 			}
@@ -34,8 +34,8 @@ func TestSequence(t *testing.T) {
 	}
 	var s kafka.Sequence
 	for i, r := range []kafka.Record{
-		{Number: 3, Writer: 1}, {Number: 3, Writer: 1}, // of one pack
-		{Number: 4, Writer: 1, Offset: 2},
+		{Sequence: 3, Writer: 1}, {Sequence: 3, Writer: 1}, // of one pack
+		{Sequence: 4, Writer: 1, Offset: 2},
 	} {
 		if !s.Take(&r) {
 			t.Errorf("record %d, %+v, does not count", i, r)

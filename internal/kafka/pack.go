@@ -61,8 +61,8 @@ func appendPacked(pack []byte, r *Record) []byte {
 		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // positive
 		pack = appendBytes(appendBytes(pack, fieldKey, []byte(h.Key)), fieldValue, h.Value)
 	}
-	if r.Number != 0 {
-		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldNumber, protowire.VarintType), r.Number)
+	if r.Sequence != 0 {
+		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldNumber, protowire.VarintType), r.Sequence)
 		pack = protowire.AppendVarint(protowire.AppendTag(pack, fieldTime, protowire.VarintType), uint64(r.dated)) //nolint:gosec // the same bits
 	}
 	return pack
@@ -73,8 +73,8 @@ func sizePacked(r *Record) int {
 	for _, h := range r.Headers {
 		size += sizeBytes(fieldHeaders, sizeHeader(h))
 	}
-	if r.Number != 0 {
-		size += 2 + protowire.SizeVarint(r.Number) + protowire.SizeVarint(uint64(r.dated)) //nolint:gosec // the same bits
+	if r.Sequence != 0 {
+		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.dated)) //nolint:gosec // the same bits
 	}
 	return size
 }
@@ -163,7 +163,7 @@ func (r *Record) unpackField(field protowire.Number, value []byte) error {
 	case fieldValue:
 		r.Value = value
 	case fieldNumber:
-		r.Number, _ = protowire.ConsumeVarint(value)
+		r.Sequence, _ = protowire.ConsumeVarint(value)
 	case fieldTime:
 		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
 			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the same bits

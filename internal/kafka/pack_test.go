@@ -28,16 +28,16 @@ func TestPack(t *testing.T) {
 		{Key: nil, Value: bytes.Repeat([]byte("x"), 1000)},
 	}
 	var raw []byte
-	want := &rkcyv1.Pack{}
+	want := &rkcyv1.AggregatedRecord{}
 	for _, r := range in {
 		raw = appendPacked(raw, &r)
-		one := &rkcyv1.PackedRecord{Key: r.Key, Value: r.Value}
+		one := &rkcyv1.InnerRecord{Key: r.Key, Value: r.Value}
 		for _, h := range r.Headers {
-			one.Headers = append(one.Headers, &rkcyv1.PackedHeader{Key: h.Key, Value: h.Value})
+			one.Headers = append(one.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
 		}
 		want.Records = append(want.Records, one)
 	}
-	decoded := &rkcyv1.Pack{}
+	decoded := &rkcyv1.AggregatedRecord{}
 	if err := proto.Unmarshal(raw, decoded); err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func TestPacked(t *testing.T) {
 // Whatever a pack has in it, nothing panics, and what is read reads the same again.
 func FuzzUnpack(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(appendPacked(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Number: 300, dated: 5}))
+	f.Add(appendPacked(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Sequence: 300, dated: 5}))
 	f.Add(appendPacked(appendPacked(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		first := Record{Topic: "a"}
@@ -151,7 +151,7 @@ func FuzzUnpack(f *testing.F) {
 func TestPackChanges(t *testing.T) {
 	var in []Record
 	for i, key := range strings.Fields("a b c a a LARGE d e") {
-		r := Record{Topic: "t", Key: []byte(key), Value: []byte("v"), Number: uint64(i + 1), dated: int64(101 + i)}
+		r := Record{Topic: "t", Key: []byte(key), Value: []byte("v"), Sequence: uint64(i + 1), dated: int64(101 + i)}
 		if key == "LARGE" {
 			r.Value = make([]byte, packBytes)
 		}
@@ -159,20 +159,20 @@ func TestPackChanges(t *testing.T) {
 	}
 	var other []Record
 	for i := range packedChanges + 2 {
-		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Number: uint64(i + 1), dated: int64(101 + i)})
+		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1), dated: int64(101 + i)})
 	}
 	var sizes []int
 	want := slices.Concat(in, other)
 	for _, r := range PackChanges(in[:2], other, in[2:]) {
 		r.Time = time.UnixMilli(r.dated)
-		list, pack := r.Unpack(), &rkcyv1.Pack{}
+		list, pack := r.Unpack(), &rkcyv1.AggregatedRecord{}
 		for i, got := range list {
-			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Number != w.Number || got.Time.UnixMilli() != w.dated || got.Time.After(r.Time) {
-				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Number, got.Time.UnixMilli(), w.Key)
+			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Sequence != w.Sequence || got.Time.UnixMilli() != w.dated || got.Time.After(r.Time) {
+				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Sequence, got.Time.UnixMilli(), w.Key)
 			}
 		}
 		if len(list) > 1 {
-			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetNumber() != want[1].Number || pack.GetRecords()[1].GetTimeMs() != want[1].dated {
+			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetSequence() != want[1].Sequence || pack.GetRecords()[1].GetTimeMs() != want[1].dated {
 				t.Errorf("protobuf reads %v, %v", pack, err)
 			}
 		}

@@ -78,7 +78,7 @@ func (l *lane) add(r *Record) *parcel {
 			w.Key, w.Headers = []byte(packKey), nil
 		}
 		l.number++
-		r.Number = l.number
+		r.Sequence = l.number
 		w.Value = appendPacked(w.Value, r)
 		return w
 	}
@@ -86,7 +86,7 @@ func (l *lane) add(r *Record) *parcel {
 		l.writer, l.expires, l.number = writerid.Edge(now), now.Add(laneLife), 0
 	}
 	l.number++
-	r.Writer, r.Number = l.writer, l.number
+	r.Writer, r.Sequence = l.writer, l.number
 	w := &parcel{Record: *r, done: make(chan struct{})}
 	w.load.add(r.Key, r.Value)
 	l.waiting = append(l.waiting, w)

@@ -51,8 +51,8 @@ func TestPacker(t *testing.T) {
 			if r.Offset != next {
 				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
 			}
-			if number++; !writerid.IsEdge(r.Writer) || r.Number != number {
-				t.Errorf("request %d has writer %x and number %d", number, r.Writer, r.Number)
+			if number++; !writerid.IsEdge(r.Writer) || r.Sequence != number {
+				t.Errorf("request %d has writer %x and number %d", number, r.Writer, r.Sequence)
 			}
 			next = r.Next()
 			seen[string(r.Value)]++

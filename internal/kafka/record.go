@@ -37,11 +37,11 @@ type Record struct {
 	Packs bool
 	// more: others of the same offset follow.
 	more bool
-	// Number is the sequence number of the record among those that Writer sends to the
+	// Sequence is the sequence number of the record among those that Writer sends to the
 	// partition, or 0 if it has none. Receivers use it to drop duplicates. The idempotent
 	// producer is not enough: librdkafka resends under a new producer epoch after a timeout,
 	// and brokers do not deduplicate across epochs.
-	Number uint64
+	Sequence uint64
 	// Writer identifies the sender; see package writerid. It is 0 in storage and state
 	// partitions, where successive owners continue a single sequence.
 	Writer uint64

@@ -115,7 +115,7 @@ func consumersOf(c *rkcyv1.ConcernConfig) (names []string) {
 // isFurther reports whether a consumer does not need a former generation, or has begun with a later one.
 // Brokers forget how far it was in a topic that nobody subscribes to.
 func isFurther(
-	ctx context.Context, admin *kafka.Admin, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, own *rkcyv1.ConsumerConfig,
+	ctx context.Context, admin *kafka.Admin, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, own *rkcyv1.ChangeHandlerConfig,
 ) (bool, error) {
 	if !own.GetAll() && own.GetSinceMs() > r.GetTimeMs() {
 		return true, nil

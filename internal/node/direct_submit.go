@@ -60,9 +60,9 @@ func (s *submits) deliver(answer []byte) {
 
 // TunnelRecord returns a record as another node is asked to take it.
 func TunnelRecord(r kafka.Record) *edgev1.TunnelRecord {
-	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Number}
+	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Sequence}
 	for _, h := range r.Headers {
-		in.Headers = append(in.Headers, &rkcyv1.PackedHeader{Key: h.Key, Value: h.Value})
+		in.Headers = append(in.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
 	}
 	return in
 }
@@ -76,7 +76,7 @@ func (a asked) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answ
 	records := make([]kafka.Record, len(in.GetRecords()))
 	for i, r := range in.GetRecords() {
 		records[i] = kafka.Record{
-			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Number: r.GetNumber(),
+			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Sequence: r.GetNumber(),
 		}
 		for _, h := range r.GetHeaders() {
 			records[i].Headers = append(records[i].Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})

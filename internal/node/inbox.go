@@ -279,7 +279,7 @@ func (in *inbox) step(r storage.Request) (step txn.TypedStep[proto.Message], err
 		if i < 0 {
 			return step, txn.Errorf(errcode.Unimplemented, "the Concern %s has no command %q", r.Concern, r.Command)
 		}
-		if d.Commands[i].Outside != nil {
+		if d.Commands[i].External != nil {
 			return step, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which only a saga does; call a method of an edge service that submits one", r.Command)
 		}
 		if d.Commands[i].ReadOnly {

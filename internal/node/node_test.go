@@ -92,7 +92,7 @@ func TestHandlerPanic(t *testing.T) {
 	reasons := map[string]string{}
 	at := kafka.TopicPartition{Topic: w.cfg.Names().ErrorTopic("character")}
 	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r kafka.Record) error {
-		q, step := &rkcyv1.Quarantined{}, &rkcyv1.Step{}
+		q, step := &rkcyv1.DeadLetter{}, &rkcyv1.Step{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err
 		}

@@ -144,7 +144,7 @@ func batches(fn func([]push.Record) error) func([]kafka.Record) error {
 	return func(batch []kafka.Record) error {
 		out := make([]push.Record, len(batch))
 		for i, r := range batch {
-			out[i] = push.Record{Partition: push.Partition{Topic: r.Topic, Index: r.Partition}, Offset: r.Offset, Next: r.Next(), Number: r.Number, Time: r.Time, Key: r.Key, Value: r.Value}
+			out[i] = push.Record{Partition: push.Partition{Topic: r.Topic, Index: r.Partition}, Offset: r.Offset, Next: r.Next(), Number: r.Sequence, Time: r.Time, Key: r.Key, Value: r.Value}
 		}
 		return fn(out)
 	}

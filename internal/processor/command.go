@@ -24,7 +24,7 @@ type command struct {
 	// readOnly commands leave the instance as it is.
 	readOnly bool
 	// outside is set if it calls another service, and own is its definition then.
-	outside *concern.Outside
+	outside *concern.External
 	own     concern.Command
 	run     func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error)
 }
@@ -49,8 +49,8 @@ func newCommandSet(def concern.Definition) (*commandSet, error) {
 		s.byName[c.name] = c
 	}
 	for _, own := range def.Commands {
-		if own.Outside != nil {
-			o := own.Outside.WithDefaults()
+		if own.External != nil {
+			o := own.External.WithDefaults()
 			s.byName[own.Name] = &command{name: own.Name, readOnly: true, outside: &o, own: own, run: misplaced(own.Name)}
 			continue
 		}

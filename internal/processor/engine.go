@@ -296,9 +296,9 @@ func (e *engine) decode(r kafka.Record) *input {
 		} else if err := txnplan.CheckKey(k.Related.GetParent()); err != nil {
 			in.fault = err
 		}
-	case *rkcyv1.ProcessRecord_AskPosition:
+	case *rkcyv1.ProcessRecord_PositionRequest:
 		in.other = pr
-		_, in.fault = protocol.IDFromBytes(k.AskPosition.GetId())
+		_, in.fault = protocol.IDFromBytes(k.PositionRequest.GetId())
 	default:
 		in.fault = fmt.Errorf("a process record of a kind that is not known here")
 	}
@@ -318,8 +318,8 @@ func (e *engine) recycle(in *input) {
 // instance's: an instance has one owner.
 func (e *engine) checkPlace(p *partition, v *rkcyv1.Visit) error {
 	concern, key := protocol.Instance(v)
-	if v.GetClaim() {
-		concern, key = e.cfg.router.IdempotencyHome(), protocol.HomeKey(v.GetTxn().GetIdempotency().GetKey())
+	if v.GetCheckIdempotency() {
+		concern, key = e.cfg.router.IdempotencyHome(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	if concern != p.concern.commands.def.Name {
 		return fmt.Errorf("a visit to %s %q on a topic of %s", concern, key, p.concern.commands.def.Name)
@@ -339,7 +339,7 @@ func (e *engine) missing(in *input) (key string, ok bool) {
 		return "", false
 	case in.other.GetRelated() != nil:
 		key = in.other.GetRelated().GetParent()
-	case in.visit == nil || in.visit.GetClaim():
+	case in.visit == nil || in.visit.GetCheckIdempotency():
 		return "", false
 	default:
 		e.lookAhead(in.visit)
@@ -423,7 +423,7 @@ func (e *engine) process(in *input) {
 	p.touched = true
 	e.cause, e.from, e.input = causeOf(in), p, in
 	if !e.cfg.cutsOff {
-		e.cutAt(max(in.visit.GetCut(), in.marker.GetCut()))
+		e.cutAt(max(in.visit.GetReadEpoch(), in.marker.GetReadEpoch()))
 	}
 	wait := e.mustPause() || len(p.deferred) > 0
 	switch {
@@ -471,8 +471,8 @@ func (e *engine) processOther(p *partition, r *rkcyv1.ProcessRecord) {
 		e.retry(p, k.Retry)
 	case *rkcyv1.ProcessRecord_Related:
 		e.related(p, k.Related)
-	case *rkcyv1.ProcessRecord_AskPosition:
-		e.position(p, k.AskPosition)
+	case *rkcyv1.ProcessRecord_PositionRequest:
+		e.position(p, k.PositionRequest)
 	}
 }
 
@@ -609,7 +609,7 @@ func (e *engine) put(p *partition, key string, instance *rkcyv1.Instance) *entry
 
 // store makes instance the committed state and emits its change, which was decided behind a cut.
 func (e *engine) store(p *partition, instance *rkcyv1.Instance, change *rkcyv1.Change, cut uint64) {
-	change.Cut = cut
+	change.ReadEpoch = cut
 	p.written(change.GetKey())
 	en := e.put(p, change.GetKey(), instance)
 	p.changes++
@@ -621,6 +621,6 @@ func (e *engine) store(p *partition, instance *rkcyv1.Instance, change *rkcyv1.C
 	e.stats.Changes++
 	key := e.use(append(e.spare(), change.GetKey()...), nil)
 	r := e.record(p.concern.topics.Storage, p.tp.Partition, key, e.use(wire.AppendChange(e.spare(), change)))
-	r.Number = p.changes
+	r.Sequence = p.changes
 	e.out.changes = append(e.out.changes, r)
 }

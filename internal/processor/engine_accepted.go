@@ -81,16 +81,16 @@ func (e *engine) rejectClaim(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		}
 		e.quarantine(e.input, err.Message)
 	}
-	e.answer(v, protocol.Refuse(v, err).Response)
+	e.answer(v, protocol.Reject(v, err).Response)
 }
 
 // retryClaim makes accepted work ask its coordinator again after a pause.
 func (e *engine) retryClaim(p *partition, v *rkcyv1.Visit) {
 	if e.isCancelled(p, v) {
-		e.answer(v, protocol.Refuse(v, errCancelled(v)).Response)
+		e.answer(v, protocol.Reject(v, errCancelled(v)).Response)
 		return
 	}
-	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), Claim: true, Tries: v.GetTries() + 1}
+	again := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: v.GetAttempt(), CheckIdempotency: true, Tries: v.GetTries() + 1}
 	e.wait(p, again, e.retryTime(again.GetTries()), false)
 }
 

@@ -129,7 +129,7 @@ func (p *partition) place() batchPart { return batchPart{p.tp, p.next, p.epoch, 
 // stateEmitter returns what makes state records of a partition.
 func (e *engine) stateEmitter(p *partition, to *[]kafka.Record) func(string, *rkcyv1.StateRecord) {
 	return func(key string, record *rkcyv1.StateRecord) {
-		r := kafka.Record{Topic: p.concern.topics.State, Partition: p.tp.Partition, Key: []byte(key), Number: p.stamp(e.building)}
+		r := kafka.Record{Topic: p.concern.topics.State, Partition: p.tp.Partition, Key: []byte(key), Sequence: p.stamp(e.building)}
 		if record != nil {
 			r.Value = e.marshal(record)
 		}
@@ -169,7 +169,7 @@ func (e *engine) count(r *kafka.Record) {
 }
 
 // report adds a dead letter. It truncates or omits the parts that would make the record too large.
-func (e *engine) report(topic string, key []byte, q *rkcyv1.Quarantined) {
+func (e *engine) report(topic string, key []byte, q *rkcyv1.DeadLetter) {
 	key, q.Key = key[:min(len(key), maxReasonBytes)], q.GetKey()[:min(len(q.GetKey()), maxReasonBytes)]
 	q.Reason = strings.ToValidUTF8(q.GetReason()[:min(len(q.GetReason()), maxReasonBytes)], "\uFFFD")
 	if n := len(q.GetValue()); n > e.cfg.limits.message() {

@@ -59,7 +59,7 @@ type claims struct {
 }
 
 type runningEntry struct {
-	*rkcyv1.Entry
+	*rkcyv1.IdempotencyRecord
 	digest idempotency.Digest
 	// saved is set once the record is in the state log, which shares Entry: do not modify it.
 	saved bool
@@ -76,14 +76,14 @@ func (c *claims) add(en *runningEntry) {
 }
 
 // restore adds a state record of a previous owner.
-func (c *claims) restore(en *rkcyv1.Entry) {
-	c.add(&runningEntry{Entry: en, digest: idempotency.DigestOf(en.GetKey()), saved: true})
+func (c *claims) restore(en *rkcyv1.IdempotencyRecord) {
+	c.add(&runningEntry{IdempotencyRecord: en, digest: idempotency.DigestOf(en.GetKey()), saved: true})
 }
 
 // saveEntry writes a running record to the state log.
 func (e *engine) saveEntry(p *partition, en *runningEntry) {
 	en.saved, p.touched = true, true
-	p.state.set(entryKey(en.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Entry{Entry: en.Entry}})
+	p.state.set(entryKey(en.GetKey()), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_IdempotencyRecord{IdempotencyRecord: en.IdempotencyRecord}})
 }
 
 // removeEntry removes a running record.
@@ -98,7 +98,7 @@ func (e *engine) removeEntry(p *partition, en *runningEntry) {
 
 // keyLookup is the result of looking up idempotency keys in the database.
 type keyLookup struct {
-	found map[string]*rkcyv1.Entry
+	found map[string]*rkcyv1.IdempotencyRecord
 	// since is the start of the window by the database's clock. Older records have expired.
 	since time.Time
 	err   error
@@ -119,7 +119,7 @@ func (e *engine) lookUpKeys(inputs []*input, load func(keys []string) keyLookup)
 	var result *keyLookup
 	for _, in := range inputs {
 		in.lookup = nil
-		if in.fault != nil || !in.visit.GetClaim() || in.part.concern.retired != nil {
+		if in.fault != nil || !in.visit.GetCheckIdempotency() || in.part.concern.retired != nil {
 			continue
 		}
 		if key := in.visit.GetTxn().GetIdempotency().GetKey(); in.part.claims.completed.NeedsLookup(key) {
@@ -136,9 +136,9 @@ func (e *engine) lookUpKeys(inputs []*input, load func(keys []string) keyLookup)
 }
 
 // findEntry returns the record of a key, or nil if the key is new.
-func (e *engine) findEntry(p *partition, key string, digest idempotency.Digest) (*rkcyv1.Entry, *txn.Error) {
+func (e *engine) findEntry(p *partition, key string, digest idempotency.Digest) (*rkcyv1.IdempotencyRecord, *txn.Error) {
 	if en := p.claims.running[key]; en != nil {
-		return en.Entry, nil
+		return en.IdempotencyRecord, nil
 	}
 	en, err := p.claims.completed.Find(digest)
 	if err != nil {
@@ -173,7 +173,7 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 	want := t.GetIdempotency()
 	digest := idempotency.DigestOf(want.GetKey())
 	en, err := e.findEntry(p, want.GetKey(), digest)
-	known := bytes.Equal(en.GetTxnId(), t.GetId()) || slices.ContainsFunc(en.GetWaiters(), func(w *rkcyv1.Waiter) bool {
+	known := bytes.Equal(en.GetTxnId(), t.GetId()) || slices.ContainsFunc(en.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool {
 		return bytes.Equal(w.GetTxnId(), t.GetId())
 	})
 	if known {
@@ -191,13 +191,13 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 			"the request was submitted at %s, so the record of an earlier one with idempotency key %q may have expired; check whether that took effect, then redrive or discard the dead letter",
 			time.UnixMilli(t.GetSubmitTimeMs()).UTC().Format(time.RFC3339), want.GetKey()).With(errdetail.Outcome, errdetail.OutcomeUnknown))
 	case en == nil && !isAccepted(v) && t.GetDeadlineMs() < e.nowMs:
-		e.answer(v, protocol.Refuse(v, errDeadline(v)).Response)
+		e.answer(v, protocol.Reject(v, errDeadline(v)).Response)
 	case en == nil && p.claims.bytes+p.claims.completed.Bytes() > e.cfg.claimBytes:
 		e.stats.Shed++
 		e.rejectClaim(p, v, txn.Errorf(errcode.ResourceExhausted,
 			"more than %d MiB of idempotency records wait for their transactions or for the database, the limit of a partition; try again later", e.cfg.claimBytes>>20))
 	case en == nil:
-		started := &runningEntry{digest: digest, Entry: &rkcyv1.Entry{
+		started := &runningEntry{digest: digest, IdempotencyRecord: &rkcyv1.IdempotencyRecord{
 			Key: want.GetKey(), Fingerprint: want.GetFingerprint(), Signature: want.GetSignature(), TxnId: t.GetId(), Accepted: isAccepted(v),
 		}}
 		p.claims.add(started)
@@ -209,7 +209,7 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 		}
 		e.forward(&rkcyv1.Visit{Txn: t, Attempt: v.GetAttempt()})
 	case !bytes.Equal(en.GetFingerprint(), want.GetFingerprint()):
-		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.InvalidArgument,
+		e.answer(v, protocol.Reject(v, txn.Errorf(errcode.InvalidArgument,
 			"idempotency key %q was used with another request; use a new key for a new request", want.GetKey()).
 			With(errdetail.Field, "idempotency_key")).Response)
 	case en.GetOutcome() != nil:
@@ -219,26 +219,26 @@ func (e *engine) claim(p *partition, v *rkcyv1.Visit) {
 		e.retryClaim(p, v)
 	case len(en.GetWaiters()) >= maxWaiters:
 		e.stats.Shed++
-		e.answer(v, protocol.Refuse(v, txn.Errorf(errcode.ResourceExhausted,
+		e.answer(v, protocol.Reject(v, txn.Errorf(errcode.ResourceExhausted,
 			"%d repeats of the request wait for its outcome; try again later", maxWaiters)).Response)
 	default:
 		e.stats.Repeats++
 		first := p.claims.running[want.GetKey()]
-		first.Entry = proto.CloneOf(en)
-		first.Waiters = append(first.Waiters, &rkcyv1.Waiter{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
+		first.IdempotencyRecord = proto.CloneOf(en)
+		first.Waiters = append(first.Waiters, &rkcyv1.WaitingRetry{TxnId: t.GetId(), ReplyTo: t.GetReplyTo()})
 		e.saveEntry(p, first)
 	}
 }
 
 // repeated returns the response to a retry.
-func repeated(en *rkcyv1.Entry, retryID []byte) *rkcyv1.Response {
+func repeated(en *rkcyv1.IdempotencyRecord, retryID []byte) *rkcyv1.Response {
 	r := proto.CloneOf(en.GetOutcome())
 	r.OriginalTxnId, r.TxnId, r.Signature = en.GetTxnId(), retryID, en.GetSignature()
 	return r
 }
 
 // probed returns the response to a probe for an idempotency record, which may be nil.
-func probed(en *rkcyv1.Entry, asker []byte) *rkcyv1.Response {
+func probed(en *rkcyv1.IdempotencyRecord, asker []byte) *rkcyv1.Response {
 	if en == nil {
 		return &rkcyv1.Response{TxnId: asker, Error: txn.Errorf(errcode.NotFound, "the probe found no idempotency record").ToProto()}
 	}
@@ -252,10 +252,10 @@ func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) bool {
 	if en == nil || !bytes.Equal(en.GetTxnId(), response.GetTxnId()) {
 		return true // a read can run twice; its first outcome counts
 	}
-	done := &rkcyv1.Entry{Key: en.GetKey(), Fingerprint: en.GetFingerprint(), Signature: en.GetSignature(), TxnId: en.GetTxnId(), Outcome: response}
+	done := &rkcyv1.IdempotencyRecord{Key: en.GetKey(), Fingerprint: en.GetFingerprint(), Signature: en.GetSignature(), TxnId: en.GetTxnId(), Outcome: response}
 	for i, w := range en.GetWaiters() {
 		if e.mustPause() {
-			en.Entry = proto.CloneOf(en.Entry)
+			en.IdempotencyRecord = proto.CloneOf(en.IdempotencyRecord)
 			en.Waiters = en.GetWaiters()[i:]
 			e.saveEntry(p, en)
 			return false
@@ -271,7 +271,7 @@ func (e *engine) outcome(p *partition, o *rkcyv1.Outcome) bool {
 			"the request took effect, but its answer was larger than %d bytes and was not kept for a repeat", maxOutcomeBytes).ToProto()}
 	}
 	if response.GetError().GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
-		en.Entry = done // the saga ends a second time, and completed records are immutable
+		en.IdempotencyRecord = done // the saga ends a second time, and completed records are immutable
 		e.saveEntry(p, en)
 		return true
 	}
@@ -324,7 +324,7 @@ func (e *engine) finishBlock(p *partition) {
 // The number is part of the key because the keys in an aggregated record must differ.
 func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) kafka.Record {
 	return kafka.Record{
-		Topic: topic, Partition: partition, Number: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
+		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
 		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block})),
 	}
 }
@@ -364,7 +364,7 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
 	}
 	builders := make([]idempotency.Builder, m.move.Partitions)
 	for _, en := range entries {
-		if err := builders[m.partition(protocol.HomeKey(en.GetKey()))].Add(idempotency.DigestOf(en.GetKey()), en); err != nil {
+		if err := builders[m.partition(protocol.CoordinatorKey(en.GetKey()))].Add(idempotency.DigestOf(en.GetKey()), en); err != nil {
 			return err
 		}
 	}

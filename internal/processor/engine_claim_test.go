@@ -357,7 +357,7 @@ func (x *table) claimOf(s *simTxn) *rkcyv1.Transaction {
 	for _, r := range x.read(kafka.TopicPartition{Topic: processTopic("alpha")}, 0) {
 		p := &rkcyv1.ProcessRecord{}
 		x.unmarshal(r.Value, p)
-		if p.GetVisit().GetClaim() && txn.ID(p.GetVisit().GetTxn().GetId()) == s.id {
+		if p.GetVisit().GetCheckIdempotency() && txn.ID(p.GetVisit().GetTxn().GetId()) == s.id {
 			return p.GetVisit().GetTxn()
 		}
 	}

@@ -12,7 +12,7 @@ import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 const stateCut = "x"
 
 func cutRecord(cut uint64) *rkcyv1.StateRecord {
-	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Cut{Cut: &rkcyv1.Cut{Number: cut}}}
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_ReadEpoch{ReadEpoch: &rkcyv1.ReadEpoch{Number: cut}}}
 }
 
 // cutAt takes note of a cut. The next owners of the partitions know it, too.
@@ -27,14 +27,14 @@ func (e *engine) cutAt(cut uint64) {
 }
 
 func (p *partition) noteCut(cut uint64) {
-	if p.concern.retired == nil && cut > p.state.live[stateCut].GetCut().GetNumber() {
+	if p.concern.retired == nil && cut > p.state.live[stateCut].GetReadEpoch().GetNumber() {
 		p.state.set(stateCut, cutRecord(cut))
 	}
 }
 
 // position answers where the partition is.
-func (e *engine) position(p *partition, ask *rkcyv1.AskPosition) {
+func (e *engine) position(p *partition, ask *rkcyv1.PositionRequest) {
 	before := e.cut
-	e.cutAt(ask.GetCut())
-	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, Cut: before, Settled: len(p.holds) == 0}, nil)
+	e.cutAt(ask.GetReadEpoch())
+	e.reply(ask.GetReplyTo(), &rkcyv1.Response{TxnId: ask.GetId(), Partition: p.self, Changes: p.changes, ReadEpoch: before, LocksResolved: len(p.holds) == 0}, nil)
 }

@@ -76,7 +76,7 @@ func (e *engine) callOut(p *partition, v *rkcyv1.Visit) {
 	}
 	w := e.wait(p, v, e.nowMs, false)
 	p.timers.remove(w)
-	w.calling = &rkcyv1.Calling{SinceMs: e.nowMs}
+	w.calling = &rkcyv1.CallState{SinceMs: e.nowMs}
 	p.timers.add(w) // a call always counts against the limit
 	p.recordTimed(w)
 	e.call(p, w)
@@ -236,7 +236,7 @@ func (e *engine) endCall(p *partition, w *parked) {
 
 // callFailed plans the next call, or gives up. Whether this one has had an effect is not known.
 func (e *engine) callFailed(p *partition, w *parked, err *txn.Error) {
-	w.calling = &rkcyv1.Calling{SinceMs: w.calling.GetSinceMs(), Failed: w.calling.GetFailed() + 1, Error: err.ToProto().GetMessage()}
+	w.calling = &rkcyv1.CallState{SinceMs: w.calling.GetSinceMs(), Failed: w.calling.GetFailed() + 1, Error: err.ToProto().GetMessage()}
 	w.dueMs = e.nowMs + min(int64(callPause)<<min(w.calling.GetFailed()-1, 16), callPauseMax)
 	if w.dueMs > w.callUntil(p) {
 		e.refuseCall(p, w, w.unanswered(p), nil)

@@ -39,7 +39,7 @@ func (x *table) keys() (keys []string) {
 
 // The call comes behind the steps before it, and is made again with the same key after errors and takeovers,
 // until there is a result, which later steps get.
-func TestOutsideCall(t *testing.T) {
+func TestExternalCall(t *testing.T) {
 	x := newTable(t)
 	failures := 3
 	x.provider.answer = func(c concern.Call) error {
@@ -78,7 +78,7 @@ func TestOutsideCall(t *testing.T) {
 }
 
 // What was refused right away need not be undone; whatever nobody knows is.
-func TestOutsideCallFails(t *testing.T) {
+func TestExternalCallFails(t *testing.T) {
 	declined := txn.Errorf(errcode.FailedPrecondition, "declined")
 	for name, c := range map[string]struct {
 		answer func(x *table, s *simTxn, call concern.Call) error // after the payment
@@ -146,7 +146,7 @@ func TestOutsideCallFails(t *testing.T) {
 }
 
 // An answer that no record can take is given back.
-func TestOutsideAnswerIsTooLarge(t *testing.T) {
+func TestExternalAnswerIsTooLarge(t *testing.T) {
 	x := newTable(t)
 	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Append <0")
 	x.work("beta")
@@ -169,7 +169,7 @@ func TestOutsideAnswerIsTooLarge(t *testing.T) {
 
 // A refund is tried for as long as the provider is away. One that is refused again and again leaves the saga
 // stuck, until somebody asks for another try.
-func TestOutsideCompensation(t *testing.T) {
+func TestExternalCompensation(t *testing.T) {
 	x := newTable(t)
 	away, refuse := 50, 10
 	x.provider.answer = func(c concern.Call) error {
@@ -202,7 +202,7 @@ func TestOutsideCompensation(t *testing.T) {
 }
 
 // What can be seen without a call needs none.
-func TestOutsideCallIsNotMade(t *testing.T) {
+func TestExternalCallIsNotMade(t *testing.T) {
 	x := newTable(t)
 	skipped := x.submitAs(request{saga: true}, "alpha/k0 Look", "beta/k0 Pay ~0")
 	x.restAll()
@@ -227,7 +227,7 @@ func TestOutsideCallIsNotMade(t *testing.T) {
 }
 
 // Transactions that others have put together may have such a step where it cannot be.
-func TestOutsideCallIsMisplaced(t *testing.T) {
+func TestExternalCallIsMisplaced(t *testing.T) {
 	x := newTable(t)
 	for _, saga := range []bool{false, true} {
 		s := x.submitAs(request{saga: true}, "beta/k0 Pay", "beta/k0 Append")

@@ -15,30 +15,30 @@ import (
 // quarantine keeps a record that cannot be worked on, with what becomes of its
 // transaction, which the caller rejects.
 func (e *engine) quarantine(in *input, reason string) {
-	fate := rkcyv1.Fate_FATE_UNREAD
+	fate := rkcyv1.Disposition_DISPOSITION_UNREADABLE
 	switch v := in.visit; {
 	case in.other.GetRelated() != nil:
-		fate = rkcyv1.Fate_FATE_UNTOLD
+		fate = rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED
 	case v != nil && hasEffects(v) && protocol.CheckVisit(v) != nil:
-		fate = rkcyv1.Fate_FATE_CUT_OFF
+		fate = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 	case v != nil && protocol.Undoing(v):
-		fate = rkcyv1.Fate_FATE_COMPENSATING
+		fate = rkcyv1.Disposition_DISPOSITION_COMPENSATING
 	case v != nil && hasEffects(v):
-		fate = rkcyv1.Fate_FATE_UNDOING
+		fate = rkcyv1.Disposition_DISPOSITION_UNDOING
 	case v != nil:
-		fate = rkcyv1.Fate_FATE_REFUSED
+		fate = rkcyv1.Disposition_DISPOSITION_ABORTED
 	}
 	e.deadLetter(in, fate, reason)
 }
 
 // deadLetter copies an input record to the error topic.
-func (e *engine) deadLetter(in *input, fate rkcyv1.Fate, reason string) {
+func (e *engine) deadLetter(in *input, fate rkcyv1.Disposition, reason string) {
 	e.stats.Quarantined++
 	e.cfg.logger.Warn("record quarantined", "topic", in.record.Topic, "partition", in.record.Partition,
 		"offset", in.record.Offset, "reason", reason)
-	e.report(in.part.concern.topics.Error, in.record.Key, &rkcyv1.Quarantined{
+	e.report(in.part.concern.topics.Error, in.record.Key, &rkcyv1.DeadLetter{
 		Topic: in.record.Topic, Partition: in.record.Partition, Offset: in.record.Offset, Reason: reason,
-		Key: in.record.Key, Value: in.record.Value, TimeMs: e.nowMs, Fate: fate, RecordTimeMs: max(in.record.Time.UnixMilli(), 0),
+		Key: in.record.Key, Value: in.record.Value, TimeMs: e.nowMs, Disposition: fate, RecordTimeMs: max(in.record.Time.UnixMilli(), 0),
 	})
 }
 
@@ -54,20 +54,20 @@ func (e *engine) quarantineStep(ctx concern.Context, v *rkcyv1.Visit, s *rkcyv1.
 		return
 	}
 	id := ctx.TxnID()
-	q := &rkcyv1.Quarantined{
+	q := &rkcyv1.DeadLetter{
 		Topic: topic, Partition: partition, Offset: p.at, Reason: reason, TxnId: id[:],
 		Key: []byte(ctx.Key()), TimeMs: e.nowMs,
 	}
 	// The caller refuses the visit, and asks the same.
-	switch t := protocol.Refuse(v, txn.Errorf(errcode.Internal, "panic")); {
+	switch t := protocol.Reject(v, txn.Errorf(errcode.Internal, "panic")); {
 	case protocol.Undoing(v):
-		q.Fate = rkcyv1.Fate_FATE_COMPENSATING
+		q.Disposition = rkcyv1.Disposition_DISPOSITION_COMPENSATING
 	case t.Next != nil:
-		q.Fate = rkcyv1.Fate_FATE_UNDOING
+		q.Disposition = rkcyv1.Disposition_DISPOSITION_UNDOING
 	case hasEffects(v): // which need no compensation
-		q.Fate = rkcyv1.Fate_FATE_CUT_OFF
+		q.Disposition = rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 	default:
-		q.Fate, q.Txn = rkcyv1.Fate_FATE_REFUSED, v.GetTxn()
+		q.Disposition, q.Txn = rkcyv1.Disposition_DISPOSITION_ABORTED, v.GetTxn()
 	}
 	if proto.Size(q.GetTxn())+proto.Size(s) > e.cfg.limits.record {
 		// The transaction has its payload.

@@ -14,10 +14,10 @@ import (
 )
 
 // quarantined returns what is in the error topic of a Concern.
-func (x *table) quarantined(concern string) (out []*rkcyv1.Quarantined) {
+func (x *table) quarantined(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
 	for _, r := range x.read(kafka.TopicPartition{Topic: x.served[processTopic(concern)].topics.Error}, 0) {
-		q := &rkcyv1.Quarantined{}
+		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			x.t.Fatal(err)
 		}
@@ -26,12 +26,12 @@ func (x *table) quarantined(concern string) (out []*rkcyv1.Quarantined) {
 	return out
 }
 
-func (x *table) wantFates(concern string, want ...rkcyv1.Fate) []*rkcyv1.Quarantined {
+func (x *table) wantFates(concern string, want ...rkcyv1.Disposition) []*rkcyv1.DeadLetter {
 	x.t.Helper()
 	all := x.quarantined(concern)
-	var got []rkcyv1.Fate
+	var got []rkcyv1.Disposition
 	for _, q := range all {
-		got = append(got, q.GetFate())
+		got = append(got, q.GetDisposition())
 	}
 	if !slices.Equal(got, want) {
 		x.t.Fatalf("the error topic of %s has fates %v, want %v", concern, got, want)
@@ -46,7 +46,7 @@ func TestQuarantineKeepsTransaction(t *testing.T) {
 	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
-	q := x.wantFates("beta", rkcyv1.Fate_FATE_REFUSED)[0]
+	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
 	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id || len(q.GetTxn().GetSteps()) != 3 {
 		t.Errorf("the record has %v", q.GetTxn())
 	}
@@ -67,10 +67,10 @@ func TestQuarantineOfSagas(t *testing.T) {
 	x.restAll()
 	x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k0 Panic noundo")
 	x.restAll()
-	if q := x.wantFates("alpha", rkcyv1.Fate_FATE_REFUSED)[0]; q.GetTxn() == nil {
+	if q := x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
 		t.Error("a saga that had done nothing is not kept")
 	}
-	for _, q := range x.wantFates("beta", rkcyv1.Fate_FATE_UNDOING, rkcyv1.Fate_FATE_CUT_OFF) {
+	for _, q := range x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
 		if q.GetTxn() != nil {
 			t.Errorf("%v is kept", q.GetTxn())
 		}
@@ -83,7 +83,7 @@ func TestQuarantineOfSagas(t *testing.T) {
 		t.Fatalf("%d panics of a compensation", len(all))
 	}
 	for _, q := range all {
-		if q.GetFate() != rkcyv1.Fate_FATE_COMPENSATING || q.GetTxn() != nil {
+		if q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_COMPENSATING || q.GetTxn() != nil {
 			t.Errorf("a compensation that panics: %v", q)
 		}
 	}
@@ -100,7 +100,7 @@ func TestQuarantineOfRecords(t *testing.T) {
 	v := proto.CloneOf(x.lastVisit("beta"))
 	x.append([]kafka.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 	x.restAll()
-	x.wantFates("alpha", rkcyv1.Fate_FATE_UNREAD, rkcyv1.Fate_FATE_UNTOLD, rkcyv1.Fate_FATE_REFUSED)
+	x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
 
 // elsewhere is a router by which the instances of beta are at home where nobody is.
@@ -123,7 +123,7 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	x.restAll()
 	wantCode(t, s, errcode.Internal)
 	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
-	x.wantFates("beta", rkcyv1.Fate_FATE_UNDOING)
+	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
 	x.wantFree()
 	x.engines["beta"].engine.cfg.router = home
 
@@ -137,7 +137,7 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	if s.answers != 0 {
 		t.Fatalf("answered: %v", s.response)
 	}
-	x.wantFates("beta", rkcyv1.Fate_FATE_UNDOING, rkcyv1.Fate_FATE_COMPENSATING)
+	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
 	// Its home by the router of then.
 	for _, r := range x.read(kafka.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 		r.Partition = 0

@@ -221,9 +221,9 @@ func (e *engine) withRelated(p *partition, of *rkcyv1.Instance, r *rkcyv1.Relate
 	if n > e.cfg.limits.record && len(children) >= len(of.GetRelated()) {
 		e.cfg.logger.Error("an instance has too many children to know of one more", "concern", r.GetConcern(), "child", r.GetChild().GetConcern(),
 			"bytes", n, "children", len(children))
-		e.report(p.concern.topics.Error, []byte(r.GetParent()), &rkcyv1.Quarantined{
+		e.report(p.concern.topics.Error, []byte(r.GetParent()), &rkcyv1.DeadLetter{
 			Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: p.at, Key: []byte(r.GetParent()), TimeMs: e.nowMs,
-			Fate: rkcyv1.Fate_FATE_UNTOLD,
+			Disposition: rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED,
 			Reason: fmt.Sprintf("with what it knows of %d children %s %q has %d bytes; at most %d are allowed",
 				len(children), r.GetConcern(), r.GetParent(), n, e.cfg.limits.record),
 			Value: e.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}}),

@@ -50,8 +50,8 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 	switch k := pr.GetKind().(type) {
 	case *rkcyv1.ProcessRecord_Visit:
 		switch {
-		case k.Visit.GetClaim():
-			return one(protocol.HomeKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
+		case k.Visit.GetCheckIdempotency():
+			return one(protocol.CoordinatorKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
 		case protocol.CheckVisit(k.Visit) != nil:
 			return one(string(r.Key))
 		}
@@ -61,7 +61,7 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 		}
 		return one(key)
 	case *rkcyv1.ProcessRecord_Outcome:
-		return one(protocol.HomeKey(k.Outcome.GetKey()))
+		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))
 	case *rkcyv1.ProcessRecord_Related:
 		return one(k.Related.GetParent())
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
@@ -79,13 +79,13 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 // number, because the current partitions have inherited the numbers that the retired ones accepted.
 // A message from another partition is a duplicate: all had arrived before the topic was retired.
 func (e *engine) passOn(p *partition, r kafka.Record) {
-	if r.Number != 0 && !writerid.SendsRequests(r.Writer) {
+	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
 		e.stats.Duplicates++
 		return
 	}
 	to := p.concern.retired
 	for _, out := range rerouted(r, to.concern, to.process, to.partitions) {
-		out.Writer, out.Number = r.Writer, r.Number
+		out.Writer, out.Sequence = r.Writer, r.Sequence
 		e.stats.PassedOn++
 		e.count(&out)
 		e.out.messages = append(e.out.messages, out)
@@ -100,10 +100,10 @@ func (e *engine) remapParticipants(v *rkcyv1.Visit) {
 	if len(e.cfg.retired) == 0 {
 		return
 	}
-	if claim := v.GetTxn().GetIdempotency(); claim.GetHome() != nil {
-		if concern, old := e.cfg.retired[claim.GetHome().GetTopic()]; old {
-			if topic, partition, err := e.cfg.router.Route(concern, protocol.HomeKey(claim.GetKey())); err == nil {
-				claim.Home = &rkcyv1.Participant{Topic: topic, Partition: partition}
+	if claim := v.GetTxn().GetIdempotency(); claim.GetCoordinator() != nil {
+		if concern, old := e.cfg.retired[claim.GetCoordinator().GetTopic()]; old {
+			if topic, partition, err := e.cfg.router.Route(concern, protocol.CoordinatorKey(claim.GetKey())); err == nil {
+				claim.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
 			}
 		}
 	}

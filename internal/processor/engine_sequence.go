@@ -46,7 +46,7 @@ func (e *engine) numberMessages(messages []kafka.Record) {
 		if m := &messages[i]; m.Writer == 0 {
 			to := kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 			o.counts[to]++
-			m.Writer, m.Number = o.writer, kafka.SequenceNumber(o.epoch, o.counts[to])
+			m.Writer, m.Sequence = o.writer, kafka.SequenceNumber(o.epoch, o.counts[to])
 		}
 	}
 }
@@ -66,7 +66,7 @@ func (e *engine) accept(in *input) bool {
 	p.touched, e.cause = true, noCause()
 	if lost != nil {
 		e.deadLetter(&input{part: p, record: kafka.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: in.record.Offset, Time: in.record.Time}},
-			rkcyv1.Fate_FATE_LOST, fmt.Sprintf("%v from %s were not processed because the log lost the first of them", lost, e.writerName(lost.writer)))
+			rkcyv1.Disposition_DISPOSITION_LOST, fmt.Sprintf("%v from %s were not processed because the log lost the first of them", lost, e.writerName(lost.writer)))
 	}
 	switch {
 	case v == early:
@@ -74,8 +74,8 @@ func (e *engine) accept(in *input) bool {
 	case v == uncertain && isDirect(&in.record):
 		in.declined = true
 	case v == uncertain:
-		e.deadLetter(in, rkcyv1.Fate_FATE_UNCERTAIN, fmt.Sprintf(
-			"request %d of edge %016x may be a duplicate: the partition has evicted what it knew about it", in.record.Number, in.record.Writer))
+		e.deadLetter(in, rkcyv1.Disposition_DISPOSITION_UNCERTAIN, fmt.Sprintf(
+			"request %d of edge %016x may be a duplicate: the partition has evicted what it knew about it", in.record.Sequence, in.record.Writer))
 	}
 	return v == accepted
 }

@@ -19,7 +19,7 @@ func (e *engine) refuse(p *partition, v *rkcyv1.Visit, err *txn.Error) {
 		e.compensationRefused(p, v, err)
 		return
 	}
-	t := protocol.Refuse(v, err)
+	t := protocol.Reject(v, err)
 	if t.Next != nil { // a saga goes back
 		e.stats.Undone++
 		e.forward(t.Next)
@@ -81,7 +81,7 @@ func (e *engine) rejectSaga(p *partition, v *rkcyv1.Visit, failure *txn.Error) {
 func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.TopicPartition) {
 	e.about(v)
 	marker := func() *rkcyv1.Marker { // one that stays here is not allocated
-		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, Cut: e.cut}
+		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, ReadEpoch: e.cut}
 	}
 	for _, at := range t.Settle {
 		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() && e.settleAt(p, marker()) {
@@ -108,7 +108,7 @@ func (e *engine) answer(v *rkcyv1.Visit, r *rkcyv1.Response) {
 func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transaction) {
 	r.Edge = to.GetEdge()
 	if r.GetPartition() == nil {
-		r.Cut = e.cut
+		r.ReadEpoch = e.cut
 	}
 	var raw []byte
 	switch in := e.input; {
@@ -134,14 +134,14 @@ func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 // ended.
 func (e *engine) tellHome(t *rkcyv1.Transaction, r *rkcyv1.Response) {
 	claim := t.GetIdempotency()
-	if claim.GetHome() == nil {
+	if claim.GetCoordinator() == nil {
 		return
 	}
 	o := &rkcyv1.Outcome{Key: claim.GetKey(), Response: r}
-	if p := e.parts[tpOf(claim.GetHome())]; p != nil && e.outcome(p, o) {
+	if p := e.parts[tpOf(claim.GetCoordinator())]; p != nil && e.outcome(p, o) {
 		return
 	}
-	e.pass(claim.GetHome().GetTopic(), claim.GetHome().GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{
+	e.pass(claim.GetCoordinator().GetTopic(), claim.GetCoordinator().GetPartition(), r.GetTxnId(), &rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: o},
 	})
 }
@@ -164,7 +164,7 @@ func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) (done bool) {
 		p.touched = true
 		if commit && h.change != nil {
 			e.keepOthers(p, h)
-			e.store(p, h.pending, h.change, m.GetCut())
+			e.store(p, h.pending, h.change, m.GetReadEpoch())
 		}
 		if !h.fresh {
 			p.state.set(holdKey(id, h.attempt, h.visit), nil)
@@ -185,7 +185,7 @@ func (e *engine) settleAt(p *partition, m *rkcyv1.Marker) (done bool) {
 
 // lost ends the transaction of a visit that leads nowhere: a saga goes back.
 func (e *engine) lost(v *rkcyv1.Visit, err *txn.Error) {
-	t := protocol.Refuse(v, err)
+	t := protocol.Reject(v, err)
 	switch {
 	case protocol.Undoing(v):
 		// No partition could keep it for another try.

@@ -212,7 +212,7 @@ func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	x := newSmallTable(t, 0)
 	x.append([]kafka.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
 	x.rest()
-	letters, q := x.read(kafka.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.Quarantined{}
+	letters, q := x.read(kafka.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
 	if len(letters) != 1 || proto.Unmarshal(letters[0].Value, q) != nil || !strings.Contains(q.GetReason(), "omitted") {
 		t.Errorf("%d dead letters: %v", len(letters), q)
 	}

@@ -93,7 +93,7 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 			step = step.CompensatedBy("Unappend")
 		}
 		if f[1] == "Pay" {
-			step = step.CompensatedBy("Refund").Outside(txn.DefaultWithin)
+			step = step.CompensatedBy("Refund").External(txn.DefaultWithin)
 		}
 		for _, word := range f[2:] {
 			if name, ok := strings.CutPrefix(word, "undo="); ok {
@@ -134,11 +134,11 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 	x.txns[s.id], t.Accepted = s, r.accepted
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	if r.key != "" {
-		topic, partition, _ := x.Route(x.IdempotencyHome(), protocol.HomeKey(r.key))
+		topic, partition, _ := x.Route(x.IdempotencyHome(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
-			Key: r.key, Fingerprint: []byte(r.print), Home: &rkcyv1.Participant{Topic: topic, Partition: partition},
+			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 		}
-		v.Claim = true
+		v.CheckIdempotency = true
 	}
 	x.deliver(v)
 	return s
@@ -146,8 +146,8 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 
 func (x *table) deliver(v *rkcyv1.Visit) {
 	concern, key := protocol.Instance(v)
-	if v.GetClaim() {
-		concern, key = x.IdempotencyHome(), protocol.HomeKey(v.GetTxn().GetIdempotency().GetKey())
+	if v.GetCheckIdempotency() {
+		concern, key = x.IdempotencyHome(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	topic, partition, _ := x.Route(concern, key)
 	x.append([]kafka.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
@@ -179,7 +179,7 @@ func (x *table) again(concern string) {
 	if len(records) == 0 {
 		x.t.Fatal("the log is empty")
 	}
-	if last := records[len(records)-1:]; last[0].Number != 0 {
+	if last := records[len(records)-1:]; last[0].Sequence != 0 {
 		x.append(last)
 	}
 }
@@ -340,12 +340,12 @@ func TestFaultyVisitEndsItsTransaction(t *testing.T) {
 // that it cannot work on for another reason, is answered when its turn comes.
 func TestParkedVisitOfAnotherProgram(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*rkcyv1.Parked)
+		change func(*rkcyv1.SuspendedVisit)
 		want   errcode.Code
 	}{
-		"command": {func(p *rkcyv1.Parked) { p.Visit.Txn.Steps[0].Command = "Gone" }, errcode.Unimplemented},
-		"mode":    {func(p *rkcyv1.Parked) { p.Visit.Txn.Mode = 99 }, errcode.Internal},
-		"plan":    {func(p *rkcyv1.Parked) { p.Visit.Txn.Visits = nil }, errcode.Internal},
+		"command": {func(p *rkcyv1.SuspendedVisit) { p.Visit.Txn.Steps[0].Command = "Gone" }, errcode.Unimplemented},
+		"mode":    {func(p *rkcyv1.SuspendedVisit) { p.Visit.Txn.Mode = 99 }, errcode.Internal},
+		"plan":    {func(p *rkcyv1.SuspendedVisit) { p.Visit.Txn.Visits = nil }, errcode.Internal},
 	} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, late), func(t *testing.T) {
@@ -360,8 +360,8 @@ func TestParkedVisitOfAnotherProgram(t *testing.T) {
 					if err := proto.Unmarshal(state[i].Value, record); err != nil {
 						t.Fatal(err)
 					}
-					if record.GetParked() != nil {
-						c.change(record.GetParked())
+					if record.GetSuspendedVisit() != nil {
+						c.change(record.GetSuspendedVisit())
 						raw, err := proto.Marshal(record)
 						if err != nil {
 							t.Fatal(err)
@@ -392,8 +392,8 @@ func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 	x := newTable(t)
 	for _, record := range []*rkcyv1.StateRecord{
 		{},
-		{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{TxnId: []byte("short")}}},
-		{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{}}},
+		{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: []byte("short")}}},
+		{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{}}},
 	} {
 		raw, err := proto.Marshal(record)
 		if err != nil {
@@ -664,7 +664,7 @@ func (x *table) unnumber(concern string, records []kafka.Record) {
 	for i := range records {
 		x.part(concern).inbound.receive(&records[i], maxEdges, maxRanges)
 		x.part(concern).touched = true
-		records[i].Number = 0
+		records[i].Sequence = 0
 	}
 	w.flight = w.engine.finish(true)
 	x.land(w, true)

@@ -69,8 +69,8 @@ func (h *timerHeap) Pop() any {
 // wait puts a visit aside until dueMs, or until somebody asks for it.
 func (e *engine) wait(p *partition, v *rkcyv1.Visit, dueMs int64, stuck bool) *parked {
 	_, key := protocol.Instance(v)
-	if v.GetClaim() {
-		key = protocol.HomeKey(v.GetTxn().GetIdempotency().GetKey())
+	if v.GetCheckIdempotency() {
+		key = protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	p.sequence++
 	w := &parked{sequence: p.sequence, visit: v, key: key, timed: true, dueMs: dueMs, stuck: stuck, at: -1, cause: e.cause.again()}
@@ -82,8 +82,8 @@ func (e *engine) wait(p *partition, v *rkcyv1.Visit, dueMs int64, stuck bool) *p
 // recordTimed writes a visit that was put aside to the state topic.
 func (p *partition) recordTimed(w *parked) {
 	p.touched = true
-	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{
-		Sequence: w.sequence, Visit: w.visit, Key: w.key, DueMs: w.dueMs, Stuck: w.stuck, Calling: w.calling,
+	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+		Sequence: w.sequence, Visit: w.visit, Key: w.key, DueMs: w.dueMs, Stuck: w.stuck, Call: w.calling,
 	}}})
 }
 
@@ -102,7 +102,7 @@ func (e *engine) resume(p *partition, w *parked) {
 		e.reject(p, w.visit, w.fault)
 		return
 	}
-	if w.visit.GetClaim() { // its key is looked up when it is read from the log
+	if w.visit.GetCheckIdempotency() { // its key is looked up when it is read from the log
 		e.send(p.tp.Topic, p.tp.Partition, w.key, w.visit)
 		return
 	}
@@ -126,7 +126,7 @@ func (e *engine) fire(p *partition) {
 	var absent []*parked
 	for len(p.timers.due) > 0 && p.timers.due[0].dueMs <= e.nowMs && len(absent) < maxDueLoads && !e.isFull() {
 		w := p.timers.due[0]
-		if !w.visit.GetClaim() && p.instances[w.key] == nil && (w.fault != nil || !e.isCached(p, w.visit, protocol.PlanIndex(w.visit))) && e.failed[instanceRef{p, w.key}] == nil {
+		if !w.visit.GetCheckIdempotency() && p.instances[w.key] == nil && (w.fault != nil || !e.isCached(p, w.visit, protocol.PlanIndex(w.visit))) && e.failed[instanceRef{p, w.key}] == nil {
 			// Loaded before the next batch, which fires again.
 			e.wantedByTimers = append(e.wantedByTimers, instanceRef{p, w.key})
 			heap.Pop(&p.timers.due)

@@ -17,7 +17,7 @@ import (
 
 // arrive handles a visit that came through the log or from this worker.
 func (e *engine) arrive(p *partition, v *rkcyv1.Visit) {
-	if v.GetClaim() {
+	if v.GetCheckIdempotency() {
 		e.claim(p, v)
 		return
 	}
@@ -172,8 +172,8 @@ func (e *engine) park(p *partition, key string, r protocol.Request, w *parked) {
 	if w.write {
 		access = rkcyv1.Access_ACCESS_WRITE
 	}
-	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{
-		Sequence: w.sequence, Visit: w.visit, Key: key, Access: access, Restart: w.restart,
+	p.state.set(w.stateKey(), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{
+		Sequence: w.sequence, Visit: w.visit, Key: key, Access: access, Placeholder: w.restart,
 	}}})
 }
 
@@ -485,8 +485,8 @@ func (p *partition) saveHold(h *hold) {
 		access = rkcyv1.Access_ACCESS_WRITE
 		p.mirror.hold(h.key, h.id)
 	}
-	p.state.set(holdKey(h.id, h.attempt, h.visit), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{
-		TxnId: h.id[:], Attempt: h.attempt, Visit: h.visit, Key: h.key, Access: access, Pending: h.pending,
+	p.state.set(holdKey(h.id, h.attempt, h.visit), &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{
+		TxnId: h.id[:], Attempt: h.attempt, Visit: h.visit, Key: h.key, Access: access, Intent: h.pending,
 		SubmitTimeMs: h.age.SubmitMs, EffectiveTimeMs: h.change.GetEffectiveTimeMs(), Before: h.change.GetBefore(), Events: h.change.GetEvents(),
 	}}})
 }
@@ -568,6 +568,6 @@ func (e *engine) wouldBeStale(p *partition, v *rkcyv1.Visit, key string) bool {
 func (e *engine) send(topic string, partition int32, key string, v *rkcyv1.Visit) {
 	e.stats.Hops++
 	e.about(v)
-	v.Cut = e.cut
+	v.ReadEpoch = e.cut
 	e.pass(topic, partition, []byte(key), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 }

@@ -41,7 +41,7 @@ func TestNewerTransactionIsRefused(t *testing.T) {
 		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
 	}
 	x.wantFree()
-	for _, q := range x.wantFates("alpha", rkcyv1.Fate_FATE_REFUSED, rkcyv1.Fate_FATE_REFUSED, rkcyv1.Fate_FATE_REFUSED) {
+	for _, q := range x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
 		r := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(q.GetValue(), r); err != nil || len(r.GetVisit().GetTxn().GetSteps()) != 2 {
 			t.Errorf("%v %v", r, err)
@@ -65,7 +65,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	if s.answers != 0 {
 		t.Fatalf("answered: %v", s.response)
 	}
-	q := x.wantFates("beta", rkcyv1.Fate_FATE_UNREAD)[0]
+	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNREADABLE)[0]
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.takeOver("alpha")
 	x.restAll()
@@ -90,7 +90,7 @@ func TestNewerTransactionInTheState(t *testing.T) {
 		x.send(time.Hour, "alpha/k0 Append")
 		visit := proto.CloneOf(x.lastVisit("alpha"))
 		visit.Txn.Wire = wire
-		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: &rkcyv1.Parked{Visit: visit, Key: "k0"}}}
+		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Key: "k0"}}}
 	}
 	r := x.restorer("alpha", 0, 0)
 	if err := r.stateRecord(kafka.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
@@ -124,7 +124,7 @@ func TestUnreadMarkerLeavesHold(t *testing.T) {
 		x.restAll()
 		x.takeOver("alpha")
 		x.restAll()
-		x.wantFates("alpha", rkcyv1.Fate_FATE_UNREAD)
+		x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
 		if waits.answers != 0 || len(x.part("alpha").holds) != 1 {
 			t.Fatal("the hold has gone")
 		}

@@ -34,12 +34,12 @@ func FuzzRestore(f *testing.F) {
 		f.Add([]byte(snapshotKey), state, change[:len(change)/2])
 	}
 	id := txn.NewID()
-	for _, p := range []*rkcyv1.Parked{
+	for _, p := range []*rkcyv1.SuspendedVisit{
 		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Visit: 7}, Key: "k0"},
 		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:], Visits: []*rkcyv1.VisitPlan{{}}}}, DueMs: 1},
-		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}}, Stuck: true, Restart: true},
+		{Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}}, Stuck: true, Placeholder: true},
 	} {
-		raw, err := proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: p}})
+		raw, err := proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: p}})
 		if err != nil {
 			f.Fatal(err)
 		}

@@ -81,7 +81,7 @@ func newInbound() *inbound {
 }
 
 func isNumbered(r *kafka.Record) bool {
-	return r.Number != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageNumbers)
+	return r.Sequence != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageNumbers)
 }
 
 // isDuplicate reports whether r was accepted before.
@@ -91,7 +91,7 @@ func (in *inbound) isDuplicate(r *kafka.Record) bool {
 	}
 	if writerid.SendsRequests(r.Writer) {
 		set := in.requests[r.Writer]
-		return set != nil && set.numbers.Has(r.Number)
+		return set != nil && set.numbers.Has(r.Sequence)
 	}
 	s := in.streams[r.Writer]
 	return s != nil && s.sequence.IsDuplicate(r)
@@ -111,12 +111,12 @@ func (in *inbound) receive(r *kafka.Record, edgeLimit, rangeLimit int) (v verdic
 		return duplicate, nil
 	}
 	in.markDirty(r.Writer)
-	epoch, _ := kafka.SplitSequenceNumber(r.Number)
+	epoch, _ := kafka.SplitSequenceNumber(r.Sequence)
 	if previous, _ := kafka.SplitSequenceNumber(s.highest); epoch > previous && s.hasGap() {
 		lost = &gap{r.Writer, s.sequence.Last(), s.highest}
 		s.sequence.Begin(kafka.SequenceNumber(epoch, 0))
 	}
-	s.highest = max(s.highest, r.Number)
+	s.highest = max(s.highest, r.Sequence)
 	if !s.sequence.Take(r) {
 		return early, lost
 	}
@@ -155,12 +155,12 @@ func (in *inbound) receiveRequest(r *kafka.Record, edgeLimit, rangeLimit int) ve
 		set = in.requestSet(r.Writer)
 	}
 	switch {
-	case set.numbers.Has(r.Number):
+	case set.numbers.Has(r.Sequence):
 		return duplicate
-	case r.Number <= set.floor:
+	case r.Sequence <= set.floor:
 		return uncertain
 	}
-	set.numbers.Add(r.Number)
+	set.numbers.Add(r.Sequence)
 	if writerid.IsEdge(r.Writer) {
 		set.floor = max(set.floor, set.numbers.Trim(rangeLimit))
 	}

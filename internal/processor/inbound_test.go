@@ -42,7 +42,7 @@ func (r *inboundRig) want(want verdict, writer, number uint64) *gap {
 	r.t.Helper()
 	in := r.inbound()
 	r.offset++
-	got, lost := in.receive(&kafka.Record{Writer: writer, Number: number, Offset: r.offset}, 3, 2)
+	got, lost := in.receive(&kafka.Record{Writer: writer, Sequence: number, Offset: r.offset}, 3, 2)
 	if got != want {
 		r.t.Errorf("record %d (writer %x, number %x): verdict %d, want %d", r.offset, writer, number, got, want)
 	}
@@ -135,7 +135,7 @@ func TestOpenGapIsReported(t *testing.T) {
 	s.restore(w)
 	send := func(epoch, n uint64) {
 		s.append([]kafka.Record{{
-			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Number: kafka.SequenceNumber(epoch, n),
+			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: kafka.SequenceNumber(epoch, n),
 			Value: s.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16)}}}),
 		}})
 		s.rest()
@@ -176,7 +176,7 @@ func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
 		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
 		alpha.begin(x.now, nil)
 		alpha.process(alpha.decode(kafka.Record{
-			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Number: 1, Value: x.marshal(request),
+			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1, Value: x.marshal(request),
 		}))
 		x.rest()
 		x.wantPaths(transfer, 1, "alpha/k0", "beta/k0")

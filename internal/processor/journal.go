@@ -45,7 +45,7 @@ func (b *batch) marshal(to []byte) []byte {
 				w.Data(2, h.Value)
 				w.End(header)
 			}
-			w.Number(6, r.Number)
+			w.Number(6, r.Sequence)
 			w.Number(7, r.Writer)
 			w.End(start)
 		}
@@ -102,7 +102,7 @@ func (t *tail) add(value []byte) error {
 	list := func(to []kafka.Record, records []*rkcyv1.CommittedRecord) []kafka.Record {
 		for _, r := range records {
 			out := kafka.Record{
-				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Number: r.GetNumber(), Writer: r.GetWriter(),
+				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Sequence: r.GetSequence(), Writer: r.GetWriter(),
 			}
 			for _, h := range r.GetHeaders() {
 				out.Headers = append(out.Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
@@ -123,12 +123,12 @@ func (t *tail) add(value []byte) error {
 			i = len(t.state)
 			t.at[at], t.state = i, append(t.state, kafka.Record{})
 		}
-		if r.Number >= t.state[i].Number {
+		if r.Sequence >= t.state[i].Sequence {
 			t.state[i] = r
 		}
 	}
 	t.changes = list(t.changes, c.GetChanges())
 	t.messages = list(t.messages, c.GetMessages())
-	t.answers = list(t.answers, c.GetAnswers())
+	t.answers = list(t.answers, c.GetResponses())
 	return nil
 }

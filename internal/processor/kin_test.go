@@ -181,7 +181,7 @@ func (k *kin) takeOver(concerns ...string) {
 			k.must(r.change(rec))
 		}
 		for _, rec := range k.log[tpOfTopic(s.topics.State)] {
-			r.p.epoch = max(r.p.epoch, rec.Number>>40)
+			r.p.epoch = max(r.p.epoch, rec.Sequence>>40)
 		}
 		r.p.epoch++
 		r.finish(k.engines[c], k.committed[tpOfTopic(s.topics.Process)])
@@ -245,7 +245,7 @@ func (k *kin) work(concern string, crash bool) bool {
 		for _, one := range r.Unpack() {
 			out := kafka.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
 			if r.Writer == 0 { // messages do not come twice here
-				out.Number = r.Number
+				out.Sequence = r.Sequence
 			}
 			k.append(out)
 		}

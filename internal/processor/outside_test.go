@@ -18,17 +18,17 @@ import (
 )
 
 // outside returns a command that calls another service.
-func outside(name string, o concern.Outside, call func(concern.Call) error) concern.Command {
+func outside(name string, o concern.External, call func(concern.Call) error) concern.Command {
 	o.Call = func(ctx concern.Call, _, _ proto.Message) (proto.Message, error) {
 		return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx)
 	}
-	return concern.Command{Name: name, NewPayload: newList, NewResult: newList, Outside: &o}
+	return concern.Command{Name: name, NewPayload: newList, NewResult: newList, External: &o}
 }
 
 // pay runs a saga that calls another service, and stores what it said.
 func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 	b := txn.Saga()
-	answer := txn.Add(b, listStep(command, key).WithoutCompensation().Outside(time.Minute))
+	answer := txn.Add(b, listStep(command, key).WithoutCompensation().External(time.Minute))
 	stored := txn.Add(b, listStep("Append", key).WithoutCompensation())
 	txn.Bind(b, answer, "", stored, "")
 	result, err := r.client.Run(ctx, b)
@@ -40,12 +40,12 @@ func (r *rig) pay(ctx context.Context, command, key string) (*list, error) {
 
 // Workers make calls beside their other work, so many at a time, and again if they fail in whatever way. A
 // call whose processor stops is made by the next one, with the same key.
-func TestProcessorCallsOutside(t *testing.T) {
+func TestProcessorCallsExternal(t *testing.T) {
 	r := newRig(t, 4)
 	var running, most, tries atomic.Int32
 	hung, release := make(chan string, 2), make(chan struct{})
 	r.outside = []concern.Command{
-		outside("Ask", concern.Outside{Parallel: 2}, func(ctx concern.Call) error {
+		outside("Ask", concern.External{Parallel: 2}, func(ctx concern.Call) error {
 			most.Store(max(most.Load(), running.Add(1)))
 			defer running.Add(-1)
 			if _, err := txn.Do(ctx, r.client, listStep("Append", ctx.Key())); err != nil {
@@ -53,7 +53,7 @@ func TestProcessorCallsOutside(t *testing.T) {
 			}
 			return nil
 		}),
-		outside("Fail", concern.Outside{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
+		outside("Fail", concern.External{Timeout: 100 * time.Millisecond}, func(ctx concern.Call) error {
 			switch tries.Add(1) {
 			case 1:
 				panic("on purpose")
@@ -69,7 +69,7 @@ func TestProcessorCallsOutside(t *testing.T) {
 			}
 			return nil
 		}),
-		outside("Hang", concern.Outside{}, func(ctx concern.Call) error {
+		outside("Hang", concern.External{}, func(ctx concern.Call) error {
 			hung <- ctx.IdempotencyKey()
 			if len(hung) == 1 {
 				<-ctx.Done()

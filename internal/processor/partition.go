@@ -147,7 +147,7 @@ type parked struct {
 	at    int
 	// calling is set while a step calls another service. underWay: a worker makes a call, for which
 	// version is that of the instance. restored: a former owner may have made one.
-	calling            *rkcyv1.Calling
+	calling            *rkcyv1.CallState
 	underWay, restored bool
 	version            uint64
 	// returned is set once a call of this owner has returned.

@@ -105,23 +105,23 @@ func (r *restorer) stateRecord(rec kafka.Record) error {
 		}
 	}
 	if begin := record.GetSnapshot(); begin != nil {
-		if r.snapshots[rec.Number] == nil {
-			r.snapshots[rec.Number] = &snapshotRead{int(begin.GetRecords()), map[string]bool{}}
+		if r.snapshots[rec.Sequence] == nil {
+			r.snapshots[rec.Sequence] = &snapshotRead{int(begin.GetRecords()), map[string]bool{}}
 		}
-		r.replace(rec.Number)
+		r.replace(rec.Sequence)
 		return nil
 	}
-	if rec.Number >= max(r.floor, r.stamps[key]) {
-		r.stamps[key] = rec.Number
+	if rec.Sequence >= max(r.floor, r.stamps[key]) {
+		r.stamps[key] = rec.Sequence
 		if record.GetKind() == nil {
 			delete(s.live, key)
 		} else {
 			s.live[key] = record
 		}
 	}
-	if part := r.snapshots[rec.Number]; part != nil && record.GetKind() != nil {
+	if part := r.snapshots[rec.Sequence]; part != nil && record.GetKind() != nil {
 		part.seen[key] = true
-		r.replace(rec.Number)
+		r.replace(rec.Sequence)
 	}
 	return nil
 }
@@ -144,16 +144,16 @@ func (r *restorer) replace(stamp uint64) {
 // checkState returns an error unless finish can take the record.
 func checkState(record *rkcyv1.StateRecord) (err error) {
 	switch k := record.GetKind().(type) {
-	case *rkcyv1.StateRecord_Hold:
-		_, err = protocol.IDFromBytes(k.Hold.GetTxnId())
-	case *rkcyv1.StateRecord_Parked:
+	case *rkcyv1.StateRecord_Lock:
+		_, err = protocol.IDFromBytes(k.Lock.GetTxnId())
+	case *rkcyv1.StateRecord_SuspendedVisit:
 		// An older processor must not end what it does not understand.
-		if err = checkWire(k.Parked.GetVisit().GetTxn()); err == nil {
-			_, err = protocol.IDFromBytes(k.Parked.GetVisit().GetTxn().GetId())
+		if err = checkWire(k.SuspendedVisit.GetVisit().GetTxn()); err == nil {
+			_, err = protocol.IDFromBytes(k.SuspendedVisit.GetVisit().GetTxn().GetId())
 		}
 	case *rkcyv1.StateRecord_Cancel:
 		_, err = protocol.IDFromBytes(k.Cancel.GetTxnId())
-	case *rkcyv1.StateRecord_Entry, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_Cut:
+	case *rkcyv1.StateRecord_IdempotencyRecord, *rkcyv1.StateRecord_IdempotencyBounds, *rkcyv1.StateRecord_Received, *rkcyv1.StateRecord_Snapshot, *rkcyv1.StateRecord_ReadEpoch:
 	case *rkcyv1.StateRecord_Deferred:
 	case *rkcyv1.StateRecord_Related:
 		err = txnplan.CheckKey(k.Related.GetParent())
@@ -173,8 +173,8 @@ func (r *restorer) change(rec kafka.Record) error {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", rec.Topic, rec.Partition, rec.Offset, err)
 	}
 	if block := c.GetIdempotency(); block != nil {
-		r.p.changes = rec.Number
-		r.p.claims.completed.Restore(rec.Number, block)
+		r.p.changes = rec.Sequence
+		r.p.claims.completed.Restore(rec.Sequence, block)
 		return nil
 	}
 	after := c.GetAfter()
@@ -185,9 +185,9 @@ func (r *restorer) change(rec kafka.Record) error {
 	after.Value = bytes.Clone(after.GetValue())
 	en := r.cache.put(r.p, c.GetKey(), after)
 	r.p.mirror.set(en, after)
-	r.p.changes = rec.Number
-	r.cache.change(en, func() { en.change = rec.Number })
-	r.p.overlaid(rec.Number, en)
+	r.p.changes = rec.Sequence
+	r.cache.change(en, func() { en.change = rec.Sequence })
+	r.p.overlaid(rec.Sequence, en)
 	if r.p.concern.commands.def.Keep != nil { // another program may have changed its columns since
 		r.p.outdated[c.GetKey()] = true
 	}
@@ -234,18 +234,18 @@ func (r *restorer) finish(e *engine, next int64) {
 func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 	p := r.p
 	switch k := record.GetKind().(type) {
-	case *rkcyv1.StateRecord_Hold:
-		id := txn.ID(k.Hold.GetTxnId())
+	case *rkcyv1.StateRecord_Lock:
+		id := txn.ID(k.Lock.GetTxnId())
 		h := &hold{
-			id: id, attempt: k.Hold.GetAttempt(), visit: k.Hold.GetVisit(), key: k.Hold.GetKey(),
-			age:   protocol.Age{SubmitMs: k.Hold.GetSubmitTimeMs(), ID: id},
-			write: k.Hold.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
+			id: id, attempt: k.Lock.GetAttempt(), visit: k.Lock.GetVisit(), key: k.Lock.GetKey(),
+			age:   protocol.Age{SubmitMs: k.Lock.GetSubmitTimeMs(), ID: id},
+			write: k.Lock.GetAccess() == rkcyv1.Access_ACCESS_WRITE,
 		}
-		if k.Hold.GetPending() != nil {
-			h.pending = k.Hold.GetPending()
+		if k.Lock.GetIntent() != nil {
+			h.pending = k.Lock.GetIntent()
 			h.change = &rkcyv1.Change{
 				Key: h.key, After: h.pending, TxnId: id[:], Attempt: h.attempt, Visit: h.visit,
-				EffectiveTimeMs: k.Hold.GetEffectiveTimeMs(), Before: k.Hold.Before, Events: k.Hold.GetEvents(),
+				EffectiveTimeMs: k.Lock.GetEffectiveTimeMs(), Before: k.Lock.Before, Events: k.Lock.GetEvents(),
 			}
 		}
 		p.addHold(h)
@@ -254,16 +254,16 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 		if h.write {
 			p.mirror.hold(h.key, id)
 		}
-	case *rkcyv1.StateRecord_Parked:
+	case *rkcyv1.StateRecord_SuspendedVisit:
 		r.parked = append(r.parked, &parked{
-			sequence: k.Parked.GetSequence(), visit: k.Parked.GetVisit(), key: k.Parked.GetKey(),
-			write: k.Parked.GetAccess() == rkcyv1.Access_ACCESS_WRITE, restart: k.Parked.GetRestart(),
-			fault: protocol.CheckVisit(k.Parked.GetVisit()),
-			timed: k.Parked.GetDueMs() > 0 || k.Parked.GetStuck(), dueMs: k.Parked.GetDueMs(), stuck: k.Parked.GetStuck(), at: -1,
-			calling: k.Parked.GetCalling(), restored: k.Parked.GetCalling() != nil,
+			sequence: k.SuspendedVisit.GetSequence(), visit: k.SuspendedVisit.GetVisit(), key: k.SuspendedVisit.GetKey(),
+			write: k.SuspendedVisit.GetAccess() == rkcyv1.Access_ACCESS_WRITE, restart: k.SuspendedVisit.GetPlaceholder(),
+			fault: protocol.CheckVisit(k.SuspendedVisit.GetVisit()),
+			timed: k.SuspendedVisit.GetDueMs() > 0 || k.SuspendedVisit.GetStuck(), dueMs: k.SuspendedVisit.GetDueMs(), stuck: k.SuspendedVisit.GetStuck(), at: -1,
+			calling: k.SuspendedVisit.GetCall(), restored: k.SuspendedVisit.GetCall() != nil,
 		})
-	case *rkcyv1.StateRecord_Entry:
-		p.claims.restore(k.Entry)
+	case *rkcyv1.StateRecord_IdempotencyRecord:
+		p.claims.restore(k.IdempotencyRecord)
 	case *rkcyv1.StateRecord_Cancel:
 		r.cancels = append(r.cancels, k.Cancel)
 	case *rkcyv1.StateRecord_Received:
@@ -272,7 +272,7 @@ func (r *restorer) restoreState(e *engine, record *rkcyv1.StateRecord) {
 		e.restoreDeferred(p, k.Deferred)
 	case *rkcyv1.StateRecord_Related:
 		e.restoreRelated(p, k.Related)
-	case *rkcyv1.StateRecord_Cut:
-		e.cutAt(k.Cut.GetNumber())
+	case *rkcyv1.StateRecord_ReadEpoch:
+		e.cutAt(k.ReadEpoch.GetNumber())
 	}
 }

@@ -27,7 +27,7 @@ func changesOf(tb testing.TB, at int64, keys ...string) []kafka.Record {
 		if err != nil {
 			tb.Fatal(err)
 		}
-		records[i] = kafka.Record{Offset: at + int64(i), Number: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw} //nolint:gosec // positive
+		records[i] = kafka.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw} //nolint:gosec // positive
 	}
 	return records
 }

@@ -58,7 +58,7 @@ func (s *PauseSet) errFenced(v *rkcyv1.Visit) *txn.Error {
 	if s == nil || len(s.fenced) == 0 || !s.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
 		return nil
 	}
-	if v.GetVisit() != 0 || v.GetAttempt() != 1 || v.GetTxn().GetIdempotency() != nil && !v.GetClaim() {
+	if v.GetVisit() != 0 || v.GetAttempt() != 1 || v.GetTxn().GetIdempotency() != nil && !v.GetCheckIdempotency() {
 		return nil // of a transaction that was taken in before
 	}
 	return txn.Errorf(errcode.Unavailable, "the edge that submitted it was fenced: it did not acknowledge a version of the platform in time; nothing took effect")

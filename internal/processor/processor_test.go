@@ -75,7 +75,7 @@ func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1
 	return nil, nil
 }
 
-func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	return nil, time.Time{}, nil
 }
 

@@ -52,7 +52,7 @@ type Rehearsal struct {
 	answers   []*called // of other services
 	responses [][]byte
 	changes   []RehearsedChange
-	faults    []*rkcyv1.Quarantined
+	faults    []*rkcyv1.DeadLetter
 }
 
 // RehearsedChange is a record of a storage topic, with what it changed.
@@ -165,8 +165,8 @@ func (r *Rehearsal) Changes() []RehearsedChange {
 	return r.changes
 }
 
-// Quarantined is described at Responses.
-func (r *Rehearsal) Quarantined() []*rkcyv1.Quarantined {
+// DeadLetter is described at Responses.
+func (r *Rehearsal) Quarantined() []*rkcyv1.DeadLetter {
 	defer func() { r.faults = nil }()
 	return r.faults
 }
@@ -268,14 +268,14 @@ func (r *Rehearsal) write(rec kafka.Record) {
 	tp := kafka.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	rec.Offset = r.ends[tp]
 	r.ends[tp]++
-	rec.Number = 0 // nothing comes twice here
+	rec.Sequence = 0 // nothing comes twice here
 	switch {
 	case r.served[rec.Topic] != nil:
 		r.waiting = append(r.waiting, rec)
 	case rec.Topic == rehearsalResponses:
 		r.responses = append(r.responses, rec.Value)
 	case r.isErrorTopic(rec.Topic):
-		q := &rkcyv1.Quarantined{}
+		q := &rkcyv1.DeadLetter{}
 		if proto.Unmarshal(rec.Value, q) == nil {
 			r.faults = append(r.faults, q)
 		}

@@ -87,7 +87,7 @@ func (m *Mover) Change(r kafka.Record) error {
 	if !p.changes.Take(&r) {
 		return nil
 	}
-	p.end, p.number = r.Offset+1, r.Number
+	p.end, p.number = r.Offset+1, r.Sequence
 	c, err := wire.Change(r.Value)
 	if err != nil {
 		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
@@ -246,9 +246,9 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	var n Moved
 	seq, cut := uint64(0), uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
-	var waiting []*rkcyv1.Parked
+	var waiting []*rkcyv1.SuspendedVisit
 	var deferred []kafka.Record
-	var ghosts = map[*rkcyv1.Parked]string{}
+	var ghosts = map[*rkcyv1.SuspendedVisit]string{}
 	put := func(partition int32, key string, record *rkcyv1.StateRecord) error {
 		value, err := proto.Marshal(record)
 		if err != nil {
@@ -270,13 +270,13 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 			record := live[key]
 			var err error
 			switch k := record.GetKind().(type) {
-			case *rkcyv1.StateRecord_Hold:
-				err = put(m.partition(k.Hold.GetKey()), key, record)
-			case *rkcyv1.StateRecord_Parked:
-				waiting = append(waiting, k.Parked)
-				ghosts[k.Parked] = key
-			case *rkcyv1.StateRecord_Entry:
-				err = put(m.partition(protocol.HomeKey(k.Entry.GetKey())), key, record)
+			case *rkcyv1.StateRecord_Lock:
+				err = put(m.partition(k.Lock.GetKey()), key, record)
+			case *rkcyv1.StateRecord_SuspendedVisit:
+				waiting = append(waiting, k.SuspendedVisit)
+				ghosts[k.SuspendedVisit] = key
+			case *rkcyv1.StateRecord_IdempotencyRecord:
+				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, record)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
 				idempotency.Extend(bounds, k.IdempotencyBounds)
 			case *rkcyv1.StateRecord_Related:
@@ -287,8 +287,8 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 				deferred = append(deferred, kafka.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
 				err = everywhere(key, record) // the transaction may come anywhere
-			case *rkcyv1.StateRecord_Cut:
-				cut = max(cut, k.Cut.GetNumber())
+			case *rkcyv1.StateRecord_ReadEpoch:
+				cut = max(cut, k.ReadEpoch.GetNumber())
 			default:
 				err = fmt.Errorf("a state record of a kind that is not known here: %T", k)
 			}
@@ -309,13 +309,13 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	}
 	// All that waits for one instance comes from one old partition, so its order
 	// stays.
-	slices.SortStableFunc(waiting, func(a, b *rkcyv1.Parked) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
+	slices.SortStableFunc(waiting, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
 	for _, w := range waiting {
 		seq++
 		key := ghosts[w]
 		w = proto.CloneOf(w)
 		w.Sequence = seq
-		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: w}}); err != nil {
+		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
 			return nil, n, err
 		}
 	}
@@ -323,7 +323,7 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	for _, key := range m.order {
 		r := m.changes[key]
 		m.numbers[r.Partition]++
-		r.Number = m.numbers[r.Partition]
+		r.Sequence = m.numbers[r.Partition]
 		out = append(out, r)
 	}
 	n.Changes = len(m.order)
@@ -333,7 +333,7 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	for _, r := range deferred { // they precede the unread records
 		for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
 			counts[moved.Partition]++
-			moved.Writer, moved.Number = self, counts[moved.Partition]
+			moved.Writer, moved.Sequence = self, counts[moved.Partition]
 			n.Process++
 			out = append(out, moved)
 		}
@@ -350,10 +350,10 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 			}
 			for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
 				if v == uncertain { // the new partition dead-letters it
-					moved.Writer, moved.Number = r.Writer, r.Number
+					moved.Writer, moved.Sequence = r.Writer, r.Sequence
 				} else {
 					counts[moved.Partition]++
-					moved.Writer, moved.Number = self, counts[moved.Partition]
+					moved.Writer, moved.Sequence = self, counts[moved.Partition]
 				}
 				n.Process++
 				out = append(out, moved)

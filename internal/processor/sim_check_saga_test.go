@@ -48,7 +48,7 @@ func (s *sim) checkKeys() (faults []error) {
 			want := proto.CloneOf(x.response)
 			want.TxnId, want.OriginalTxnId = original[:], nil
 			if !slices.ContainsFunc(append(slices.Clone(of.stuck), of.response), func(r *rkcyv1.Response) bool {
-				want.Cut = r.GetCut() // it may have been answered behind another one
+				want.ReadEpoch = r.GetReadEpoch() // it may have been answered behind another one
 				return proto.Equal(r, want)
 			}) {
 				fault("%v, a repeat of %v, got %v and not %v", x.id, of.id, x.response, of.response)

@@ -149,7 +149,7 @@ func (s *sim) skipIdleTime() {
 // dropNumbers applies the switches that disable deduplication, just before an input is processed.
 func (s *sim) dropNumbers(e *engine, in *input) {
 	r, inbound := &in.record, in.part.inbound
-	if r.Number == 0 {
+	if r.Sequence == 0 {
 		return
 	}
 	if s.env.forgetWriters {
@@ -163,7 +163,7 @@ func (s *sim) dropNumbers(e *engine, in *input) {
 		off = s.numbersOff && inbound.isDuplicate(r) || s.gapsOff && !inbound.isDuplicate(r) && !next.Take(r)
 	}
 	if off {
-		r.Number = 0
+		r.Sequence = 0
 		again := e.decode(*r) // a duplicate was not decoded
 		again.submission = in.submission
 		*in = *again
@@ -182,10 +182,10 @@ func (s *sim) forgetWriters(in *inbound, r *kafka.Record) {
 	if isDirect(r) {
 		at = s.now
 	}
-	if _, known := s.env.started[key(r.Writer, r.Number)]; known {
+	if _, known := s.env.started[key(r.Writer, r.Sequence)]; known {
 		return
 	}
-	s.env.started[key(r.Writer, r.Number)] = at
+	s.env.started[key(r.Writer, r.Sequence)] = at
 	maps.DeleteFunc(in.streams, func(writer uint64, stream *stream) bool {
 		return at.Sub(s.env.started[key(writer, stream.highest)]) > 48*time.Hour
 	})
@@ -202,9 +202,9 @@ func (s *sim) checkSequences() (errs []error) {
 	}
 	for _, c := range simConcerns {
 		for _, r := range s.read(kafka.TopicPartition{Topic: "error." + c}, 0) {
-			q := &rkcyv1.Quarantined{}
+			q := &rkcyv1.DeadLetter{}
 			s.unmarshal(r.Value, q)
-			if slices.Contains([]rkcyv1.Fate{rkcyv1.Fate_FATE_LOST, rkcyv1.Fate_FATE_UNCERTAIN}, q.GetFate()) {
+			if slices.Contains([]rkcyv1.Disposition{rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN}, q.GetDisposition()) {
 				errs = append(errs, fmt.Errorf("dead letter: %s", q.GetReason()))
 			}
 		}

@@ -363,7 +363,7 @@ func (s *sim) readState(r *restorer) {
 			return
 		}
 		if s.stampsOff {
-			rec.Number = 1
+			rec.Sequence = 1
 		}
 		if err := r.stateRecord(rec); err != nil {
 			s.fail("%v", err)

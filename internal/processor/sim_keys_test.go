@@ -115,7 +115,7 @@ func (x *table) flushKeys() {
 		for i := range x.partitions {
 			tp := kafka.TopicPartition{Topic: "storage." + c, Partition: i}
 			for _, r := range x.read(tp, x.watermarks[tp].Next) {
-				if r.Number != x.watermarks[tp].Number+1 {
+				if r.Sequence != x.watermarks[tp].Number+1 {
 					continue
 				}
 				change := &rkcyv1.Change{}
@@ -124,7 +124,7 @@ func (x *table) flushKeys() {
 				} else {
 					x.database[c+"/"+change.GetKey()] = change.GetAfter()
 				}
-				x.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Number}
+				x.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range x.workers {
 				w.engine.advance(kafka.TopicPartition{Topic: processTopic(c), Partition: i}, x.watermarks[tp].Number)

@@ -33,7 +33,7 @@ func (s *sim) payments() []concern.Command {
 	own := func(name string, call func(concern.Call, *list) error) concern.Command {
 		return concern.Command{
 			Name: name, NewPayload: newList, NewResult: newList,
-			Outside: &concern.Outside{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
+			External: &concern.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
 				instance.(*list).Paths = nil // must have no effect
 				s.provider.calls = append(s.provider.calls, ctx)
 				if s.provider.answer != nil {

@@ -109,7 +109,7 @@ func (s *sim) send(x *simTxn) {
 			typed = typed.CompensatedBy("Unappend")
 		}
 		if step.Command == "Pay" {
-			typed = typed.CompensatedBy("Refund").Outside(2 * time.Second)
+			typed = typed.CompensatedBy("Refund").External(2 * time.Second)
 		}
 		handles = append(handles, txn.Add(b, typed))
 		if from, ok := x.inputs[i]; ok {
@@ -140,23 +140,23 @@ func (s *sim) send(x *simTxn) {
 	x.plan = t.GetVisits()
 	s.txns[x.id] = x
 	s.order = append(s.order, x)
-	first := &rkcyv1.Visit{Txn: t, Attempt: 1, Cut: s.knownCut}
+	first := &rkcyv1.Visit{Txn: t, Attempt: 1, ReadEpoch: s.knownCut}
 	concern, key := protocol.Instance(first)
 	if x.key != "" {
 		s.keyed = append(s.keyed, x)
-		first.Claim, concern, key = true, s.IdempotencyHome(), protocol.HomeKey(x.key)
+		first.CheckIdempotency, concern, key = true, s.IdempotencyHome(), protocol.CoordinatorKey(x.key)
 	}
 	topic, partition, _ := s.Route(concern, key)
 	if x.key != "" {
 		t.Idempotency = &rkcyv1.Idempotency{
-			Key: x.key, Fingerprint: []byte(x.print), Home: &rkcyv1.Participant{Topic: topic, Partition: partition},
+			Key: x.key, Fingerprint: []byte(x.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 		}
 	}
 	s.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.Visits)
 	record := kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: s.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}})}
 	if len(s.order)%4 == 0 {
-		record.Writer, record.Number = writerid.Redrive("error", int64(len(s.redriven)), 0)
+		record.Writer, record.Sequence = writerid.Redrive("error", int64(len(s.redriven)), 0)
 		s.redriven = append(s.redriven, simRedriven{record, concern, key})
 	}
 	s.give(record)
@@ -184,16 +184,16 @@ func (s *sim) give(record kafka.Record) {
 	redriven := record.Writer != 0
 	if !redriven && !s.table {
 		l.number++
-		record.Writer, record.Number = l.writer, l.number
+		record.Writer, record.Sequence = l.writer, l.number
 	}
 	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
 	if s.indirect || l.waiting != nil || redriven || len(owners) == 0 || s.rng.IntN(3) == 0 {
 		s.append([]kafka.Record{record})
 		return
 	}
-	if record.Number == 0 {
+	if record.Sequence == 0 {
 		l.number++
-		record.Writer, record.Number = l.writer, l.number
+		record.Writer, record.Sequence = l.writer, l.number
 	}
 	w := owners[s.rng.IntN(len(owners))]
 	direct := record
@@ -219,7 +219,7 @@ func (s *sim) giveUp(all bool) {
 func (s *sim) heed(b *batch) {
 	for _, x := range b.submitted {
 		l := s.lanes[kafka.TopicPartition{Topic: x.record.Topic, Partition: x.record.Partition}]
-		if l.waiting != nil && l.waiting.Writer == x.record.Writer && l.waiting.Number == x.record.Number && s.rng.IntN(5) > 0 {
+		if l.waiting != nil && l.waiting.Writer == x.record.Writer && l.waiting.Sequence == x.record.Sequence && s.rng.IntN(5) > 0 {
 			l.waiting = nil
 		}
 	}
@@ -289,16 +289,16 @@ func (s *sim) askPosition() {
 	tp := kafka.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
 	s.asks = append(s.asks, simAsk{tp: tp, clock: s.clock})
 	cut := uint64(len(s.asks))
-	ask := &rkcyv1.AskPosition{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, Cut: cut}
+	ask := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, ReadEpoch: cut}
 	s.give(kafka.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
-		Kind: &rkcyv1.ProcessRecord_AskPosition{AskPosition: ask},
+		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: ask},
 	})})
 }
 
 // checkPosition fails if an earlier position should have counted a change that is committed only now.
 func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
 	for i, ask := range s.asks {
-		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Number <= ask.answer.GetChanges() ||
+		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Sequence <= ask.answer.GetChanges() ||
 			ask.tp != (kafka.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
 			continue
 		}
@@ -306,7 +306,7 @@ func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
 		if x := s.txns[id]; x.answers > 0 && x.answered < ask.clock {
 			s.fail("position %d lacks a change of %v, which was answered before", i+1, id)
 		}
-		if c.GetCut() <= uint64(i) && (ask.answer.GetSettled() || s.heldOff) {
+		if c.GetReadEpoch() <= uint64(i) && (ask.answer.GetLocksResolved() || s.heldOff) {
 			s.fail("position %d lacks a change of %v, which lies before its cut", i+1, id)
 		}
 	}

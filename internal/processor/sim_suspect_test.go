@@ -86,10 +86,10 @@ func (s *sim) saveCheckpoint(tp kafka.TopicPartition, c checkpoint) {
 }
 
 // lethalDeadLetters returns the dead letters of handlers that killed their process.
-func (s *sim) lethalDeadLetters() (out []*rkcyv1.Quarantined) {
+func (s *sim) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	for _, c := range simConcerns {
 		for _, r := range s.read(kafka.TopicPartition{Topic: "error." + c}, 0) {
-			q := &rkcyv1.Quarantined{}
+			q := &rkcyv1.DeadLetter{}
 			if s.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
 				out = append(out, q)
 			}

@@ -401,7 +401,7 @@ func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
 		r.Offset, r.Time = s.end(tp), s.now
 		if s.verbose {
 			for _, one := range r.Unpack() {
-				s.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Number)
+				s.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Sequence)
 			}
 		}
 		last[tp] = r.Offset
@@ -445,16 +445,16 @@ func (s *sim) remember(r kafka.Record) {
 		if states := s.history[at]; len(states) > 0 {
 			part.before = states[len(states)-1].is
 		}
-		part.id, part.submitted, part.cut, part.wrote = x.id, x.submitted, c.GetCut(), true
+		part.id, part.submitted, part.cut, part.wrote = x.id, x.submitted, c.GetReadEpoch(), true
 		part.id[0] ^= byte(c.GetVisit() + 1) //nolint:gosec // few visits
 		x.parts = append(x.parts, part)
 		s.parts[part.id] = part
 		st.by = part.id
 	} else if x != nil {
-		if x.wrote && x.cut != c.GetCut() {
+		if x.wrote && x.cut != c.GetReadEpoch() {
 			s.fail("%v lies on both sides of a cut", x.id)
 		}
-		x.cut, x.wrote = c.GetCut(), true
+		x.cut, x.wrote = c.GetReadEpoch(), true
 	}
 	s.history[at] = append(s.history[at], st)
 }
@@ -473,7 +473,7 @@ func (s *sim) read(tp kafka.TopicPartition, from int64) []kafka.Record {
 func (s *sim) respond(value []byte) {
 	r := &rkcyv1.Response{}
 	s.unmarshal(value, r)
-	s.knownCut = max(s.knownCut, r.GetCut())
+	s.knownCut = max(s.knownCut, r.GetReadEpoch())
 	if r.GetPartition() != nil {
 		s.asks[binary.BigEndian.Uint64(r.GetTxnId()[8:])-1].answer = r
 		return
@@ -528,7 +528,7 @@ func describeRecord(r kafka.Record) string {
 	case strings.HasPrefix(r.Topic, "process"):
 		_ = proto.Unmarshal(r.Value, m)
 		if v := m.(*rkcyv1.ProcessRecord).GetVisit(); v != nil {
-			return fmt.Sprintf("%s visit %d of %v attempt %d claim %v", at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetClaim())
+			return fmt.Sprintf("%s visit %d of %v attempt %d claim %v", at, v.GetVisit(), txn.ID(v.GetTxn().GetId()), v.GetAttempt(), v.GetCheckIdempotency())
 		}
 		if m.(*rkcyv1.ProcessRecord).GetMarker() == nil {
 			return fmt.Sprintf("%s %v", at, m)
@@ -670,7 +670,7 @@ func (s *sim) persist(all bool) {
 				s.unmarshal(r.Value, change)
 				if change.GetIdempotency() != nil {
 					s.storeKeys(tp, change)
-					s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Number}
+					s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
 					continue
 				}
 				at := c + "/" + change.GetKey()
@@ -680,7 +680,7 @@ func (s *sim) persist(all bool) {
 					s.fail("%s: version %d follows %d", at, got, before)
 				}
 				s.database[at] = change.GetAfter()
-				s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Number}
+				s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range s.workers {
 				if !last {

@@ -46,7 +46,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
 	for i, r := range records {
 		at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-		if at == nil || !writerid.IsEdge(r.Writer) || r.Number == 0 || p.served[r.Topic].retired != nil {
+		if at == nil || !writerid.IsEdge(r.Writer) || r.Sequence == 0 || p.served[r.Topic].retired != nil {
 			continue
 		}
 		if p.parents[p.served[r.Topic].commands.def.Name] && !onlyClaims(&r) {
@@ -81,7 +81,7 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 // onlyClaims reports whether all messages in r are addressed to idempotency keys. Unlike
 // visits to a parent, they need not queue after the updates from its children.
 func onlyClaims(r *kafka.Record) bool {
-	prefix := []byte(protocol.HomeKey(""))
+	prefix := []byte(protocol.CoordinatorKey(""))
 	return !slices.ContainsFunc(r.Unpack(), func(one kafka.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
@@ -107,13 +107,13 @@ func isDirect(r *kafka.Record) bool { return r.Offset == directOffset }
 // which a read has to see an instance, how a transaction with the same idempotency key ended. What
 // cannot be worked on is looked at there, too.
 func (e *engine) overtakes(in *input) bool {
-	if in.fault == nil && in.other.GetAskPosition() != nil {
+	if in.fault == nil && in.other.GetPositionRequest() != nil {
 		return len(in.part.holds) > 0 // a marker changes nothing without a hold
 	}
 	if in.fault != nil || in.visit == nil {
 		return true
 	}
-	if in.visit.GetClaim() {
+	if in.visit.GetCheckIdempotency() {
 		return in.part.claims.running[in.visit.GetTxn().GetIdempotency().GetKey()] != nil
 	}
 	of, key := protocol.Instance(in.visit)
@@ -153,7 +153,7 @@ func (w *worker) decodeSubmitted(s *submission) {
 			s.end(nil, kafka.ErrNotTaken)
 			return
 		}
-		w.inputs, s.asksOnly = append(w.inputs, in), s.asksOnly && in.other.GetAskPosition() != nil
+		w.inputs, s.asksOnly = append(w.inputs, in), s.asksOnly && in.other.GetPositionRequest() != nil
 	}
 	w.inputs[len(w.inputs)-1].submission = s
 }

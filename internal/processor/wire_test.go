@@ -29,8 +29,8 @@ const wireDir = "testdata/wire"
 // of its recording. A record of several kinds is there once for each.
 func wireMessages() map[string]proto.Message {
 	out := map[string]proto.Message{
-		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "quarantined": &rkcyv1.Quarantined{},
-		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "pack": &rkcyv1.Pack{},
+		"change": &rkcyv1.Change{}, "response": &rkcyv1.Response{}, "dead_letter": &rkcyv1.DeadLetter{},
+		"version": &rkcyv1.PlatformVersion{}, "config": &rkcyv1.ConfigVersion{}, "commit": &rkcyv1.Commit{}, "aggregated": &rkcyv1.AggregatedRecord{},
 		"unique": &rkcyv1.UniqueEntry{}, "update": &rkcyv1.UpdatePayload{},
 	}
 	for prefix, m := range map[string]proto.Message{
@@ -169,7 +169,7 @@ func recordLog(t *testing.T) {
 	for _, c := range kinConcerns {
 		for _, topic := range []string{"process.", "state.", "storage."} {
 			for _, r := range k.log[tpOfTopic(topic+c)] {
-				lines = append(lines, logLine{topic + c, r.Key, r.Value, r.Number})
+				lines = append(lines, logLine{topic + c, r.Key, r.Value, r.Sequence})
 			}
 		}
 	}
@@ -212,7 +212,7 @@ func TestRecordedLog(t *testing.T) {
 			if strings.HasPrefix(l.Topic, "state.") && len(l.Value) > 0 {
 				held++
 			}
-			k.append(kafka.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Number: l.Number})
+			k.append(kafka.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
 		}
 		if held < 2 {
 			t.Fatalf("the log has %d state records; it shows nothing", held)

@@ -12,7 +12,7 @@ import (
 type KeyLoader interface {
 	// LoadKeys returns the records of keys that were written within the window,
 	// and the start of the window by the database's clock. Errors are as for Load.
-	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.Entry, since time.Time, err error)
+	LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error)
 	// ScanKeys calls add with the index terms of at least all rows that have hash terms
 	// and belong to the partition or to another generation.
 	ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error

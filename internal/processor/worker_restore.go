@@ -163,7 +163,7 @@ func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *resto
 	changes := max(end-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if the checkpoint is out of date
 	r.reserve(min(changes, w.cfg.OverlayBytes/int64(entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
 	change := func(rec kafka.Record) error {
-		if rec.Number%64 == 0 {
+		if rec.Sequence%64 == 0 {
 			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
 		}
 		return r.change(rec)

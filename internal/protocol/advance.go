@@ -65,16 +65,16 @@ func Advance(v *rkcyv1.Visit, results []*rkcyv1.StepResult, at *rkcyv1.Participa
 	return Transition{Next: next}
 }
 
-// Refuse returns what follows when a transaction ends without effect: a
+// Reject returns what follows when a transaction ends without effect: a
 // handler refused, the deadline passed, a limit was met. In isolated mode nobody
 // has written anything that would have to be undone; participants drop what
 // they prepared. A saga goes back. It also undoes the visit itself if that has results: a call of another
 // service that may have taken effect.
-func Refuse(v *rkcyv1.Visit, err *txn.Error) Transition {
+func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 	if txnplan.IsSaga(v.GetTxn()) {
 		err = atStep(v, err)
 	}
-	if txnplan.IsSaga(v.GetTxn()) && !v.GetClaim() && len(v.GetResults()) > 0 {
+	if txnplan.IsSaga(v.GetTxn()) && !v.GetCheckIdempotency() && len(v.GetResults()) > 0 {
 		last := PlanIndex(v) - 1
 		if !Undoing(v) && v.GetResults()[StepsOf(v)[0]].GetVersion() > 0 {
 			last++

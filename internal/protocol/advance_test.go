@@ -56,7 +56,7 @@ func TestAdvanceDoesNotShareParticipants(t *testing.T) {
 
 func TestRefuse(t *testing.T) {
 	v := goodVisit()
-	got := Refuse(v, txn.Errorf(errcode.NotFound, "no"))
+	got := Reject(v, txn.Errorf(errcode.NotFound, "no"))
 	if got.Commit || got.Next != nil || got.Restart != nil || len(got.Settle) != 1 ||
 		got.Response.GetError().GetCode() != errcode.NotFound || got.Response.GetResults() != nil {
 		t.Errorf("%+v", got)

@@ -22,7 +22,7 @@ func parseSteps(text string) []*rkcyv1.Step {
 	for f := range strings.FieldsSeq(text) {
 		key, inputs, _ := strings.Cut(f, "<")
 		key, outside := strings.CutSuffix(key, "!")
-		s := &rkcyv1.Step{Concern: "c", Key: key, Command: "Do", Outside: outside}
+		s := &rkcyv1.Step{Concern: "c", Key: key, Command: "Do", External: outside}
 		for from := range strings.SplitSeq(inputs, ",") {
 			var n uint32
 			if _, err := fmt.Sscan(from, &n); err == nil {

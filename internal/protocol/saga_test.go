@@ -50,17 +50,17 @@ func TestSagaRefusesWhatItCannotUndo(t *testing.T) {
 }
 
 // Who calls another service has more time, and no lock.
-func TestSagaCallsOutside(t *testing.T) {
+func TestSagaCallsExternal(t *testing.T) {
 	build := func(b *txn.Builder, timeout time.Duration) (*rkcyv1.Transaction, error) {
-		txn.Add(b, txntest.Thing("pay", "a").CompensatedBy("refund").Outside(time.Minute))
-		txn.Add(b, txntest.Thing("tell", "a").WithoutCompensation().Outside(time.Hour))
+		txn.Add(b, txntest.Thing("pay", "a").CompensatedBy("refund").External(time.Minute))
+		txn.Add(b, txntest.Thing("tell", "a").WithoutCompensation().External(time.Hour))
 		return b.Build(txn.NewID(), time.UnixMilli(0), time.UnixMilli(0).Add(timeout), nil)
 	}
 	if _, err := build(txn.New(), time.Second); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), "txn.Saga() instead of txn.New()") {
 		t.Errorf("an isolated transaction: %v", err)
 	}
 	for timeout, want := range map[time.Duration]time.Duration{time.Second: time.Hour + time.Minute + time.Second, txn.MaxTimeout: txn.MaxTimeout} {
-		if saga, err := build(txn.Saga(), timeout); err != nil || saga.GetDeadlineMs() != want.Milliseconds() || !saga.GetSteps()[0].GetOutside() || len(saga.GetVisits()) != 2 {
+		if saga, err := build(txn.Saga(), timeout); err != nil || saga.GetDeadlineMs() != want.Milliseconds() || !saga.GetSteps()[0].GetExternal() || len(saga.GetVisits()) != 2 {
 			t.Errorf("%v: %v %v", timeout, saga, err)
 		}
 	}
@@ -71,7 +71,7 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 	results := []*rkcyv1.StepResult{{Value: []byte("r0")}, {Value: []byte("r1")}, {}, {}}
 	v := &rkcyv1.Visit{Txn: saga, Attempt: 1, Visit: 2, Results: results}
 	failure := txn.Errorf(errcode.FailedPrecondition, "no")
-	next := Refuse(v, failure)
+	next := Reject(v, failure)
 	if next.Response != nil || next.Next == nil {
 		t.Fatalf("a saga with something to undo was answered: %v", next)
 	}
@@ -106,11 +106,11 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 
 func TestSagaWithNothingToUndoIsAnswered(t *testing.T) {
 	saga := sagaOf(t)
-	if first := Refuse(&rkcyv1.Visit{Txn: saga, Attempt: 1}, txn.Errorf(errcode.NotFound, "x")); first.Next != nil || first.Response.GetError().GetCode() != errcode.NotFound {
+	if first := Reject(&rkcyv1.Visit{Txn: saga, Attempt: 1}, txn.Errorf(errcode.NotFound, "x")); first.Next != nil || first.Response.GetError().GetCode() != errcode.NotFound {
 		t.Fatalf("got %v", first)
 	}
 	skipped := []*rkcyv1.StepResult{{Skipped: true}, {Skipped: true}, {}, {}}
-	if after := Refuse(&rkcyv1.Visit{Txn: saga, Attempt: 1, Visit: 2, Results: skipped}, txn.Errorf(errcode.NotFound, "x")); after.Next != nil {
+	if after := Reject(&rkcyv1.Visit{Txn: saga, Attempt: 1, Visit: 2, Results: skipped}, txn.Errorf(errcode.NotFound, "x")); after.Next != nil {
 		t.Fatalf("what was skipped is undone: %v", after)
 	}
 }
@@ -130,7 +130,7 @@ func TestCheckVisitOfSagas(t *testing.T) {
 		"undo without results":       {Txn: saga, Attempt: 1, Visit: 4, Undo: undo},
 		"undo of an isolated one":    {Txn: isolated, Attempt: 1, Visit: 4, Undo: undo, Results: results},
 		"forward above the plan":     {Txn: saga, Attempt: 1, Visit: 3, Results: results},
-		"claim without a key":        {Txn: saga, Attempt: 1, Claim: true},
+		"claim without a key":        {Txn: saga, Attempt: 1, CheckIdempotency: true},
 		"a mode that is not known":   {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Mode: 9, Steps: saga.GetSteps(), Visits: saga.GetVisits()}, Attempt: 1},
 		"more visits than steps":     {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Steps: saga.GetSteps()[:1], Visits: saga.GetVisits()}, Attempt: 1},
 		"a visit number that is odd": {Txn: saga, Attempt: 1, Visit: 1 << 31, Undo: undo, Results: results},

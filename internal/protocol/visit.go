@@ -44,8 +44,8 @@ func MayRunAgain(err *rkcyv1.Error) bool {
 	}
 }
 
-// HomeKey returns what is hashed to find the home of an idempotency key.
-func HomeKey(key string) string { return "idempotency:" + key }
+// CoordinatorKey returns what is hashed to find the home of an idempotency key.
+func CoordinatorKey(key string) string { return "idempotency:" + key }
 
 // CheckVisit returns an error unless v can be worked on: a transaction that is
 // well formed, with a plan that runs every step once, each visit on one
@@ -65,7 +65,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	if Undoing(v) && (!txnplan.IsSaga(t) || len(v.GetResults()) != len(t.GetSteps())) {
 		return fmt.Errorf("only a saga that has results is undone")
 	}
-	if v.GetClaim() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0) {
+	if v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0) {
 		return fmt.Errorf("a claim without an idempotency key")
 	}
 	if v.GetAttempt() == 0 {

@@ -64,8 +64,8 @@ type Command struct {
 	// Run is the handler. instance is a private copy that it may modify. Changes made by a ReadOnly
 	// command are discarded.
 	Run func(ctx Context, instance, payload proto.Message) (result proto.Message, err error)
-	// Outside is set instead of Run for a command that makes an external call.
-	Outside *Outside
+	// External is set instead of Run for a command that makes an external call.
+	External *External
 }
 
 var validName = regexp.MustCompile(`^[a-z][a-z0-9_]{0,63}$`)
@@ -87,10 +87,10 @@ func (d Definition) Validate() error {
 			errs = append(errs, fmt.Errorf("command %q must have a non-empty name that is unique and not built in", c.Name))
 		}
 		seen[c.Name] = true
-		if (c.Run == nil) == (c.Outside == nil) || c.NewPayload == nil || c.NewResult == nil {
-			errs = append(errs, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and Outside", c.Name))
+		if (c.Run == nil) == (c.External == nil) || c.NewPayload == nil || c.NewResult == nil {
+			errs = append(errs, fmt.Errorf("command %q needs NewPayload, NewResult and exactly one of Run and External", c.Name))
 		}
-		if o := c.Outside; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || o.Parallel < 0 || c.ReadOnly) {
+		if o := c.External; o != nil && (o.Call == nil || o.Within < 0 || o.Timeout < 0 || o.Parallel < 0 || c.ReadOnly) {
 			errs = append(errs, fmt.Errorf("command %q makes an external call, so it needs a Call handler, must have no negative limits and cannot be read-only", c.Name))
 		}
 	}

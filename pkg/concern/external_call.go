@@ -10,9 +10,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// Outside configures a command that makes an external call. Only sagas can run such a command. A
+// External configures a command that makes an external call. Only sagas can run such a command. A
 // zero field selects the default.
-type Outside struct {
+type External struct {
 	// Within limits the total time for which the step is retried. Default txn.DefaultWithin.
 	Within time.Duration
 	// Timeout limits the duration of one call. Default 10 s.
@@ -27,7 +27,7 @@ type Outside struct {
 }
 
 // WithDefaults returns a copy of o with zero fields set to their defaults.
-func (o Outside) WithDefaults() Outside {
+func (o External) WithDefaults() External {
 	o.Within = cmp.Or(o.Within, txn.DefaultWithin)
 	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
 	o.Parallel = cmp.Or(o.Parallel, 20)

@@ -101,7 +101,7 @@ func (p *writerPartition) take(r kafka.Record) {
 	}
 	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageNumbers) {
 		// What was sent too early comes again, and stays in the log until then.
-		if p.waits = p.waits || r.Number > p.number; !p.waits {
+		if p.waits = p.waits || r.Sequence > p.number; !p.waits {
 			p.next = r.Next()
 		}
 		return
@@ -117,8 +117,8 @@ func (p *writerPartition) take(r kafka.Record) {
 		return
 	}
 	p.next, p.waits = r.Next(), false
-	if r.Number != 0 {
-		p.number = r.Number
+	if r.Sequence != 0 {
+		p.number = r.Sequence
 	}
 	p.pending = append(p.pending, c)
 	p.marks = append(p.marks, mark{kafka.Watermark{Next: p.next, Number: p.number}, len(r.Value)})

@@ -111,7 +111,7 @@ func (r *rig) numbers(partition int32, numbers ...int) (records []kafka.Record) 
 	r.Helper()
 	for _, n := range numbers {
 		record := r.record(partition, r.sent[partition][n-1])
-		record.Number = uint64(n) //nolint:gosec // positive
+		record.Sequence = uint64(n) //nolint:gosec // positive
 		records = append(records, record)
 	}
 	return records

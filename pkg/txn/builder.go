@@ -225,7 +225,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 		t.Steps[i], steps[i] = &steps[i], rkcyv1.Step{
 			Concern: s.Concern, Key: s.Key, Command: s.Command, Payload: payload, Access: s.Access, Inputs: b.inputs[i],
 			SkipWhen: b.conditions[i], NewKey: s.Command == CommandCreate && b.newKeys[s.Key],
-			Outside: s.Within > 0,
+			External: s.Within > 0,
 		}
 		if txnplan.IsSaga(t) && !s.NoCompensation {
 			t.Steps[i].Compensation, t.Steps[i].CompensateWithResult = s.Compensation, s.CompensateWithResult

@@ -85,9 +85,9 @@ func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 	return s
 }
 
-// Outside returns the step as one that calls another service, and is tried for so long. It runs
+// External returns the step as one that calls another service, and is tried for so long. It runs
 // behind all steps that were added before it, and before those that are added later.
-func (s TypedStep[R]) Outside(within time.Duration) TypedStep[R] {
+func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
 	s.Within = within
 	return s
 }

@@ -51,7 +51,7 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			}
 			at := kafka.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // few
 			numbers[at]++
-			records = append(records, kafka.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Number: numbers[at]})
+			records = append(records, kafka.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at]})
 		}
 		if len(records) >= batch {
 			if err := flush(); err != nil {

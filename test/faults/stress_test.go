@@ -103,7 +103,7 @@ func poison(t *testing.T) {
 		n := 0
 		for _, c := range concerns {
 			if err := audit.ReadAll(t.Context(), a.stream(), names.ErrorTopic(c), 1, func(r kafka.Record) error {
-				q := &rkcyv1.Quarantined{}
+				q := &rkcyv1.DeadLetter{}
 				n++
 				if err := proto.Unmarshal(r.Value, q); err != nil {
 					return err

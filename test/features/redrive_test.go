@@ -76,7 +76,7 @@ func TestRedrive(t *testing.T) {
 	offsets := []int64{list.GetErrors()[1].GetOffset(), list.GetErrors()[0].GetOffset()}
 	slices.Sort(offsets)
 	for _, e := range list.GetErrors() {
-		if e.GetConcern() != "character" || e.GetFate() != "refused" || e.GetDone() != "" {
+		if e.GetConcern() != "character" || e.GetFate() != "aborted" || e.GetDone() != "" {
 			t.Errorf("%v", e)
 		}
 	}
@@ -109,7 +109,7 @@ func TestRedrive(t *testing.T) {
 	if err != nil || len(list.GetErrors()) != 3 {
 		t.Fatal(list, err)
 	}
-	at := slices.IndexFunc(list.GetErrors(), func(e *adminv1.QuarantinedRecord) bool { return e.GetTxnId() == again })
+	at := slices.IndexFunc(list.GetErrors(), func(e *adminv1.DeadLetter) bool { return e.GetTxnId() == again })
 	if at < 0 {
 		t.Fatalf("the redriven transaction is not there again: %v", list)
 	}
@@ -127,7 +127,7 @@ func TestRedrive(t *testing.T) {
 	}
 	w.wantGold(p, 200, 0)
 	one, err := o.GetError(ctx, &adminv1.GetErrorRequest{Concern: "character", Offset: offsets[1]})
-	if err != nil || one.GetDone() != "redriven" || one.GetFate() != "refused" {
+	if err != nil || one.GetDone() != "redriven" || one.GetFate() != "aborted" {
 		t.Errorf("%v %v", one, err)
 	}
 	audit, err := o.ListAudit(ctx, &adminv1.ListAuditRequest{})
@@ -175,7 +175,7 @@ func TestRedriveRefusals(t *testing.T) {
 	}
 	w.broken.Store(false)
 	list, err := o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
-	if err != nil || len(list.GetErrors()) != 2 || list.GetErrors()[1].GetFate() != "unread" {
+	if err != nil || len(list.GetErrors()) != 2 || list.GetErrors()[1].GetFate() != "unreadable" {
 		t.Fatal(list, err)
 	}
 	rubbish := list.GetErrors()[1].GetOffset()
@@ -354,7 +354,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 		held := false
 		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r kafka.Record) error {
 			s := &rkcyv1.StateRecord{}
-			held = held || proto.Unmarshal(r.Value, s) == nil && bytes.Equal(s.GetHold().GetTxnId(), id[:])
+			held = held || proto.Unmarshal(r.Value, s) == nil && bytes.Equal(s.GetLock().GetTxnId(), id[:])
 			return nil
 		}); err != nil {
 			t.Fatal(err)
@@ -407,9 +407,9 @@ func TestRedriveOfAMarker(t *testing.T) {
 			if err := proto.Unmarshal(r.Value, pr); err != nil || pr.GetMarker() == nil {
 				t.Fatalf("%v %v", pr, err)
 			}
-			value, err := proto.Marshal(&rkcyv1.Quarantined{
+			value, err := proto.Marshal(&rkcyv1.DeadLetter{
 				Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Key: r.Key, Value: r.Value, Reason: "a process record of a kind that is not known here",
-				TimeMs: time.Now().UnixMilli(), Fate: rkcyv1.Fate_FATE_UNREAD,
+				TimeMs: time.Now().UnixMilli(), Disposition: rkcyv1.Disposition_DISPOSITION_UNREADABLE,
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -79,7 +79,7 @@ func TestSource(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var missing *adminv1.QuarantinedRecord
+	var missing *adminv1.DeadLetter
 	reasons := ""
 	for _, e := range list.GetErrors() {
 		reasons += fmt.Sprintf("%s %s %s: %s\n", e.GetSourceTopic(), e.GetKey(), e.GetFate(), e.GetReason())

@@ -116,11 +116,11 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 }
 
 // quarantined returns the records of a Concern's error topic.
-func quarantined(s *system, concern string) []*rkcyv1.Quarantined {
+func quarantined(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
-	var out []*rkcyv1.Quarantined
+	var out []*rkcyv1.DeadLetter
 	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().ErrorTopic(concern), 1, func(r kafka.Record) error {
-		q := &rkcyv1.Quarantined{}
+		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err
 		}

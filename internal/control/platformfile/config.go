@@ -240,9 +240,9 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), ErrorRetentionMs: quantity.RetentionMs(r.GetError()),
 		}
 		for _, own := range k.GetConsumers() {
-			published.Consumers = append(published.Consumers, &rkcyv1.ConsumerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
+			published.Consumers = append(published.Consumers, &rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
 		}
-		slices.SortFunc(published.GetConsumers(), func(a, b *rkcyv1.ConsumerConfig) int { return strings.Compare(a.GetName(), b.GetName()) })
+		slices.SortFunc(published.GetConsumers(), func(a, b *rkcyv1.ChangeHandlerConfig) int { return strings.Compare(a.GetName(), b.GetName()) })
 		p.Concerns = append(p.Concerns, published)
 	}
 	for _, t := range c.GetStorage().GetTargets() {

@@ -279,8 +279,8 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 			}
 		}
 	}
-	if p.IdempotencyHome = current.GetIdempotencyHome(); p.IdempotencyHome == "" {
-		p.IdempotencyHome = wanted.GetConcerns()[0].GetName()
+	if p.IdempotencyCoordinator = current.GetIdempotencyCoordinator(); p.IdempotencyCoordinator == "" {
+		p.IdempotencyCoordinator = wanted.GetConcerns()[0].GetName()
 	}
 	for _, c := range p.GetConcerns() {
 		have, err := topology.ConcernOf(current, c.GetName())

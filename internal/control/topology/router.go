@@ -57,7 +57,7 @@ func (r *Router) Route(concern, key string) (topic string, partition int32, err 
 
 // IdempotencyHome returns the Concern whose partitions remember idempotency
 // keys.
-func (r *Router) IdempotencyHome() string { return r.table.Load().config.GetIdempotencyHome() }
+func (r *Router) IdempotencyHome() string { return r.table.Load().config.GetIdempotencyCoordinator() }
 
 // Partitions returns how many partitions a Concern has, 0 for an unknown one.
 func (r *Router) Partitions(concern string) int32 { return r.table.Load().concerns[concern].partitions }

@@ -143,7 +143,7 @@ func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, er
 }
 
 // ConsumerOf returns a consumer of a Concern's changes, nil if it is not published.
-func ConsumerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ConsumerConfig {
+func ConsumerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfig {
 	for _, own := range c.GetConsumers() {
 		if own.GetName() == name {
 			return own

@@ -112,7 +112,7 @@ func OpenHolds(ctx context.Context, cfg kafka.Config, topic string, partitions i
 		if err := proto.Unmarshal(r.Value, record); err != nil {
 			return err
 		}
-		if record.GetHold() != nil || record.GetParked() != nil {
+		if record.GetLock() != nil || record.GetSuspendedVisit() != nil {
 			live[r.Partition][string(r.Key)] = true
 		}
 		return nil

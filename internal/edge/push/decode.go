@@ -75,7 +75,7 @@ func decode(r Record, response bool) *entry {
 func (e *entry) first() bool {
 	v := e.visit
 	return v != nil && v.GetAttempt() == 1 && v.GetVisit() == 0 && v.GetUndo() == nil &&
-		(v.GetClaim() || v.GetTxn().GetIdempotency().GetHome() == nil)
+		(v.GetCheckIdempotency() || v.GetTxn().GetIdempotency().GetCoordinator() == nil)
 }
 
 // last reports whether e is the transaction's final response.

@@ -87,7 +87,7 @@ func (t *track) learn(v *rkcyv1.Visit) {
 // visitEvents returns events for the steps that ran, or were undone, before the visit e was written.
 func (t *track) visitEvents(e *entry) (out []*edgev1.TransactionEvent) {
 	v := e.visit
-	if v.GetClaim() || v.GetAttempt() < t.attempt {
+	if v.GetCheckIdempotency() || v.GetAttempt() < t.attempt {
 		return nil
 	}
 	if v.GetAttempt() > t.attempt {

@@ -40,7 +40,7 @@ func (b *Builder) Len() int { return len(b.times) }
 func (b *Builder) Full() bool { return len(b.entries) >= blockBytes }
 
 // Add appends a record. d must be the digest of its key.
-func (b *Builder) Add(d Digest, en *rkcyv1.Entry) error {
+func (b *Builder) Add(d Digest, en *rkcyv1.IdempotencyRecord) error {
 	w := wire.Writer{Bytes: b.scratch[:0]}
 	w.Text(1, en.GetKey())
 	w.Data(2, en.GetFingerprint())
@@ -115,15 +115,15 @@ func digestAt(block *rkcyv1.IdempotencyBlock, i int) Digest {
 }
 
 // Entries returns the records of a block.
-func Entries(block *rkcyv1.IdempotencyBlock) ([]*rkcyv1.Entry, error) {
-	out := make([]*rkcyv1.Entry, 0, Count(block))
-	err := read(block, func(Digest) bool { return true }, func(en *rkcyv1.Entry) { out = append(out, en) })
+func Entries(block *rkcyv1.IdempotencyBlock) ([]*rkcyv1.IdempotencyRecord, error) {
+	out := make([]*rkcyv1.IdempotencyRecord, 0, Count(block))
+	err := read(block, func(Digest) bool { return true }, func(en *rkcyv1.IdempotencyRecord) { out = append(out, en) })
 	return out, err
 }
 
 // read calls found for each record whose digest is wanted. It decompresses the
 // block only if there is such a record.
-func read(block *rkcyv1.IdempotencyBlock, wanted func(Digest) bool, found func(*rkcyv1.Entry)) (err error) {
+func read(block *rkcyv1.IdempotencyBlock, wanted func(Digest) bool, found func(*rkcyv1.IdempotencyRecord)) (err error) {
 	var entries []byte
 	for i := range Count(block) {
 		d := digestAt(block, i)
@@ -145,7 +145,7 @@ func read(block *rkcyv1.IdempotencyBlock, wanted func(Digest) bool, found func(*
 }
 
 // entryAt decodes record i of an uncompressed block, and verifies that its key has digest d.
-func entryAt(entries []byte, i int, d Digest) (*rkcyv1.Entry, error) {
+func entryAt(entries []byte, i int, d Digest) (*rkcyv1.IdempotencyRecord, error) {
 	var raw []byte
 	for range i + 1 {
 		var n int
@@ -154,7 +154,7 @@ func entryAt(entries []byte, i int, d Digest) (*rkcyv1.Entry, error) {
 		}
 		entries = entries[n:]
 	}
-	en := &rkcyv1.Entry{}
+	en := &rkcyv1.IdempotencyRecord{}
 	if err := proto.Unmarshal(raw, en); err != nil {
 		return nil, fmt.Errorf("corrupt idempotency record: %w", err)
 	}

@@ -57,13 +57,13 @@ func Rows(changes []*rkcyv1.Change) ([]Row, error) {
 // A Search finds the records of some keys in rows.
 type Search struct {
 	// Found has the records by key. If a key has several, the one read last counts.
-	Found  map[string]*rkcyv1.Entry
+	Found  map[string]*rkcyv1.IdempotencyRecord
 	wanted map[Digest]bool
 }
 
 // NewSearch returns a search for keys.
 func NewSearch(keys []string) *Search {
-	s := &Search{Found: map[string]*rkcyv1.Entry{}, wanted: make(map[Digest]bool, len(keys))}
+	s := &Search{Found: map[string]*rkcyv1.IdempotencyRecord{}, wanted: make(map[Digest]bool, len(keys))}
 	for _, key := range keys {
 		s.wanted[DigestOf(key)] = true
 	}
@@ -82,7 +82,7 @@ func (s *Search) Read(blocks []byte) error {
 		if err := proto.Unmarshal(raw, block); err != nil {
 			return fmt.Errorf("corrupt row of idempotency records: %w", err)
 		}
-		if err := read(block, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.Entry) { s.Found[en.GetKey()] = en }); err != nil {
+		if err := read(block, func(d Digest) bool { return s.wanted[d] }, func(en *rkcyv1.IdempotencyRecord) { s.Found[en.GetKey()] = en }); err != nil {
 			return err
 		}
 	}

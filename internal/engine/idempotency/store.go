@@ -76,7 +76,7 @@ func (s *Store) push(number uint64, block *rkcyv1.IdempotencyBlock) {
 
 // Add adds a record to the open block, and returns an upper bound for the bytes that it adds
 // to the commit. d must be the digest of its key.
-func (s *Store) Add(d Digest, en *rkcyv1.Entry) (size int, err error) {
+func (s *Store) Add(d Digest, en *rkcyv1.IdempotencyRecord) (size int, err error) {
 	before := len(s.open.entries)
 	if err := s.open.Add(d, en); err != nil {
 		return 0, err
@@ -114,13 +114,13 @@ func (s *Store) Len() int { return len(s.index) }
 func (s *Store) Bytes() int64 { return s.bytes }
 
 // Find returns the record with digest d, or nil if it is not in memory.
-func (s *Store) Find(d Digest) (found *rkcyv1.Entry, err error) {
+func (s *Store) Find(d Digest) (found *rkcyv1.IdempotencyRecord, err error) {
 	id, ok := s.index[d]
 	switch {
 	case !ok:
 		return nil, nil //nolint:nilnil // not in memory
 	case id < s.openID():
-		err = read(s.blocks[id-s.first].IdempotencyBlock, func(other Digest) bool { return other == d }, func(en *rkcyv1.Entry) { found = en })
+		err = read(s.blocks[id-s.first].IdempotencyBlock, func(other Digest) bool { return other == d }, func(en *rkcyv1.IdempotencyRecord) { found = en })
 		return found, err
 	}
 	i := s.open.Len() - 1

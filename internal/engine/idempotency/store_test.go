@@ -57,7 +57,7 @@ func TestScanKeepsKeysEvictedMeanwhile(t *testing.T) {
 	s.Start(nil, 1<<10)
 	number := uint64(0)
 	addAndEvict := func(key string) {
-		if _, err := s.Add(DigestOf(key), &rkcyv1.Entry{Key: key, Outcome: &rkcyv1.Response{}}); err != nil {
+		if _, err := s.Add(DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Outcome: &rkcyv1.Response{}}); err != nil {
 			t.Fatal(err)
 		}
 		number++
@@ -78,7 +78,7 @@ func TestScanKeepsKeysEvictedMeanwhile(t *testing.T) {
 }
 
 func TestRecordKeepsEveryField(t *testing.T) {
-	want := &rkcyv1.Entry{Key: "k", Fingerprint: []byte("f"), TxnId: []byte("t"), Signature: []byte("s"), Outcome: &rkcyv1.Response{Attempts: 2}}
+	want := &rkcyv1.IdempotencyRecord{Key: "k", Fingerprint: []byte("f"), TxnId: []byte("t"), Signature: []byte("s"), Outcome: &rkcyv1.Response{Attempts: 2}}
 	fields := want.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		// Only the record of a running transaction has waiters and accepted.

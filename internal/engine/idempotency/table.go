@@ -28,7 +28,7 @@ func (t *Table) Insert(generation uint32, partition int32, changes []*rkcyv1.Cha
 }
 
 // Load returns the records of keys that were written after since.
-func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.Entry, error) {
+func (t *Table) Load(keys []string, since time.Time) (map[string]*rkcyv1.IdempotencyRecord, error) {
 	terms, hashes := Probe(keys)
 	overlap := func(a, b []int64) bool {
 		return slices.ContainsFunc(a, func(n int64) bool { return slices.Contains(b, n) })

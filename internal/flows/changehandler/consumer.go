@@ -303,10 +303,10 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 		if r.Next() > known.Next {
 			return nil
 		}
-		if n := len(runs) - 1; n >= 0 && runs[n].last+1 == r.Number {
+		if n := len(runs) - 1; n >= 0 && runs[n].last+1 == r.Sequence {
 			runs[n].last++
 		} else {
-			runs = append(runs, run{r.Number, r.Number})
+			runs = append(runs, run{r.Sequence, r.Sequence})
 		}
 		return nil
 	})

@@ -59,7 +59,7 @@ func (f *feed) write(changes ...string) {
 	for _, text := range changes {
 		r := kafka.Record{Topic: f.topic}
 		var key string
-		if _, err := fmt.Sscan(text, &key, &r.Number); err != nil {
+		if _, err := fmt.Sscan(text, &key, &r.Sequence); err != nil {
 			f.Fatal(err)
 		}
 		id := txn.NewID()
@@ -246,7 +246,7 @@ func TestFaults(t *testing.T) {
 		}
 		return do(ctx, c)
 	}
-	if _, err := f.producer.Deliver(t.Context(), []kafka.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Number: 1}}).Wait(t.Context()); err != nil {
+	if _, err := f.producer.Deliver(t.Context(), []kafka.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1}}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	f.write("a 2", "d 3", "c 4")

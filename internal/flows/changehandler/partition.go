@@ -253,12 +253,12 @@ func (c *cursor) take(r *kafka.Record) bool {
 	if r.Offset < c.read {
 		return false
 	}
-	c.read, c.highest = r.Next(), max(c.highest, r.Number)
+	c.read, c.highest = r.Next(), max(c.highest, r.Sequence)
 	if !c.order.Take(r) {
 		return false
 	}
-	if r.Number != 0 {
-		c.number = r.Number
+	if r.Sequence != 0 {
+		c.number = r.Sequence
 	}
 	// A copy is in a former generation of the topic, too.
 	copied := slices.ContainsFunc(r.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })

@@ -48,7 +48,7 @@ func TestPublisherDies(t *testing.T) {
 		var batch []kafka.Record
 		for _, n := range numbers {
 			value, _ := proto.Marshal(paid(t, events, int64(n))) //nolint:gosec // small
-			batch = append(batch, kafka.Record{Topic: f.topic, Key: []byte("b"), Value: value, Number: n})
+			batch = append(batch, kafka.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
 		}
 		if _, err := f.producer.Deliver(t.Context(), batch).Wait(t.Context()); err != nil {
 			t.Fatal(err)

@@ -365,15 +365,15 @@ func (s *source) after(t *taken) *taken {
 
 // call makes a request of a record, and quarantines the record if that is refused for good.
 func (s *source) call(t *taken) {
-	ctx, q := t.in.ctx, &rkcyv1.Quarantined{
+	ctx, q := t.in.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 	}
 	key, begun := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.begun
 	if t.Topic == s.names.SourceTopic() {
-		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Number == 0 {
+		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Sequence == 0 {
 			return
 		}
-		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Number) // the same for a record that was redriven twice
+		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // the same for a record that was redriven twice
 		if sent := time.UnixMilli(q.GetTimeMs()); sent.Before(begun) {
 			begun = sent
 		}
@@ -388,7 +388,7 @@ func (s *source) call(t *taken) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	q.TimeMs, q.Reason, q.Fate, q.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), fateOf(err, txnIDs), nil
+	q.TimeMs, q.Reason, q.Disposition, q.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), fateOf(err, txnIDs), nil
 	value, err := proto.Marshal(q)
 	if err != nil { // cannot happen
 		s.runner.Logger.Error("a record of a source is lost", "source", s.GetName(), "record", key, "error", err)
@@ -397,7 +397,7 @@ func (s *source) call(t *taken) {
 	// Whoever quarantines it once more writes the same record, which readers take once.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
 	record := kafka.Record{
-		Topic: s.names.ErrorTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Number: 1,
+		Topic: s.names.ErrorTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
 	s.runner.Logger.Warn("a record of a source is quarantined", "source", s.GetName(), "record", key, "reason", q.GetReason())
 	for {
@@ -414,25 +414,25 @@ func (s *source) call(t *taken) {
 
 // idempotencyHome is the Concern whose error topic has records of sources, too.
 func (r *Runner) idempotencyHome() string {
-	return r.State().Current.GetConfig().GetIdempotencyHome()
+	return r.State().Current.GetConfig().GetIdempotencyCoordinator()
 }
 
 // fateOf says what became of a request that failed. It may have become several transactions.
-func fateOf(err error, txnIDs string) rkcyv1.Fate {
+func fateOf(err error, txnIDs string) rkcyv1.Disposition {
 	for _, d := range status.Convert(err).Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
 		switch {
 		case ok && (info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown ||
 			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // it was used while the source had another method
-			return rkcyv1.Fate_FATE_UNCERTAIN
+			return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
 		case ok && errdetail.KeptEffects(info.GetMetadata()):
-			return rkcyv1.Fate_FATE_CUT_OFF
+			return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 		}
 	}
 	if txnIDs != "" {
-		return rkcyv1.Fate_FATE_CUT_OFF
+		return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
 	}
-	return rkcyv1.Fate_FATE_REFUSED
+	return rkcyv1.Disposition_DISPOSITION_ABORTED
 }
 
 // requestIn returns the request in the value of a record: the data of a CloudEvent, and without the

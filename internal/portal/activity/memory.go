@@ -101,7 +101,7 @@ func (m *memory) take(r kafka.Record) {
 			m.response(r, response, tp)
 		}
 	case topology.KindError:
-		q := &rkcyv1.Quarantined{}
+		q := &rkcyv1.DeadLetter{}
 		if proto.Unmarshal(r.Value, q) == nil {
 			m.note(q.GetTxnId(), r)
 		}
@@ -186,20 +186,20 @@ func (m *memory) state(r kafka.Record, tp kafka.TopicPartition) {
 	var e *entry
 	state := admin.StateRunning
 	switch k := record.GetKind().(type) {
-	case *rkcyv1.StateRecord_Hold:
-		if e = m.note(k.Hold.GetTxnId(), r); e != nil && e.stepCount == 0 {
-			m.submitted(e, k.Hold.GetSubmitTimeMs())
+	case *rkcyv1.StateRecord_Lock:
+		if e = m.note(k.Lock.GetTxnId(), r); e != nil && e.stepCount == 0 {
+			m.submitted(e, k.Lock.GetSubmitTimeMs())
 		}
-	case *rkcyv1.StateRecord_Parked:
-		if e = m.note(k.Parked.GetVisit().GetTxn().GetId(), r); e != nil {
-			m.visit(e, k.Parked.GetVisit())
+	case *rkcyv1.StateRecord_SuspendedVisit:
+		if e = m.note(k.SuspendedVisit.GetVisit().GetTxn().GetId(), r); e != nil {
+			m.visit(e, k.SuspendedVisit.GetVisit())
 		}
 		switch {
-		case k.Parked.GetStuck():
+		case k.SuspendedVisit.GetStuck():
 			state = admin.StateStuck
-		case k.Parked.GetCalling() != nil:
+		case k.SuspendedVisit.GetCall() != nil:
 			state = admin.StateCalling
-		case k.Parked.GetDueMs() > 0:
+		case k.SuspendedVisit.GetDueMs() > 0:
 			state = admin.StateTimed
 		default:
 			state = admin.StateParked

@@ -98,12 +98,12 @@ func transaction(at time.Time, n int, keys ...string) *rkcyv1.Transaction {
 	return t
 }
 
-func parked(t *rkcyv1.Transaction, change func(*rkcyv1.Parked)) *rkcyv1.StateRecord {
-	p := &rkcyv1.Parked{Visit: &rkcyv1.Visit{Txn: t, Attempt: 2}, Key: t.GetSteps()[0].GetKey()}
+func parked(t *rkcyv1.Transaction, change func(*rkcyv1.SuspendedVisit)) *rkcyv1.StateRecord {
+	p := &rkcyv1.SuspendedVisit{Visit: &rkcyv1.Visit{Txn: t, Attempt: 2}, Key: t.GetSteps()[0].GetKey()}
 	if change != nil {
 		change(p)
 	}
-	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Parked{Parked: p}}
+	return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: p}}
 }
 
 func list(t *testing.T, m *memory, in *adminv1.ListActivityRequest) *adminv1.ListActivityResponse {
@@ -142,18 +142,18 @@ func TestStatesInAnyOrder(t *testing.T) {
 	l.answer(made["committed"], nil)
 	l.answer(made["refused"], refused)
 	l.state(0, "p-parked", parked(made["parked"], nil))
-	l.state(0, "p-timed", parked(made["timed"], func(p *rkcyv1.Parked) { p.DueMs = 1 }))
-	l.state(0, "p-calling", parked(made["calling"], func(p *rkcyv1.Parked) { p.DueMs, p.Calling = 1, &rkcyv1.Calling{SinceMs: 1} }))
-	l.state(1, "p-stuck", parked(made["stuck"], func(p *rkcyv1.Parked) { p.Stuck = true }))
+	l.state(0, "p-timed", parked(made["timed"], func(p *rkcyv1.SuspendedVisit) { p.DueMs = 1 }))
+	l.state(0, "p-calling", parked(made["calling"], func(p *rkcyv1.SuspendedVisit) { p.DueMs, p.Call = 1, &rkcyv1.CallState{SinceMs: 1} }))
+	l.state(1, "p-stuck", parked(made["stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
 	l.answer(made["stuck"], stuck)
-	l.state(1, "p-was-stuck", parked(made["was-stuck"], func(p *rkcyv1.Parked) { p.Stuck = true }))
+	l.state(1, "p-was-stuck", parked(made["was-stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
 	l.answer(made["was-stuck"], stuck)
 	l.state(1, "p-was-stuck", nil)
 	l.answer(made["was-stuck"], refused)
 	l.state(0, "p-was-parked", parked(made["was-parked"], nil))
 	l.state(0, "p-was-parked", nil)
 	l.answer(made["was-parked"], nil)
-	l.state(0, "h-holds", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Hold{Hold: &rkcyv1.Hold{TxnId: made["holds"].GetId(), Key: "holds"}}})
+	l.state(0, "h-holds", &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: made["holds"].GetId(), Key: "holds"}}})
 
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 1))
@@ -231,11 +231,11 @@ func TestLateStateRecordIsIgnored(t *testing.T) {
 	l.state(0, "pa", nil)
 	l.state(0, "pa", parked(a, nil))
 	for i, stamp := range []uint64{5, 7, 5} {
-		l.records[i].Number = stamp
+		l.records[i].Sequence = stamp
 	}
 	l.visit(a, 1, 1)
 	l.visit(a, 1, 1)
-	l.records[3].Number, l.records[4].Number = 9, 9
+	l.records[3].Sequence, l.records[4].Sequence = 9, 9
 	m := newMemory(100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)

@@ -178,8 +178,8 @@ func (t *tracer) take(r kafka.Record) {
 	case topology.KindState:
 		m := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
-			t.visit(m.GetParked().GetVisit())
-			if calls := admin.CallsText(m.GetParked()); calls != "" {
+			t.visit(m.GetSuspendedVisit().GetVisit())
+			if calls := admin.CallsText(m.GetSuspendedVisit()); calls != "" {
 				t.calls = calls
 			}
 		}
@@ -188,7 +188,7 @@ func (t *tracer) take(r kafka.Record) {
 		if proto.Unmarshal(r.Value, m) != nil {
 			return
 		}
-		own := &change{at: place{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}, after: m.GetAfter(), number: r.Number}
+		own := &change{at: place{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}, after: m.GetAfter(), number: r.Sequence}
 		key := instance{concern, m.GetKey()}
 		if first := t.changes[key]; first != nil { // a saga may change an instance twice
 			own.at, own.number = first.at, first.number
@@ -230,7 +230,7 @@ func (t *tracer) findBefore(ctx context.Context) error {
 			from := max(c.at.offset-back, 0)
 			if _, err := t.reader.ReadUntil(ctx, c.at.tp, from, end, func(r kafka.Record) error {
 				own := &rkcyv1.Change{}
-				if string(r.Key) == key.key && (r.Number == 0 || r.Number < c.number) && newest.Take(&r) && proto.Unmarshal(r.Value, own) == nil {
+				if string(r.Key) == key.key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) && proto.Unmarshal(r.Value, own) == nil {
 					c.before = own.GetAfter()
 				}
 				return nil
@@ -283,7 +283,7 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 	}
 	last := map[instance]int{}
 	for i, s := range t.txn.GetSteps() {
-		if s.GetAccess() == rkcyv1.Access_ACCESS_WRITE && !s.GetOutside() {
+		if s.GetAccess() == rkcyv1.Access_ACCESS_WRITE && !s.GetExternal() {
 			last[instance{s.GetConcern(), s.GetKey()}] = i
 		}
 	}
@@ -296,7 +296,7 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 			Added: t.txn.GetSubmittedSteps() > 0 && i >= int(t.txn.GetSubmittedSteps()),
 		}
 		switch {
-		case s.GetOutside():
+		case s.GetExternal():
 			own.Access = "outside"
 		case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 			own.Access = "read"

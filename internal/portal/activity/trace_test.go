@@ -94,7 +94,9 @@ func TestTraceWithoutResponse(t *testing.T) {
 	}
 	// The summary describes a pending external call.
 	calls := transaction(time.Now(), 20, "calls")
-	waits := parked(calls, func(p *rkcyv1.Parked) { p.DueMs, p.Calling = 1, &rkcyv1.Calling{SinceMs: 1, Failed: 2, Error: "busy"} })
+	waits := parked(calls, func(p *rkcyv1.SuspendedVisit) {
+		p.DueMs, p.Call = 1, &rkcyv1.CallState{SinceMs: 1, Failed: 2, Error: "busy"}
+	})
 	send(router.Names().StateTopic("account"), []byte("t-calls"), marshal(waits))
 	own, _ = protocol.IDFromBytes(calls.GetId())
 	for in.Id, got = own.String(), nil; got.GetState() != admin.StateCalling; {

@@ -338,14 +338,14 @@ type firstRecord struct {
 func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
 	if t.GetIdempotency() != nil {
-		concern, key = c.cfg.Router.IdempotencyHome(), protocol.HomeKey(t.GetIdempotency().GetKey())
+		concern, key = c.cfg.Router.IdempotencyHome(), protocol.CoordinatorKey(t.GetIdempotency().GetKey())
 	}
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {
 		return r, err
 	}
 	if t.GetIdempotency() != nil {
-		t.Idempotency.Home = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
+		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
 	size := 96 + len(t.GetRequest()) + len(t.GetCaller()) // a guess
 	for _, s := range t.GetSteps() {
@@ -434,7 +434,7 @@ func (c *Client) Deliver(value []byte) error {
 		return fmt.Errorf("response record: %w", err)
 	}
 	r.Txn = nil // it is for the history
-	for known := c.cut.Load(); r.GetCut() > known && !c.cut.CompareAndSwap(known, r.GetCut()); known = c.cut.Load() {
+	for known := c.cut.Load(); r.GetReadEpoch() > known && !c.cut.CompareAndSwap(known, r.GetReadEpoch()); known = c.cut.Load() {
 	}
 	if c.cfg.Answered != nil && r.GetPartition() == nil {
 		c.cfg.Answered(r)

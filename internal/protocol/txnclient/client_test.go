@@ -463,7 +463,7 @@ func TestClientWaitsForOtherServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newTestClient(t, nil)
 		b, start := txn.Saga(), time.Now()
-		txn.Add(b, txntest.Thing("pay", "k").WithoutCompensation().Outside(time.Hour))
+		txn.Add(b, txntest.Thing("pay", "k").WithoutCompensation().External(time.Hour))
 		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.DeadlineExceeded || time.Since(start) != time.Hour+32*time.Second {
 			t.Errorf("%v after %v", err, time.Since(start))
 		}

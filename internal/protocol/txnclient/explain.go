@@ -101,7 +101,7 @@ func visitEffect(v *rkcyv1.Visit) string {
 		reads = reads && v.GetTxn().GetSteps()[i].GetAccess() == rkcyv1.Access_ACCESS_READ
 	}
 	switch {
-	case v.GetTxn().GetSteps()[protocol.StepsOf(v)[0]].GetOutside():
+	case v.GetTxn().GetSteps()[protocol.StepsOf(v)[0]].GetExternal():
 		return "waits for another service, and locks nothing"
 	case len(v.GetTxn().GetVisits()) == 1 && reads:
 		return "reads the committed value, waits for nobody"

@@ -44,7 +44,7 @@ func TestExplained(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	b = txn.Saga()
-	txn.Add(b, txntest.Thing("take", "b").CompensatedBy("give").Outside(time.Minute))
+	txn.Add(b, txntest.Thing("take", "b").CompensatedBy("give").External(time.Minute))
 	if err := explained(b); !strings.Contains(err.Error(), "waits for another service, and locks nothing") {
 		t.Errorf("got %v", err)
 	}

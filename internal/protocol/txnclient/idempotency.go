@@ -21,7 +21,7 @@ const probePause = 50 * time.Millisecond
 // writes reports whether a transaction may have an effect.
 func writes(t *rkcyv1.Transaction) bool {
 	return slices.ContainsFunc(t.GetSteps(), func(s *rkcyv1.Step) bool {
-		return s.GetAccess() != rkcyv1.Access_ACCESS_READ || s.GetOutside()
+		return s.GetAccess() != rkcyv1.Access_ACCESS_READ || s.GetExternal()
 	})
 }
 

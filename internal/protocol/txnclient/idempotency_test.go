@@ -79,7 +79,7 @@ func TestClaims(t *testing.T) {
 	submit(t.Context(), "k1")
 
 	claim := func(i int) *rkcyv1.Idempotency { return log.visits[i].GetTxn().GetIdempotency() }
-	if log.keys[0] != protocol.HomeKey("K") || !log.visits[0].GetClaim() || claim(0).GetKey() != "K" || claim(0).GetHome().GetTopic() != "things" {
+	if log.keys[0] != protocol.CoordinatorKey("K") || !log.visits[0].GetCheckIdempotency() || claim(0).GetKey() != "K" || claim(0).GetCoordinator().GetTopic() != "things" {
 		t.Errorf("first: %q %v", log.keys[0], log.visits[0])
 	}
 	if err := protocol.CheckVisit(log.visits[0]); err != nil {
@@ -97,7 +97,7 @@ func TestClaims(t *testing.T) {
 	if string(claim(3).GetFingerprint()) != "print" {
 		t.Error("the fingerprint that was given is not used")
 	}
-	if log.visits[4].GetClaim() || claim(4) != nil || log.keys[4] != "k1" {
+	if log.visits[4].GetCheckIdempotency() || claim(4) != nil || log.keys[4] != "k1" {
 		t.Error("a transaction without a key claims one")
 	}
 }

@@ -19,8 +19,8 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, cu
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
 	defer cancel()
 	id := txn.NewID()
-	ask := &rkcyv1.AskPosition{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, Cut: cut}
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_AskPosition{AskPosition: ask}})
+	ask := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, ReadEpoch: cut}
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: ask}})
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)
 	}

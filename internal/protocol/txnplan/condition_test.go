@@ -63,7 +63,7 @@ func TestSkips(t *testing.T) {
 }
 
 func TestCompareByKind(t *testing.T) {
-	fields := (&rkcyv1.Parked{}).ProtoReflect().Descriptor().Fields()
+	fields := (&rkcyv1.SuspendedVisit{}).ProtoReflect().Descriptor().Fields()
 	for _, c := range []struct {
 		field protoreflect.Name
 		have  protoreflect.Value

@@ -94,7 +94,7 @@ func TestApplyInputs(t *testing.T) {
 			&rkcyv1.Visit{Txn: &rkcyv1.Transaction{Headers: map[string]string{"a": "b"}}},
 		},
 		"enum": {
-			&rkcyv1.Hold{Access: rkcyv1.Access_ACCESS_READ}, "access",
+			&rkcyv1.Lock{Access: rkcyv1.Access_ACCESS_READ}, "access",
 			&rkcyv1.Step{}, "access",
 			&rkcyv1.Step{Access: rkcyv1.Access_ACCESS_READ},
 		},

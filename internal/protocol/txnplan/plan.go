@@ -81,13 +81,13 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Router) []*rkcy
 		if outside >= 0 {
 			sources = append(sources, uint32(outside)) //nolint:gosec // < MaxSteps
 		}
-		if s.GetOutside() {
+		if s.GetExternal() {
 			for before := outside + 1; before < i; before++ {
 				sources = append(sources, uint32(before)) //nolint:gosec // < MaxSteps
 			}
 			outside = i
 		}
-		alone := s.GetOutside() || ok && steps[visits[v].steps[0]].GetOutside()
+		alone := s.GetExternal() || ok && steps[visits[v].steps[0]].GetExternal()
 		if !ok || alone || slices.ContainsFunc(sources, func(from uint32) bool { return comesAfter(visitOf[from], v) }) {
 			own := plannedVisit{concern: at.concern, key: at.key}
 			if ok {

@@ -34,7 +34,7 @@ type numbers struct {
 // Take reports whether a record arrives for the first time. One without a number always
 // does.
 func (o *Once) Take(r *kafka.Record) bool {
-	if r.Number == 0 {
+	if r.Sequence == 0 {
 		return true
 	}
 	if o.had == nil {
@@ -46,17 +46,17 @@ func (o *Once) Take(r *kafka.Record) bool {
 		n = &numbers{}
 		o.had[from] = n
 	}
-	if r.Number == n.last && r.Offset == n.offset {
+	if r.Sequence == n.last && r.Offset == n.offset {
 		return true
 	}
-	if !n.set.Add(r.Number) {
+	if !n.set.Add(r.Sequence) {
 		return false
 	}
 	if s := &n.set; len(s.runs) > maxRuns {
 		s.runs[1].first = s.runs[0].first
 		s.runs = s.runs[1:]
 	}
-	n.last, n.offset = r.Number, r.Offset
+	n.last, n.offset = r.Sequence, r.Offset
 	return true
 }
 
@@ -71,16 +71,16 @@ type Newest struct{ number map[string]uint64 }
 
 // Take reports whether a record counts. One without a number always does.
 func (n *Newest) Take(r *kafka.Record) bool {
-	if r.Number == 0 {
+	if r.Sequence == 0 {
 		return true
 	}
-	if r.Number < n.number[string(r.Key)] {
+	if r.Sequence < n.number[string(r.Key)] {
 		return false
 	}
 	if n.number == nil {
 		n.number = map[string]uint64{}
 	}
-	n.number[string(r.Key)] = r.Number
+	n.number[string(r.Key)] = r.Sequence
 	return true
 }
 
@@ -120,11 +120,11 @@ func Replace[T any](s *State, live map[string]T, r *kafka.Record) bool {
 // Take reports whether a record counts. It replaces what was live under its key. With ended
 // a snapshot is complete, and Ended tells what else is not live any more.
 func (s *State) Take(r *kafka.Record) (counts, ended bool) {
-	if r.Number != 0 && r.Number < s.floor {
+	if r.Sequence != 0 && r.Sequence < s.floor {
 		return false, false
 	}
 	counts = s.newest.Take(r)
-	p := s.parts[r.Number]
+	p := s.parts[r.Sequence]
 	switch {
 	case string(r.Key) == SnapshotKey && p == nil:
 		record := &rkcyv1.StateRecord{}
@@ -135,14 +135,14 @@ func (s *State) Take(r *kafka.Record) (counts, ended bool) {
 			s.parts = map[uint64]*part{}
 		}
 		p = &part{int(record.GetSnapshot().GetRecords()), map[string]bool{}}
-		s.parts[r.Number] = p
+		s.parts[r.Sequence] = p
 	case p != nil && len(r.Value) > 0 && string(r.Key) != SnapshotKey:
 		p.seen[string(r.Key)] = true
 	}
 	if p == nil || len(p.seen) < p.records {
 		return counts, false
 	}
-	s.floor = r.Number
+	s.floor = r.Sequence
 	maps.DeleteFunc(s.parts, func(stamp uint64, _ *part) bool { return stamp <= s.floor })
 	maps.DeleteFunc(s.newest.number, func(_ string, number uint64) bool { return number < s.floor })
 	return counts, true

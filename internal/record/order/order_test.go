@@ -26,7 +26,7 @@ func TestOnce(t *testing.T) {
 			var o order.Once
 			var got []uint64
 			for i, n := range c.numbers {
-				if o.Take(&kafka.Record{Offset: int64(i), Number: n}) {
+				if o.Take(&kafka.Record{Offset: int64(i), Sequence: n}) {
 					got = append(got, n)
 				}
 			}
@@ -48,8 +48,8 @@ func TestOnceOfMany(t *testing.T) {
 	}
 	had := map[id]bool{}
 	for i := range int64(20_000) {
-		r := kafka.Record{Offset: i, Partition: rand.Int32N(2), Writer: rand.Uint64N(3), Number: 1 + rand.Uint64N(500)}
-		at := id{r.Partition, r.Writer, r.Number}
+		r := kafka.Record{Offset: i, Partition: rand.Int32N(2), Writer: rand.Uint64N(3), Sequence: 1 + rand.Uint64N(500)}
+		at := id{r.Partition, r.Writer, r.Sequence}
 		if got := o.Take(&r); got == had[at] {
 			t.Fatalf("%+v: %v, though it was taken before: %v", at, got, had[at])
 		} else if got && !o.Take(&r) {
@@ -68,7 +68,7 @@ func TestNewest(t *testing.T) {
 	}{
 		{"a", 3, true}, {"b", 5, true}, {"a", 4, true}, {"a", 3, false}, {"b", 5, true}, {"c", 2, true}, {"a", 0, true}, {"s", 9, true}, {"c", 3, true},
 	} {
-		if got := n.Take(&kafka.Record{Key: []byte(c.key), Number: c.number}); got != c.want {
+		if got := n.Take(&kafka.Record{Key: []byte(c.key), Sequence: c.number}); got != c.want {
 			t.Errorf("record %d, %v: %v", i, c, got)
 		}
 	}
@@ -113,7 +113,7 @@ func TestState(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if order.Replace(&s, live, &kafka.Record{Key: []byte(r.key), Number: r.stamp, Value: value}) && r.value != "" && r.key != order.SnapshotKey {
+				if order.Replace(&s, live, &kafka.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) && r.value != "" && r.key != order.SnapshotKey {
 					live[r.key] = r.value
 				}
 			}
@@ -126,7 +126,7 @@ func TestState(t *testing.T) {
 
 func TestOnceForgetsOldGaps(t *testing.T) {
 	var o order.Once
-	take := func(n uint64) bool { return o.Take(&kafka.Record{Offset: int64(n), Number: n}) }
+	take := func(n uint64) bool { return o.Take(&kafka.Record{Offset: int64(n), Sequence: n}) }
 	for n := uint64(2); n <= 10_000; n += 2 {
 		take(n)
 	}

@@ -112,7 +112,7 @@ func ChangeInto(c *rkcyv1.Change, raw []byte) error {
 		case 6<<3 | varint:
 			c.EffectiveTimeMs = int64(r.number)
 		case 7<<3 | varint:
-			c.Cut = r.number
+			c.ReadEpoch = r.number
 		case 8<<3 | sized:
 			c.Before = r.bytes
 		default:
@@ -163,7 +163,7 @@ func Response(raw []byte) (*rkcyv1.Response, error) {
 		case 5<<3 | varint:
 			out.Attempts = uint32(r.number)
 		case 9<<3 | varint:
-			out.Cut = r.number
+			out.ReadEpoch = r.number
 		case responseTxn:
 			out.Txn = r.bytes
 		default:
@@ -214,9 +214,9 @@ func ProcessRecord(raw []byte, names *Names) (record *rkcyv1.ProcessRecord, txn 
 		case 2<<3 | varint:
 			v.Attempt = uint32(r.number)
 		case 6<<3 | varint:
-			v.Claim = r.number != 0
+			v.CheckIdempotency = r.number != 0
 		case 10<<3 | varint:
-			v.Cut = r.number
+			v.ReadEpoch = r.number
 		default:
 			r.other(v)
 		}
@@ -267,7 +267,7 @@ func idempotency(raw []byte, m *rkcyv1.Idempotency, names *Names) error {
 		case 2<<3 | sized:
 			m.Fingerprint = bytes.Clone(r.bytes)
 		case 3<<3 | sized:
-			r.err = participant(r.bytes, ensure(&m.Home), names)
+			r.err = participant(r.bytes, ensure(&m.Coordinator), names)
 		case 8<<3 | sized:
 			m.Signature = bytes.Clone(r.bytes)
 		default:

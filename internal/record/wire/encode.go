@@ -97,14 +97,14 @@ func AppendChange(to []byte, c *rkcyv1.Change) ([]byte, error) {
 	w.Number(4, uint64(c.Attempt))
 	w.Number(5, uint64(c.Visit))
 	w.Number(6, uint64(c.EffectiveTimeMs))
-	w.Number(7, c.Cut)
+	w.Number(7, c.ReadEpoch)
 	return w.Bytes, w.err
 }
 
 // AppendResponse is like AppendChange, for a record of the response topic.
 func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 	w := Writer{Bytes: to}
-	if w.unusual(r, r.Error != nil || r.Partition != nil || r.Settled || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn) > 0) {
+	if w.unusual(r, r.Error != nil || r.Partition != nil || r.LocksResolved || r.AbortedLocks || r.Changes != 0 || r.EndedMs != 0 || len(r.OriginalTxnId)+len(r.Signature)+len(r.Txn) > 0) {
 		return w.Bytes, w.err
 	}
 	w.Data(1, r.TxnId)
@@ -118,7 +118,7 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 		w.End(start)
 	}
 	w.Number(5, uint64(r.Attempts))
-	w.Number(9, r.Cut)
+	w.Number(9, r.ReadEpoch)
 	return w.Bytes, w.err
 }
 
@@ -185,22 +185,22 @@ func (w *Writer) transaction(t *rkcyv1.Transaction) {
 }
 
 func (w *Writer) idempotency(m *rkcyv1.Idempotency) {
-	if w.unusual(m, m.Home == nil || m.Probe || !utf8.ValidString(m.Key)) {
+	if w.unusual(m, m.Coordinator == nil || m.Probe || !utf8.ValidString(m.Key)) {
 		return
 	}
 	w.Text(1, m.Key)
 	w.Data(2, m.Fingerprint)
 	start := w.Begin(3)
-	if !w.unusual(m.Home, !utf8.ValidString(m.Home.Topic)) {
-		w.Text(1, m.Home.Topic)
-		w.Number(2, uint64(m.Home.Partition))
+	if !w.unusual(m.Coordinator, !utf8.ValidString(m.Coordinator.Topic)) {
+		w.Text(1, m.Coordinator.Topic)
+		w.Number(2, uint64(m.Coordinator.Partition))
 	}
 	w.End(start)
 	w.Data(8, m.Signature)
 }
 
 func (w *Writer) step(s *rkcyv1.Step) {
-	rare := s == nil || len(s.Inputs)+len(s.SkipWhen)+len(s.Compensation) > 0 || s.Precondition != nil || s.CompensateWithResult || s.NewKey || s.Outside
+	rare := s == nil || len(s.Inputs)+len(s.SkipWhen)+len(s.Compensation) > 0 || s.Precondition != nil || s.CompensateWithResult || s.NewKey || s.External
 	if w.unusual(s, rare || !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Key) || !utf8.ValidString(s.Command)) {
 		return
 	}

@@ -38,7 +38,7 @@ func checkEncode(t *testing.T, what string, m proto.Message) {
 		got, err = wire.AppendResponse([]byte("before"), v)
 	case *rkcyv1.Transaction:
 		got, err = wire.AppendFirstVisit([]byte("before"), v, 1<<40)
-		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: v, Attempt: 1, Claim: v.GetIdempotency() != nil, Cut: 1 << 40}}}
+		m = &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: v, Attempt: 1, CheckIdempotency: v.GetIdempotency() != nil, ReadEpoch: 1 << 40}}}
 	}
 	want, wantErr := proto.MarshalOptions{}.MarshalAppend([]byte("before"), m)
 	if (err != nil) != (wantErr != nil) {

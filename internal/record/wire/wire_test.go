@@ -110,7 +110,7 @@ func FuzzKnownAndSame(f *testing.F) {
 		if got := wire.Known(v.ProtoReflect().Descriptor(), raw); got != (txnplan.WithoutUnknown(v) == proto.Message(v)) {
 			t.Errorf("known is %v for %v", got, v)
 		}
-		same := v.GetAttempt() == full.GetAttempt() && v.GetCut() == full.GetCut()
+		same := v.GetAttempt() == full.GetAttempt() && v.GetReadEpoch() == full.GetReadEpoch()
 		if got := wire.Same(raw, marshal(t, full), []protowire.Number{10, 2}); got != same && (got || len(v.ProtoReflect().GetUnknown()) == 0) {
 			t.Errorf("same is %v for %v", got, v)
 		}

@@ -142,8 +142,8 @@ func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Rou
 		var locked []storage.Partition
 		latest := cut
 		for p, end := range ends {
-			latest = max(latest, end.GetCut())
-			if !end.GetSettled() {
+			latest = max(latest, end.GetReadEpoch())
+			if !end.GetLocksResolved() {
 				locked = append(locked, p)
 			}
 		}
@@ -195,10 +195,10 @@ func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicP
 				return fmt.Errorf("%s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
 			}
 			t := tails[tp]
-			if c.GetCut() < cut && c.GetIdempotency() == nil {
+			if c.GetReadEpoch() < cut && c.GetIdempotency() == nil {
 				out[t.concern] = append(out[t.concern], c)
 			}
-			if r.Number == t.last {
+			if r.Sequence == t.last {
 				delete(order, tp)
 			}
 		}

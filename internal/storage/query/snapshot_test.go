@@ -34,11 +34,11 @@ func TestReadTails(t *testing.T) {
 	for _, number := range []uint64{1, 2, 4, 1, 2, 3, 4, 5, 6} {
 		c := &rkcyv1.Change{Key: fmt.Sprint(number)}
 		if number == 4 {
-			c.Cut = 7
+			c.ReadEpoch = 7
 		}
 		value, err := proto.Marshal(c)
 		must(err)
-		records = append(records, kafka.Record{Topic: tp.Topic, Key: []byte(c.GetKey()), Value: value, Number: number})
+		records = append(records, kafka.Record{Topic: tp.Topic, Key: []byte(c.GetKey()), Value: value, Sequence: number})
 	}
 	_, err = producer.Deliver(t.Context(), records[:3], kafka.PackChanges(records[3:])).Wait(t.Context())
 	must(err)

@@ -94,7 +94,7 @@ func (c *collector) method(m *protogen.Method, concern *concernModel) {
 
 // outside parses a command's external call options. It returns nil if there are none.
 func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) *outsideModel {
-	o := options.GetOutside()
+	o := options.GetExternal()
 	if o == nil {
 		return nil
 	}
@@ -104,13 +104,13 @@ func (c *collector) outside(m *protogen.Method, options *rkcyv1.CommandOptions) 
 	duration := func(name, text string) time.Duration {
 		d, err := time.ParseDuration(text)
 		if text != "" && (err != nil || d < time.Millisecond || d > txn.MaxTimeout) {
-			c.errorf(m.Desc, "outside.%s is %q, but must be a duration from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
+			c.errorf(m.Desc, "external.%s is %q, but must be a duration from 1ms to %v, such as 90s or 10m", name, text, txn.MaxTimeout)
 		}
 		return d
 	}
 	out := &outsideModel{duration("within", o.GetWithin()), duration("timeout", o.GetTimeout()), o.GetParallel()}
 	if within := cmp.Or(out.within, txn.DefaultWithin); out.timeout > within {
-		c.errorf(m.Desc, "outside.timeout (per call) must not exceed outside.within (%v for all attempts)", within)
+		c.errorf(m.Desc, "external.timeout (per call) must not exceed external.within (%v for all attempts)", within)
 	}
 	return out
 }

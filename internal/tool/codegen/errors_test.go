@@ -235,16 +235,16 @@ rpc Peek(Cart) returns (Cart) { option (rkcy.v1.command) = {read_only: true, no_
 		},
 		"outside": {
 			cart + `service S { option (rkcy.v1.commands).concern = "Cart";
-rpc A(Cart) returns (Cart) { option (rkcy.v1.command) = {outside: {within: "soon", timeout: "48h"}}; }
-rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {outside: {timeout: "11m"}, read_only: true}; }
+rpc A(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {within: "soon", timeout: "48h"}}; }
+rpc B(Cart) returns (Cart) { option (rkcy.v1.command) = {external: {timeout: "11m"}, read_only: true}; }
 rpc C(Cart) returns (Cart) { option (rkcy.v1.command).compensation = "A"; }
 }`,
 			[]string{
-				`shop.proto:4: rpc S.A: outside.within is "soon", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
-				`shop.proto:4: rpc S.A: outside.timeout is "48h", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
-				"shop.proto:4: rpc S.A: outside.timeout (per call) must not exceed outside.within (10m0s for all attempts)",
+				`shop.proto:4: rpc S.A: external.within is "soon", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
+				`shop.proto:4: rpc S.A: external.timeout is "48h", but must be a duration from 1ms to 24h0m0s, such as 90s or 10m`,
+				"shop.proto:4: rpc S.A: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
 				"shop.proto:5: rpc S.B: a command that makes external calls never changes the instance; remove read_only",
-				"shop.proto:5: rpc S.B: outside.timeout (per call) must not exceed outside.within (10m0s for all attempts)",
+				"shop.proto:5: rpc S.B: external.timeout (per call) must not exceed external.within (10m0s for all attempts)",
 				"shop.proto:6: rpc S.C: compensation A makes external calls, so it can only undo a command that also does; mark C as outside, or name another compensation",
 			},
 		},

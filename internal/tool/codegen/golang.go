@@ -158,9 +158,9 @@ func (p *goPrinter) within(cmd commandModel) string {
 	case cmd.outside == nil:
 		return ""
 	case cmd.outside.within == 0:
-		return ".Outside(" + p.QualifiedGoIdent(txnPackage.Ident("DefaultWithin")) + ")"
+		return ".External(" + p.QualifiedGoIdent(txnPackage.Ident("DefaultWithin")) + ")"
 	}
-	return ".Outside(" + p.duration(cmd.outside.within) + ")"
+	return ".External(" + p.duration(cmd.outside.within) + ")"
 }
 
 // duration returns a Go expression for d, using the largest unit that divides it.
@@ -278,7 +278,7 @@ func (p *goPrinter) definedCommand(h string, cmd commandModel) {
 	p.P("NewResult: func() ", p.message, " { return new(", m.Output.GoIdent, ") },")
 	run := "Run: "
 	if o := cmd.outside; o != nil {
-		p.P("Outside: &", concernPackage.Ident("Outside"), "{")
+		p.P("External: &", concernPackage.Ident("External"), "{")
 		if o.within > 0 {
 			p.P("Within: ", p.duration(o.within), ",")
 		}

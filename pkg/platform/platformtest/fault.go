@@ -92,15 +92,15 @@ func (f *faults) within(app node.Application) node.Application {
 		d := &app.Concerns[i].Definition
 		d.Commands = slices.Clone(d.Commands)
 		for k, c := range d.Commands {
-			if c.Outside != nil {
-				o := *c.Outside
+			if c.External != nil {
+				o := *c.External
 				o.Call = func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 					if err := f.check(ctx.Step(), c.Name); err != nil {
 						return nil, err
 					}
-					return c.Outside.Call(ctx, instance, payload)
+					return c.External.Call(ctx, instance, payload)
 				}
-				d.Commands[k].Outside = &o
+				d.Commands[k].External = &o
 				continue
 			}
 			d.Commands[k].Run = func(ctx concern.Context, instance, payload proto.Message) (proto.Message, error) {

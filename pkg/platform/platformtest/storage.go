@@ -101,7 +101,7 @@ func (o outage) Load(ctx context.Context, concern string, keys []string) (map[st
 }
 
 // LoadKeys implements processor.KeyLoader.
-func (o outage) LoadKeys(ctx context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+func (o outage) LoadKeys(ctx context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	if err := o.check(); err != nil {
 		return nil, time.Time{}, err
 	}

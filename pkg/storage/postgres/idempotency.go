@@ -61,7 +61,7 @@ func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
 
 // LoadKeys returns the idempotency records of keys that were written within the window,
 // and the start of the window by the database's clock. Errors are as for Load.
-func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.Entry, since time.Time, err error) {
+func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
 	terms, hashes := idempotency.Probe(keys)
 	err = t.guarded(ctx, idempotencyTable, func(ctx context.Context) error {
 		search := idempotency.NewSearch(keys)

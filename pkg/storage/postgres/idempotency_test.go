@@ -19,7 +19,7 @@ func keyBlock(t *testing.T, keys ...string) *rkcyv1.Change {
 	t.Helper()
 	var b idempotency.Builder
 	for _, key := range keys {
-		if err := b.Add(idempotency.DigestOf(key), &rkcyv1.Entry{Key: key, Fingerprint: []byte(key), Outcome: &rkcyv1.Response{Attempts: 1}}); err != nil {
+		if err := b.Add(idempotency.DigestOf(key), &rkcyv1.IdempotencyRecord{Key: key, Fingerprint: []byte(key), Outcome: &rkcyv1.Response{Attempts: 1}}); err != nil {
 			t.Fatal(err)
 		}
 	}

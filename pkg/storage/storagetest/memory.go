@@ -239,7 +239,7 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 }
 
 // LoadKeys returns the idempotency records of keys that were written within the window, and the start of the window.
-func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+func (m *Memory) LoadKeys(_ context.Context, keys []string, window time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	since := m.Now().Add(-window)

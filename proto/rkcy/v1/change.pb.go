@@ -35,9 +35,9 @@ type Change struct {
 	Attempt         uint32 `protobuf:"varint,4,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Visit           uint32 `protobuf:"varint,5,opt,name=visit,proto3" json:"visit,omitempty"`
 	EffectiveTimeMs int64  `protobuf:"varint,6,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
-	// The last cut before its transaction was decided, see AskPosition. A snapshot has what has a
+	// The last cut before its transaction was decided, see PositionRequest. A snapshot has what has a
 	// lower one than its own.
-	Cut uint64 `protobuf:"varint,7,opt,name=cut,proto3" json:"cut,omitempty"`
+	ReadEpoch uint64 `protobuf:"varint,7,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	// The message before, if there was an instance. Only Concerns with consumers have it.
 	Before []byte `protobuf:"bytes,8,opt,name=before,proto3,oneof" json:"before,omitempty"`
 	// What its commands have published.
@@ -120,9 +120,9 @@ func (x *Change) GetEffectiveTimeMs() int64 {
 	return 0
 }
 
-func (x *Change) GetCut() uint64 {
+func (x *Change) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Cut
+		return x.ReadEpoch
 	}
 	return 0
 }
@@ -207,15 +207,16 @@ var File_rkcy_v1_change_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_change_proto_rawDesc = "" +
 	"\n" +
-	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xd5\x02\n" +
+	"\x14rkcy/v1/change.proto\x12\arkcy.v1\x1a\x11rkcy/v1/txn.proto\"\xe2\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05after\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\x05after\x12\x15\n" +
 	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x04 \x01(\rR\aattempt\x12\x14\n" +
 	"\x05visit\x18\x05 \x01(\rR\x05visit\x12*\n" +
-	"\x11effective_time_ms\x18\x06 \x01(\x03R\x0feffectiveTimeMs\x12\x10\n" +
-	"\x03cut\x18\a \x01(\x04R\x03cut\x12\x1b\n" +
+	"\x11effective_time_ms\x18\x06 \x01(\x03R\x0feffectiveTimeMs\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\a \x01(\x04R\treadEpoch\x12\x1b\n" +
 	"\x06before\x18\b \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
 	"\x06events\x18\t \x03(\v2\x0e.rkcy.v1.EventR\x06events\x12;\n" +
 	"\vidempotency\x18\n" +

@@ -620,7 +620,7 @@ type CommandOptions struct {
 	// The command makes external calls. Its handler may block, and is retried if it fails. It can
 	// read the instance but not modify it. Only sagas can contain such steps. Use {} for the
 	// defaults.
-	Outside       *Outside `protobuf:"bytes,4,opt,name=outside,proto3" json:"outside,omitempty"`
+	External      *External `protobuf:"bytes,4,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -676,15 +676,15 @@ func (x *CommandOptions) GetNoCompensation() bool {
 	return false
 }
 
-func (x *CommandOptions) GetOutside() *Outside {
+func (x *CommandOptions) GetExternal() *External {
 	if x != nil {
-		return x.Outside
+		return x.External
 	}
 	return nil
 }
 
-// Outside configures a command's external calls. Durations use Go syntax: 90s, 10m.
-type Outside struct {
+// External configures a command's external calls. Durations use Go syntax: 90s, 10m.
+type External struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Total time allowed for the step, including retries. The transaction's deadline is extended by
 	// this amount. Defaults to 10m.
@@ -697,20 +697,20 @@ type Outside struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Outside) Reset() {
-	*x = Outside{}
+func (x *External) Reset() {
+	*x = External{}
 	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Outside) String() string {
+func (x *External) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Outside) ProtoMessage() {}
+func (*External) ProtoMessage() {}
 
-func (x *Outside) ProtoReflect() protoreflect.Message {
+func (x *External) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_options_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -722,26 +722,26 @@ func (x *Outside) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Outside.ProtoReflect.Descriptor instead.
-func (*Outside) Descriptor() ([]byte, []int) {
+// Deprecated: Use External.ProtoReflect.Descriptor instead.
+func (*External) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_options_proto_rawDescGZIP(), []int{8}
 }
 
-func (x *Outside) GetWithin() string {
+func (x *External) GetWithin() string {
 	if x != nil {
 		return x.Within
 	}
 	return ""
 }
 
-func (x *Outside) GetTimeout() string {
+func (x *External) GetTimeout() string {
 	if x != nil {
 		return x.Timeout
 	}
 	return ""
 }
 
-func (x *Outside) GetParallel() uint32 {
+func (x *External) GetParallel() uint32 {
 	if x != nil {
 		return x.Parallel
 	}
@@ -909,13 +909,13 @@ const file_rkcy_v1_options_proto_rawDesc = "" +
 	"\x06column\x18\t \x03(\v2\x0f.rkcy.v1.ColumnR\x06column\"E\n" +
 	"\x0fCommandsOptions\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x18\n" +
-	"\aretired\x18\x02 \x03(\tR\aretired\"\xa6\x01\n" +
+	"\aretired\x18\x02 \x03(\tR\aretired\"\xa9\x01\n" +
 	"\x0eCommandOptions\x12\x1b\n" +
 	"\tread_only\x18\x01 \x01(\bR\breadOnly\x12\"\n" +
 	"\fcompensation\x18\x02 \x01(\tR\fcompensation\x12'\n" +
-	"\x0fno_compensation\x18\x03 \x01(\bR\x0enoCompensation\x12*\n" +
-	"\aoutside\x18\x04 \x01(\v2\x10.rkcy.v1.OutsideR\aoutside\"W\n" +
-	"\aOutside\x12\x16\n" +
+	"\x0fno_compensation\x18\x03 \x01(\bR\x0enoCompensation\x12-\n" +
+	"\bexternal\x18\x04 \x01(\v2\x11.rkcy.v1.ExternalR\bexternal\"X\n" +
+	"\bExternal\x12\x16\n" +
 	"\x06within\x18\x01 \x01(\tR\x06within\x12\x18\n" +
 	"\atimeout\x18\x02 \x01(\tR\atimeout\x12\x1a\n" +
 	"\bparallel\x18\x03 \x01(\rR\bparallel\"$\n" +
@@ -949,7 +949,7 @@ var file_rkcy_v1_options_proto_goTypes = []any{
 	(*FieldOptions)(nil),                // 5: rkcy.v1.FieldOptions
 	(*CommandsOptions)(nil),             // 6: rkcy.v1.CommandsOptions
 	(*CommandOptions)(nil),              // 7: rkcy.v1.CommandOptions
-	(*Outside)(nil),                     // 8: rkcy.v1.Outside
+	(*External)(nil),                    // 8: rkcy.v1.External
 	(*EventOptions)(nil),                // 9: rkcy.v1.EventOptions
 	(*descriptorpb.MessageOptions)(nil), // 10: google.protobuf.MessageOptions
 	(*descriptorpb.FieldOptions)(nil),   // 11: google.protobuf.FieldOptions
@@ -961,7 +961,7 @@ var file_rkcy_v1_options_proto_depIdxs = []int32{
 	3,  // 1: rkcy.v1.ConcernOptions.unique:type_name -> rkcy.v1.Unique
 	4,  // 2: rkcy.v1.ConcernOptions.reference:type_name -> rkcy.v1.Reference
 	2,  // 3: rkcy.v1.FieldOptions.column:type_name -> rkcy.v1.Column
-	8,  // 4: rkcy.v1.CommandOptions.outside:type_name -> rkcy.v1.Outside
+	8,  // 4: rkcy.v1.CommandOptions.external:type_name -> rkcy.v1.External
 	10, // 5: rkcy.v1.concern:extendee -> google.protobuf.MessageOptions
 	10, // 6: rkcy.v1.event:extendee -> google.protobuf.MessageOptions
 	11, // 7: rkcy.v1.field:extendee -> google.protobuf.FieldOptions

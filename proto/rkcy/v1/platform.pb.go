@@ -128,7 +128,7 @@ type PlatformConfig struct {
 	// The platform may be thrown away.
 	Development bool `protobuf:"varint,8,opt,name=development,proto3" json:"development,omitempty"`
 	// The Concern whose partitions remember idempotency keys. It never changes.
-	IdempotencyHome string `protobuf:"bytes,9,opt,name=idempotency_home,json=idempotencyHome,proto3" json:"idempotency_home,omitempty"`
+	IdempotencyCoordinator string `protobuf:"bytes,9,opt,name=idempotency_coordinator,json=idempotencyCoordinator,proto3" json:"idempotency_coordinator,omitempty"`
 	// How long idempotency records are kept, in ms.
 	IdempotencyWindowMs int64          `protobuf:"varint,17,opt,name=idempotency_window_ms,json=idempotencyWindowMs,proto3" json:"idempotency_window_ms,omitempty"`
 	Schedules           []*v1.Schedule `protobuf:"bytes,10,rep,name=schedules,proto3" json:"schedules,omitempty"`
@@ -227,9 +227,9 @@ func (x *PlatformConfig) GetDevelopment() bool {
 	return false
 }
 
-func (x *PlatformConfig) GetIdempotencyHome() string {
+func (x *PlatformConfig) GetIdempotencyCoordinator() string {
 	if x != nil {
-		return x.IdempotencyHome
+		return x.IdempotencyCoordinator
 	}
 	return ""
 }
@@ -286,7 +286,7 @@ type ConcernConfig struct {
 	// Generations before this one, oldest first.
 	Retired []*RetiredGeneration `protobuf:"bytes,7,rep,name=retired,proto3" json:"retired,omitempty"`
 	// Consumers of its changes, in order of name: what one of them has not dealt with is kept.
-	Consumers     []*ConsumerConfig `protobuf:"bytes,8,rep,name=consumers,proto3" json:"consumers,omitempty"`
+	Consumers     []*ChangeHandlerConfig `protobuf:"bytes,8,rep,name=consumers,proto3" json:"consumers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -370,15 +370,15 @@ func (x *ConcernConfig) GetRetired() []*RetiredGeneration {
 	return nil
 }
 
-func (x *ConcernConfig) GetConsumers() []*ConsumerConfig {
+func (x *ConcernConfig) GetConsumers() []*ChangeHandlerConfig {
 	if x != nil {
 		return x.Consumers
 	}
 	return nil
 }
 
-// ConsumerConfig is a consumer of the changes of a Concern.
-type ConsumerConfig struct {
+// ChangeHandlerConfig is a consumer of the changes of a Concern.
+type ChangeHandlerConfig struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// When it was first published, Unix time in ms: it begins with the changes after that.
@@ -389,20 +389,20 @@ type ConsumerConfig struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ConsumerConfig) Reset() {
-	*x = ConsumerConfig{}
+func (x *ChangeHandlerConfig) Reset() {
+	*x = ChangeHandlerConfig{}
 	mi := &file_rkcy_v1_platform_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ConsumerConfig) String() string {
+func (x *ChangeHandlerConfig) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ConsumerConfig) ProtoMessage() {}
+func (*ChangeHandlerConfig) ProtoMessage() {}
 
-func (x *ConsumerConfig) ProtoReflect() protoreflect.Message {
+func (x *ChangeHandlerConfig) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_platform_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -414,26 +414,26 @@ func (x *ConsumerConfig) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ConsumerConfig.ProtoReflect.Descriptor instead.
-func (*ConsumerConfig) Descriptor() ([]byte, []int) {
+// Deprecated: Use ChangeHandlerConfig.ProtoReflect.Descriptor instead.
+func (*ChangeHandlerConfig) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *ConsumerConfig) GetName() string {
+func (x *ChangeHandlerConfig) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *ConsumerConfig) GetSinceMs() int64 {
+func (x *ChangeHandlerConfig) GetSinceMs() int64 {
 	if x != nil {
 		return x.SinceMs
 	}
 	return 0
 }
 
-func (x *ConsumerConfig) GetAll() bool {
+func (x *ChangeHandlerConfig) GetAll() bool {
 	if x != nil {
 		return x.All
 	}
@@ -1544,7 +1544,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x04 \x01(\tR\x06author\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vrollback_to\x18\x06 \x01(\x04R\n" +
-	"rollbackTo\"\x8a\x05\n" +
+	"rollbackTo\"\x98\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -1554,14 +1554,14 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x12replication_factor\x18\x05 \x01(\x05R\x11replicationFactor\x12.\n" +
 	"\x13min_insync_replicas\x18\x06 \x01(\x05R\x11minInsyncReplicas\x12'\n" +
 	"\x0fstorage_targets\x18\a \x03(\tR\x0estorageTargets\x12 \n" +
-	"\vdevelopment\x18\b \x01(\bR\vdevelopment\x12)\n" +
-	"\x10idempotency_home\x18\t \x01(\tR\x0fidempotencyHome\x122\n" +
+	"\vdevelopment\x18\b \x01(\bR\vdevelopment\x127\n" +
+	"\x17idempotency_coordinator\x18\t \x01(\tR\x16idempotencyCoordinator\x122\n" +
 	"\x15idempotency_window_ms\x18\x11 \x01(\x03R\x13idempotencyWindowMs\x128\n" +
 	"\tschedules\x18\n" +
 	" \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\v \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12?\n" +
-	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\"\xe2\x02\n" +
+	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\"\xe7\x02\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1573,9 +1573,9 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x14process_retention_ms\x18\x04 \x01(\x03R\x12processRetentionMs\x120\n" +
 	"\x14storage_retention_ms\x18\x05 \x01(\x03R\x12storageRetentionMs\x12,\n" +
 	"\x12error_retention_ms\x18\x06 \x01(\x03R\x10errorRetentionMs\x124\n" +
-	"\aretired\x18\a \x03(\v2\x1a.rkcy.v1.RetiredGenerationR\aretired\x125\n" +
-	"\tconsumers\x18\b \x03(\v2\x17.rkcy.v1.ConsumerConfigR\tconsumers\"Q\n" +
-	"\x0eConsumerConfig\x12\x12\n" +
+	"\aretired\x18\a \x03(\v2\x1a.rkcy.v1.RetiredGenerationR\aretired\x12:\n" +
+	"\tconsumers\x18\b \x03(\v2\x1c.rkcy.v1.ChangeHandlerConfigR\tconsumers\"V\n" +
+	"\x13ChangeHandlerConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x10\n" +
 	"\x03all\x18\x03 \x01(\bR\x03all\"\xcc\x01\n" +
@@ -1691,26 +1691,26 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 
 var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_rkcy_v1_platform_proto_goTypes = []any{
-	(*PlatformVersion)(nil),   // 0: rkcy.v1.PlatformVersion
-	(*PlatformConfig)(nil),    // 1: rkcy.v1.PlatformConfig
-	(*ConcernConfig)(nil),     // 2: rkcy.v1.ConcernConfig
-	(*ConsumerConfig)(nil),    // 3: rkcy.v1.ConsumerConfig
-	(*RetiredGeneration)(nil), // 4: rkcy.v1.RetiredGeneration
-	(*PlatformRecord)(nil),    // 5: rkcy.v1.PlatformRecord
-	(*ScheduleRun)(nil),       // 6: rkcy.v1.ScheduleRun
-	(*ScheduleState)(nil),     // 7: rkcy.v1.ScheduleState
-	(*Member)(nil),            // 8: rkcy.v1.Member
-	(*Stall)(nil),             // 9: rkcy.v1.Stall
-	(*Acknowledgement)(nil),   // 10: rkcy.v1.Acknowledgement
-	(*Operation)(nil),         // 11: rkcy.v1.Operation
-	(*PauseScope)(nil),        // 12: rkcy.v1.PauseScope
-	(*Fence)(nil),             // 13: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),  // 14: rkcy.v1.PlatformSnapshot
-	(*v1.Schedule)(nil),       // 15: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),         // 16: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),    // 17: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),     // 18: rkcy.platform.v1.EventTopic
-	(*Error)(nil),             // 19: rkcy.v1.Error
+	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
+	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
+	(*ConcernConfig)(nil),       // 2: rkcy.v1.ConcernConfig
+	(*ChangeHandlerConfig)(nil), // 3: rkcy.v1.ChangeHandlerConfig
+	(*RetiredGeneration)(nil),   // 4: rkcy.v1.RetiredGeneration
+	(*PlatformRecord)(nil),      // 5: rkcy.v1.PlatformRecord
+	(*ScheduleRun)(nil),         // 6: rkcy.v1.ScheduleRun
+	(*ScheduleState)(nil),       // 7: rkcy.v1.ScheduleState
+	(*Member)(nil),              // 8: rkcy.v1.Member
+	(*Stall)(nil),               // 9: rkcy.v1.Stall
+	(*Acknowledgement)(nil),     // 10: rkcy.v1.Acknowledgement
+	(*Operation)(nil),           // 11: rkcy.v1.Operation
+	(*PauseScope)(nil),          // 12: rkcy.v1.PauseScope
+	(*Fence)(nil),               // 13: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),    // 14: rkcy.v1.PlatformSnapshot
+	(*v1.Schedule)(nil),         // 15: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 16: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 17: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 18: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 19: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
@@ -1720,7 +1720,7 @@ var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	17, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
 	18, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
-	3,  // 7: rkcy.v1.ConcernConfig.consumers:type_name -> rkcy.v1.ConsumerConfig
+	3,  // 7: rkcy.v1.ConcernConfig.consumers:type_name -> rkcy.v1.ChangeHandlerConfig
 	8,  // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
 	10, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
 	11, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation

@@ -207,79 +207,79 @@ func (Access) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{2}
 }
 
-// Fate is what became of the transaction of a quarantined record.
-type Fate int32
+// Disposition is what became of the transaction of a quarantined record.
+type Disposition int32
 
 const (
-	Fate_FATE_UNSPECIFIED Fate = 0
+	Disposition_DISPOSITION_UNSPECIFIED Disposition = 0
 	// Nobody could read the record, so nobody acted on it.
-	Fate_FATE_UNREAD Fate = 1
+	Disposition_DISPOSITION_UNREADABLE Disposition = 1
 	// The transaction ended, and nothing of it took effect.
-	Fate_FATE_REFUSED Fate = 2
+	Disposition_DISPOSITION_ABORTED Disposition = 2
 	// A saga: what it had done is being undone.
-	Fate_FATE_UNDOING Fate = 3
+	Disposition_DISPOSITION_UNDOING Disposition = 3
 	// A saga's compensation failed. It is tried again, and is stuck in the end.
-	Fate_FATE_COMPENSATING Fate = 4
+	Disposition_DISPOSITION_COMPENSATING Disposition = 4
 	// A saga ended, and some of what it had done stays.
-	Fate_FATE_CUT_OFF Fate = 5
+	Disposition_DISPOSITION_PARTIALLY_UNDONE Disposition = 5
 	// A parent was not told of a child.
-	Fate_FATE_UNTOLD Fate = 6
+	Disposition_DISPOSITION_PARENT_NOT_UPDATED Disposition = 6
 	// A request or a source record that may be a duplicate of one that took effect.
-	Fate_FATE_UNCERTAIN Fate = 7
+	Disposition_DISPOSITION_UNCERTAIN Disposition = 7
 	// Messages from another partition were acknowledged by the brokers but are not in the log.
-	Fate_FATE_LOST Fate = 8
+	Disposition_DISPOSITION_LOST Disposition = 8
 )
 
-// Enum value maps for Fate.
+// Enum value maps for Disposition.
 var (
-	Fate_name = map[int32]string{
-		0: "FATE_UNSPECIFIED",
-		1: "FATE_UNREAD",
-		2: "FATE_REFUSED",
-		3: "FATE_UNDOING",
-		4: "FATE_COMPENSATING",
-		5: "FATE_CUT_OFF",
-		6: "FATE_UNTOLD",
-		7: "FATE_UNCERTAIN",
-		8: "FATE_LOST",
+	Disposition_name = map[int32]string{
+		0: "DISPOSITION_UNSPECIFIED",
+		1: "DISPOSITION_UNREADABLE",
+		2: "DISPOSITION_ABORTED",
+		3: "DISPOSITION_UNDOING",
+		4: "DISPOSITION_COMPENSATING",
+		5: "DISPOSITION_PARTIALLY_UNDONE",
+		6: "DISPOSITION_PARENT_NOT_UPDATED",
+		7: "DISPOSITION_UNCERTAIN",
+		8: "DISPOSITION_LOST",
 	}
-	Fate_value = map[string]int32{
-		"FATE_UNSPECIFIED":  0,
-		"FATE_UNREAD":       1,
-		"FATE_REFUSED":      2,
-		"FATE_UNDOING":      3,
-		"FATE_COMPENSATING": 4,
-		"FATE_CUT_OFF":      5,
-		"FATE_UNTOLD":       6,
-		"FATE_UNCERTAIN":    7,
-		"FATE_LOST":         8,
+	Disposition_value = map[string]int32{
+		"DISPOSITION_UNSPECIFIED":        0,
+		"DISPOSITION_UNREADABLE":         1,
+		"DISPOSITION_ABORTED":            2,
+		"DISPOSITION_UNDOING":            3,
+		"DISPOSITION_COMPENSATING":       4,
+		"DISPOSITION_PARTIALLY_UNDONE":   5,
+		"DISPOSITION_PARENT_NOT_UPDATED": 6,
+		"DISPOSITION_UNCERTAIN":          7,
+		"DISPOSITION_LOST":               8,
 	}
 )
 
-func (x Fate) Enum() *Fate {
-	p := new(Fate)
+func (x Disposition) Enum() *Disposition {
+	p := new(Disposition)
 	*p = x
 	return p
 }
 
-func (x Fate) String() string {
+func (x Disposition) String() string {
 	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
 }
 
-func (Fate) Descriptor() protoreflect.EnumDescriptor {
+func (Disposition) Descriptor() protoreflect.EnumDescriptor {
 	return file_rkcy_v1_txn_proto_enumTypes[3].Descriptor()
 }
 
-func (Fate) Type() protoreflect.EnumType {
+func (Disposition) Type() protoreflect.EnumType {
 	return &file_rkcy_v1_txn_proto_enumTypes[3]
 }
 
-func (x Fate) Number() protoreflect.EnumNumber {
+func (x Disposition) Number() protoreflect.EnumNumber {
 	return protoreflect.EnumNumber(x)
 }
 
-// Deprecated: Use Fate.Descriptor instead.
-func (Fate) EnumDescriptor() ([]byte, []int) {
+// Deprecated: Use Disposition.Descriptor instead.
+func (Disposition) EnumDescriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{3}
 }
 
@@ -507,7 +507,7 @@ type Step struct {
 	// and nobody has to look for one.
 	NewKey bool `protobuf:"varint,11,opt,name=new_key,json=newKey,proto3" json:"new_key,omitempty"`
 	// The command calls another service, so the step has a visit of its own.
-	Outside       bool `protobuf:"varint,12,opt,name=outside,proto3" json:"outside,omitempty"`
+	External      bool `protobuf:"varint,12,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -619,9 +619,9 @@ func (x *Step) GetNewKey() bool {
 	return false
 }
 
-func (x *Step) GetOutside() bool {
+func (x *Step) GetExternal() bool {
 	if x != nil {
-		return x.Outside
+		return x.External
 	}
 	return false
 }
@@ -1066,7 +1066,7 @@ type Idempotency struct {
 	// Of the request; the same key with another one is refused.
 	Fingerprint []byte `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
 	// The partition that has the entry.
-	Home *Participant `protobuf:"bytes,3,opt,name=home,proto3" json:"home,omitempty"`
+	Coordinator *Participant `protobuf:"bytes,3,opt,name=coordinator,proto3" json:"coordinator,omitempty"`
 	// Identifies the commands and instances of a transaction that writes. The
 	// coordinator stores it; the client compares it with that of a retry.
 	Signature []byte `protobuf:"bytes,8,opt,name=signature,proto3" json:"signature,omitempty"`
@@ -1121,9 +1121,9 @@ func (x *Idempotency) GetFingerprint() []byte {
 	return nil
 }
 
-func (x *Idempotency) GetHome() *Participant {
+func (x *Idempotency) GetCoordinator() *Participant {
 	if x != nil {
-		return x.Home
+		return x.Coordinator
 	}
 	return nil
 }
@@ -1271,7 +1271,7 @@ type Visit struct {
 	Results      []*StepResult  `protobuf:"bytes,4,rep,name=results,proto3" json:"results,omitempty"`
 	Participants []*Participant `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
 	// Asks the home of the idempotency key; the first visit follows.
-	Claim bool `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`
+	CheckIdempotency bool `protobuf:"varint,6,opt,name=check_idempotency,json=checkIdempotency,proto3" json:"check_idempotency,omitempty"`
 	// Set while a saga is undone: why.
 	Undo *Error `protobuf:"bytes,7,opt,name=undo,proto3" json:"undo,omitempty"`
 	// How often a compensation was rejected, or this visit of accepted work was retried.
@@ -1279,7 +1279,7 @@ type Visit struct {
 	// What the parents of changed children will be told at the commit point.
 	Related []*Related `protobuf:"bytes,9,rep,name=related,proto3" json:"related,omitempty"`
 	// The last cut that the sender knew.
-	Cut           uint64 `protobuf:"varint,10,opt,name=cut,proto3" json:"cut,omitempty"`
+	ReadEpoch     uint64 `protobuf:"varint,10,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1349,9 +1349,9 @@ func (x *Visit) GetParticipants() []*Participant {
 	return nil
 }
 
-func (x *Visit) GetClaim() bool {
+func (x *Visit) GetCheckIdempotency() bool {
 	if x != nil {
-		return x.Claim
+		return x.CheckIdempotency
 	}
 	return false
 }
@@ -1377,9 +1377,9 @@ func (x *Visit) GetRelated() []*Related {
 	return nil
 }
 
-func (x *Visit) GetCut() uint64 {
+func (x *Visit) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Cut
+		return x.ReadEpoch
 	}
 	return 0
 }
@@ -1686,7 +1686,7 @@ type Marker struct {
 	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Commit  bool                   `protobuf:"varint,3,opt,name=commit,proto3" json:"commit,omitempty"`
 	// The last cut that lay before the decision.
-	Cut           uint64 `protobuf:"varint,4,opt,name=cut,proto3" json:"cut,omitempty"`
+	ReadEpoch     uint64 `protobuf:"varint,4,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1742,9 +1742,9 @@ func (x *Marker) GetCommit() bool {
 	return false
 }
 
-func (x *Marker) GetCut() uint64 {
+func (x *Marker) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Cut
+		return x.ReadEpoch
 	}
 	return 0
 }
@@ -1760,7 +1760,7 @@ type ProcessRecord struct {
 	//	*ProcessRecord_Cancel
 	//	*ProcessRecord_Retry
 	//	*ProcessRecord_Related
-	//	*ProcessRecord_AskPosition
+	//	*ProcessRecord_PositionRequest
 	Kind          isProcessRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1857,10 +1857,10 @@ func (x *ProcessRecord) GetRelated() *Related {
 	return nil
 }
 
-func (x *ProcessRecord) GetAskPosition() *AskPosition {
+func (x *ProcessRecord) GetPositionRequest() *PositionRequest {
 	if x != nil {
-		if x, ok := x.Kind.(*ProcessRecord_AskPosition); ok {
-			return x.AskPosition
+		if x, ok := x.Kind.(*ProcessRecord_PositionRequest); ok {
+			return x.PositionRequest
 		}
 	}
 	return nil
@@ -1894,8 +1894,8 @@ type ProcessRecord_Related struct {
 	Related *Related `protobuf:"bytes,6,opt,name=related,proto3,oneof"`
 }
 
-type ProcessRecord_AskPosition struct {
-	AskPosition *AskPosition `protobuf:"bytes,7,opt,name=ask_position,json=askPosition,proto3,oneof"`
+type ProcessRecord_PositionRequest struct {
+	PositionRequest *PositionRequest `protobuf:"bytes,7,opt,name=position_request,json=positionRequest,proto3,oneof"`
 }
 
 func (*ProcessRecord_Visit) isProcessRecord_Kind() {}
@@ -1910,35 +1910,35 @@ func (*ProcessRecord_Retry) isProcessRecord_Kind() {}
 
 func (*ProcessRecord_Related) isProcessRecord_Kind() {}
 
-func (*ProcessRecord_AskPosition) isProcessRecord_Kind() {}
+func (*ProcessRecord_PositionRequest) isProcessRecord_Kind() {}
 
-// AskPosition asks a partition how many changes it has made. The answer counts the changes of
+// PositionRequest asks a partition how many changes it has made. The answer counts the changes of
 // every transaction that was answered before.
-type AskPosition struct {
+type PositionRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Of the answer; no transaction has it.
 	Id      []byte   `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	ReplyTo *ReplyTo `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
 	// What the partition's worker decides from now on lies behind this cut; 0: there is none.
-	Cut           uint64 `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`
+	ReadEpoch     uint64 `protobuf:"varint,3,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *AskPosition) Reset() {
-	*x = AskPosition{}
+func (x *PositionRequest) Reset() {
+	*x = PositionRequest{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *AskPosition) String() string {
+func (x *PositionRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*AskPosition) ProtoMessage() {}
+func (*PositionRequest) ProtoMessage() {}
 
-func (x *AskPosition) ProtoReflect() protoreflect.Message {
+func (x *PositionRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -1950,58 +1950,58 @@ func (x *AskPosition) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use AskPosition.ProtoReflect.Descriptor instead.
-func (*AskPosition) Descriptor() ([]byte, []int) {
+// Deprecated: Use PositionRequest.ProtoReflect.Descriptor instead.
+func (*PositionRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{19}
 }
 
-func (x *AskPosition) GetId() []byte {
+func (x *PositionRequest) GetId() []byte {
 	if x != nil {
 		return x.Id
 	}
 	return nil
 }
 
-func (x *AskPosition) GetReplyTo() *ReplyTo {
+func (x *PositionRequest) GetReplyTo() *ReplyTo {
 	if x != nil {
 		return x.ReplyTo
 	}
 	return nil
 }
 
-func (x *AskPosition) GetCut() uint64 {
+func (x *PositionRequest) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Cut
+		return x.ReadEpoch
 	}
 	return 0
 }
 
-// Pack is the value of a record, of a process, storage or response topic, that has several
+// AggregatedRecord is the value of a record, of a process, storage or response topic, that has several
 // records in it: those that were on their way to one partition at the same time. Its
 // key is "\0pack", which is no key of anything else.
-type Pack struct {
+type AggregatedRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// ProcessRecord and Change have no field of this number, so that a damaged pack is
 	// not taken for one of them.
-	Records       []*PackedRecord `protobuf:"bytes,15,rep,name=records,proto3" json:"records,omitempty"`
+	Records       []*InnerRecord `protobuf:"bytes,15,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Pack) Reset() {
-	*x = Pack{}
+func (x *AggregatedRecord) Reset() {
+	*x = AggregatedRecord{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Pack) String() string {
+func (x *AggregatedRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Pack) ProtoMessage() {}
+func (*AggregatedRecord) ProtoMessage() {}
 
-func (x *Pack) ProtoReflect() protoreflect.Message {
+func (x *AggregatedRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2013,46 +2013,46 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Pack.ProtoReflect.Descriptor instead.
-func (*Pack) Descriptor() ([]byte, []int) {
+// Deprecated: Use AggregatedRecord.ProtoReflect.Descriptor instead.
+func (*AggregatedRecord) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{20}
 }
 
-func (x *Pack) GetRecords() []*PackedRecord {
+func (x *AggregatedRecord) GetRecords() []*InnerRecord {
 	if x != nil {
 		return x.Records
 	}
 	return nil
 }
 
-// PackedRecord is a record in a Pack, as it would be by itself.
-type PackedRecord struct {
+// InnerRecord is a record in a Pack, as it would be by itself.
+type InnerRecord struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Key     []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value   []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
-	Headers []*PackedHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
+	Headers []*RecordHeader        `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty"`
 	// Sequence number of a change or a request. A record outside a pack has it in header "n".
-	Number uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
+	Sequence uint64 `protobuf:"varint,4,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// Commit time of a change, Unix ms.
 	TimeMs        int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PackedRecord) Reset() {
-	*x = PackedRecord{}
+func (x *InnerRecord) Reset() {
+	*x = InnerRecord{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PackedRecord) String() string {
+func (x *InnerRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PackedRecord) ProtoMessage() {}
+func (*InnerRecord) ProtoMessage() {}
 
-func (x *PackedRecord) ProtoReflect() protoreflect.Message {
+func (x *InnerRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2064,48 +2064,48 @@ func (x *PackedRecord) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PackedRecord.ProtoReflect.Descriptor instead.
-func (*PackedRecord) Descriptor() ([]byte, []int) {
+// Deprecated: Use InnerRecord.ProtoReflect.Descriptor instead.
+func (*InnerRecord) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{21}
 }
 
-func (x *PackedRecord) GetKey() []byte {
+func (x *InnerRecord) GetKey() []byte {
 	if x != nil {
 		return x.Key
 	}
 	return nil
 }
 
-func (x *PackedRecord) GetValue() []byte {
+func (x *InnerRecord) GetValue() []byte {
 	if x != nil {
 		return x.Value
 	}
 	return nil
 }
 
-func (x *PackedRecord) GetHeaders() []*PackedHeader {
+func (x *InnerRecord) GetHeaders() []*RecordHeader {
 	if x != nil {
 		return x.Headers
 	}
 	return nil
 }
 
-func (x *PackedRecord) GetNumber() uint64 {
+func (x *InnerRecord) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
 
-func (x *PackedRecord) GetTimeMs() int64 {
+func (x *InnerRecord) GetTimeMs() int64 {
 	if x != nil {
 		return x.TimeMs
 	}
 	return 0
 }
 
-// PackedHeader is a header of a record in a Pack.
-type PackedHeader struct {
+// RecordHeader is a header of a record in a Pack.
+type RecordHeader struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
@@ -2113,20 +2113,20 @@ type PackedHeader struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PackedHeader) Reset() {
-	*x = PackedHeader{}
+func (x *RecordHeader) Reset() {
+	*x = RecordHeader{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PackedHeader) String() string {
+func (x *RecordHeader) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PackedHeader) ProtoMessage() {}
+func (*RecordHeader) ProtoMessage() {}
 
-func (x *PackedHeader) ProtoReflect() protoreflect.Message {
+func (x *RecordHeader) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2138,19 +2138,19 @@ func (x *PackedHeader) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PackedHeader.ProtoReflect.Descriptor instead.
-func (*PackedHeader) Descriptor() ([]byte, []int) {
+// Deprecated: Use RecordHeader.ProtoReflect.Descriptor instead.
+func (*RecordHeader) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{22}
 }
 
-func (x *PackedHeader) GetKey() string {
+func (x *RecordHeader) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *PackedHeader) GetValue() []byte {
+func (x *RecordHeader) GetValue() []byte {
 	if x != nil {
 		return x.Value
 	}
@@ -2174,7 +2174,7 @@ type Commit struct {
 	// For process and error topics.
 	Messages []*CommittedRecord `protobuf:"bytes,5,rep,name=messages,proto3" json:"messages,omitempty"`
 	// For the response topic. They are sent once all messages have arrived.
-	Answers []*CommittedRecord `protobuf:"bytes,6,rep,name=answers,proto3" json:"answers,omitempty"`
+	Responses []*CommittedRecord `protobuf:"bytes,6,rep,name=responses,proto3" json:"responses,omitempty"`
 	// The offset at which the writer expected this commit. It identifies a late duplicate of a commit
 	// that a checkpoint already covers.
 	Offset        int64 `protobuf:"varint,15,opt,name=offset,proto3" json:"offset,omitempty"`
@@ -2247,9 +2247,9 @@ func (x *Commit) GetMessages() []*CommittedRecord {
 	return nil
 }
 
-func (x *Commit) GetAnswers() []*CommittedRecord {
+func (x *Commit) GetResponses() []*CommittedRecord {
 	if x != nil {
-		return x.Answers
+		return x.Responses
 	}
 	return nil
 }
@@ -2339,10 +2339,10 @@ type CommittedRecord struct {
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
-	Headers   []*PackedHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
+	Headers   []*RecordHeader        `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
 	// Changes are numbered per partition, messages per writer and partition. State records
 	// have the stamp of their batch; the highest stamp of a key counts.
-	Number uint64 `protobuf:"varint,6,opt,name=number,proto3" json:"number,omitempty"`
+	Sequence uint64 `protobuf:"varint,6,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// The writer of a message.
 	Writer        uint64 `protobuf:"varint,7,opt,name=writer,proto3" json:"writer,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2407,16 +2407,16 @@ func (x *CommittedRecord) GetValue() []byte {
 	return nil
 }
 
-func (x *CommittedRecord) GetHeaders() []*PackedHeader {
+func (x *CommittedRecord) GetHeaders() []*RecordHeader {
 	if x != nil {
 		return x.Headers
 	}
 	return nil
 }
 
-func (x *CommittedRecord) GetNumber() uint64 {
+func (x *CommittedRecord) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
@@ -2759,8 +2759,8 @@ func (x *Instance) GetRelated() []*RelatedInstance {
 	return nil
 }
 
-// Hold is a transaction's lock on an instance, with what it prepared.
-type Hold struct {
+// Lock is a transaction's lock on an instance, with what it prepared.
+type Lock struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	TxnId   []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Attempt uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
@@ -2768,7 +2768,7 @@ type Hold struct {
 	Key     string                 `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
 	Access  Access                 `protobuf:"varint,5,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
 	// The prepared after-image; for a shared hold it is absent.
-	Pending         *Instance `protobuf:"bytes,6,opt,name=pending,proto3" json:"pending,omitempty"`
+	Intent          *Instance `protobuf:"bytes,6,opt,name=intent,proto3" json:"intent,omitempty"`
 	SubmitTimeMs    int64     `protobuf:"varint,7,opt,name=submit_time_ms,json=submitTimeMs,proto3" json:"submit_time_ms,omitempty"`
 	EffectiveTimeMs int64     `protobuf:"varint,8,opt,name=effective_time_ms,json=effectiveTimeMs,proto3" json:"effective_time_ms,omitempty"`
 	// What the Change will have.
@@ -2778,20 +2778,20 @@ type Hold struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Hold) Reset() {
-	*x = Hold{}
+func (x *Lock) Reset() {
+	*x = Lock{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Hold) String() string {
+func (x *Lock) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Hold) ProtoMessage() {}
+func (*Lock) ProtoMessage() {}
 
-func (x *Hold) ProtoReflect() protoreflect.Message {
+func (x *Lock) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2803,75 +2803,75 @@ func (x *Hold) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Hold.ProtoReflect.Descriptor instead.
-func (*Hold) Descriptor() ([]byte, []int) {
+// Deprecated: Use Lock.ProtoReflect.Descriptor instead.
+func (*Lock) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{31}
 }
 
-func (x *Hold) GetTxnId() []byte {
+func (x *Lock) GetTxnId() []byte {
 	if x != nil {
 		return x.TxnId
 	}
 	return nil
 }
 
-func (x *Hold) GetAttempt() uint32 {
+func (x *Lock) GetAttempt() uint32 {
 	if x != nil {
 		return x.Attempt
 	}
 	return 0
 }
 
-func (x *Hold) GetVisit() uint32 {
+func (x *Lock) GetVisit() uint32 {
 	if x != nil {
 		return x.Visit
 	}
 	return 0
 }
 
-func (x *Hold) GetKey() string {
+func (x *Lock) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *Hold) GetAccess() Access {
+func (x *Lock) GetAccess() Access {
 	if x != nil {
 		return x.Access
 	}
 	return Access_ACCESS_WRITE
 }
 
-func (x *Hold) GetPending() *Instance {
+func (x *Lock) GetIntent() *Instance {
 	if x != nil {
-		return x.Pending
+		return x.Intent
 	}
 	return nil
 }
 
-func (x *Hold) GetSubmitTimeMs() int64 {
+func (x *Lock) GetSubmitTimeMs() int64 {
 	if x != nil {
 		return x.SubmitTimeMs
 	}
 	return 0
 }
 
-func (x *Hold) GetEffectiveTimeMs() int64 {
+func (x *Lock) GetEffectiveTimeMs() int64 {
 	if x != nil {
 		return x.EffectiveTimeMs
 	}
 	return 0
 }
 
-func (x *Hold) GetBefore() []byte {
+func (x *Lock) GetBefore() []byte {
 	if x != nil {
 		return x.Before
 	}
 	return nil
 }
 
-func (x *Hold) GetEvents() []*Event {
+func (x *Lock) GetEvents() []*Event {
 	if x != nil {
 		return x.Events
 	}
@@ -2940,8 +2940,8 @@ func (x *Event) GetValue() []byte {
 	return nil
 }
 
-// Parked is a visit that waits behind a hold.
-type Parked struct {
+// SuspendedVisit is a visit that waits behind a hold.
+type SuspendedVisit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Order of arrival within the partition.
 	Sequence uint64 `protobuf:"varint,1,opt,name=sequence,proto3" json:"sequence,omitempty"`
@@ -2951,32 +2951,32 @@ type Parked struct {
 	Access Access `protobuf:"varint,4,opt,name=access,proto3,enum=rkcy.v1.Access" json:"access,omitempty"`
 	// The transaction died here and gave up what it held. It takes no hold when
 	// its turn comes: visit, its next attempt, starts then.
-	Restart bool `protobuf:"varint,5,opt,name=restart,proto3" json:"restart,omitempty"`
+	Placeholder bool `protobuf:"varint,5,opt,name=placeholder,proto3" json:"placeholder,omitempty"`
 	// Unix time in ms at which it goes on by itself; it then waits for a time, not
 	// behind a hold.
 	DueMs int64 `protobuf:"varint,6,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// It goes on only when somebody asks for it.
 	Stuck bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
 	// Its step calls another service. due_ms is when the last call began, or the next one will.
-	Calling       *Calling `protobuf:"bytes,8,opt,name=calling,proto3" json:"calling,omitempty"`
+	Call          *CallState `protobuf:"bytes,8,opt,name=call,proto3" json:"call,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Parked) Reset() {
-	*x = Parked{}
+func (x *SuspendedVisit) Reset() {
+	*x = SuspendedVisit{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Parked) String() string {
+func (x *SuspendedVisit) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Parked) ProtoMessage() {}
+func (*SuspendedVisit) ProtoMessage() {}
 
-func (x *Parked) ProtoReflect() protoreflect.Message {
+func (x *SuspendedVisit) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2988,69 +2988,69 @@ func (x *Parked) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Parked.ProtoReflect.Descriptor instead.
-func (*Parked) Descriptor() ([]byte, []int) {
+// Deprecated: Use SuspendedVisit.ProtoReflect.Descriptor instead.
+func (*SuspendedVisit) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *Parked) GetSequence() uint64 {
+func (x *SuspendedVisit) GetSequence() uint64 {
 	if x != nil {
 		return x.Sequence
 	}
 	return 0
 }
 
-func (x *Parked) GetVisit() *Visit {
+func (x *SuspendedVisit) GetVisit() *Visit {
 	if x != nil {
 		return x.Visit
 	}
 	return nil
 }
 
-func (x *Parked) GetKey() string {
+func (x *SuspendedVisit) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *Parked) GetAccess() Access {
+func (x *SuspendedVisit) GetAccess() Access {
 	if x != nil {
 		return x.Access
 	}
 	return Access_ACCESS_WRITE
 }
 
-func (x *Parked) GetRestart() bool {
+func (x *SuspendedVisit) GetPlaceholder() bool {
 	if x != nil {
-		return x.Restart
+		return x.Placeholder
 	}
 	return false
 }
 
-func (x *Parked) GetDueMs() int64 {
+func (x *SuspendedVisit) GetDueMs() int64 {
 	if x != nil {
 		return x.DueMs
 	}
 	return 0
 }
 
-func (x *Parked) GetStuck() bool {
+func (x *SuspendedVisit) GetStuck() bool {
 	if x != nil {
 		return x.Stuck
 	}
 	return false
 }
 
-func (x *Parked) GetCalling() *Calling {
+func (x *SuspendedVisit) GetCall() *CallState {
 	if x != nil {
-		return x.Calling
+		return x.Call
 	}
 	return nil
 }
 
-// Calling is what is known of a step that calls another service.
-type Calling struct {
+// CallState is what is known of a step that calls another service.
+type CallState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unix time in ms of the first call.
 	SinceMs int64 `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
@@ -3061,20 +3061,20 @@ type Calling struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Calling) Reset() {
-	*x = Calling{}
+func (x *CallState) Reset() {
+	*x = CallState{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Calling) String() string {
+func (x *CallState) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Calling) ProtoMessage() {}
+func (*CallState) ProtoMessage() {}
 
-func (x *Calling) ProtoReflect() protoreflect.Message {
+func (x *CallState) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3086,35 +3086,35 @@ func (x *Calling) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Calling.ProtoReflect.Descriptor instead.
-func (*Calling) Descriptor() ([]byte, []int) {
+// Deprecated: Use CallState.ProtoReflect.Descriptor instead.
+func (*CallState) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{34}
 }
 
-func (x *Calling) GetSinceMs() int64 {
+func (x *CallState) GetSinceMs() int64 {
 	if x != nil {
 		return x.SinceMs
 	}
 	return 0
 }
 
-func (x *Calling) GetFailed() uint32 {
+func (x *CallState) GetFailed() uint32 {
 	if x != nil {
 		return x.Failed
 	}
 	return 0
 }
 
-func (x *Calling) GetError() string {
+func (x *CallState) GetError() string {
 	if x != nil {
 		return x.Error
 	}
 	return ""
 }
 
-// Entry is the idempotency record of a key. It is a state record while its
+// IdempotencyRecord is the idempotency record of a key. It is a state record while its
 // transaction runs, and part of an IdempotencyBlock afterwards.
-type Entry struct {
+type IdempotencyRecord struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Key         string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Fingerprint []byte                 `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
@@ -3122,7 +3122,7 @@ type Entry struct {
 	// Present once the transaction has ended, or its saga is stuck.
 	Outcome *Response `protobuf:"bytes,5,opt,name=outcome,proto3" json:"outcome,omitempty"`
 	// Retries that wait for the outcome.
-	Waiters []*Waiter `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
+	Waiters []*WaitingRetry `protobuf:"bytes,6,rep,name=waiters,proto3" json:"waiters,omitempty"`
 	// Idempotency.signature of the transaction.
 	Signature []byte `protobuf:"bytes,12,opt,name=signature,proto3" json:"signature,omitempty"`
 	// The running transaction is accepted work, so an outage cannot make it fail.
@@ -3131,20 +3131,20 @@ type Entry struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Entry) Reset() {
-	*x = Entry{}
+func (x *IdempotencyRecord) Reset() {
+	*x = IdempotencyRecord{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Entry) String() string {
+func (x *IdempotencyRecord) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Entry) ProtoMessage() {}
+func (*IdempotencyRecord) ProtoMessage() {}
 
-func (x *Entry) ProtoReflect() protoreflect.Message {
+func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3156,54 +3156,54 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Entry.ProtoReflect.Descriptor instead.
-func (*Entry) Descriptor() ([]byte, []int) {
+// Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
+func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{35}
 }
 
-func (x *Entry) GetKey() string {
+func (x *IdempotencyRecord) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *Entry) GetFingerprint() []byte {
+func (x *IdempotencyRecord) GetFingerprint() []byte {
 	if x != nil {
 		return x.Fingerprint
 	}
 	return nil
 }
 
-func (x *Entry) GetTxnId() []byte {
+func (x *IdempotencyRecord) GetTxnId() []byte {
 	if x != nil {
 		return x.TxnId
 	}
 	return nil
 }
 
-func (x *Entry) GetOutcome() *Response {
+func (x *IdempotencyRecord) GetOutcome() *Response {
 	if x != nil {
 		return x.Outcome
 	}
 	return nil
 }
 
-func (x *Entry) GetWaiters() []*Waiter {
+func (x *IdempotencyRecord) GetWaiters() []*WaitingRetry {
 	if x != nil {
 		return x.Waiters
 	}
 	return nil
 }
 
-func (x *Entry) GetSignature() []byte {
+func (x *IdempotencyRecord) GetSignature() []byte {
 	if x != nil {
 		return x.Signature
 	}
 	return nil
 }
 
-func (x *Entry) GetAccepted() bool {
+func (x *IdempotencyRecord) GetAccepted() bool {
 	if x != nil {
 		return x.Accepted
 	}
@@ -3373,8 +3373,8 @@ func (x *IdempotencyBounds) GetFiltered() bool {
 	return false
 }
 
-// Waiter is a repeat of a request that waits for the first one's outcome.
-type Waiter struct {
+// WaitingRetry is a repeat of a request that waits for the first one's outcome.
+type WaitingRetry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TxnId         []byte                 `protobuf:"bytes,1,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	ReplyTo       *ReplyTo               `protobuf:"bytes,2,opt,name=reply_to,json=replyTo,proto3" json:"reply_to,omitempty"`
@@ -3382,20 +3382,20 @@ type Waiter struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Waiter) Reset() {
-	*x = Waiter{}
+func (x *WaitingRetry) Reset() {
+	*x = WaitingRetry{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Waiter) String() string {
+func (x *WaitingRetry) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Waiter) ProtoMessage() {}
+func (*WaitingRetry) ProtoMessage() {}
 
-func (x *Waiter) ProtoReflect() protoreflect.Message {
+func (x *WaitingRetry) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3407,19 +3407,19 @@ func (x *Waiter) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Waiter.ProtoReflect.Descriptor instead.
-func (*Waiter) Descriptor() ([]byte, []int) {
+// Deprecated: Use WaitingRetry.ProtoReflect.Descriptor instead.
+func (*WaitingRetry) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{38}
 }
 
-func (x *Waiter) GetTxnId() []byte {
+func (x *WaitingRetry) GetTxnId() []byte {
 	if x != nil {
 		return x.TxnId
 	}
 	return nil
 }
 
-func (x *Waiter) GetReplyTo() *ReplyTo {
+func (x *WaitingRetry) GetReplyTo() *ReplyTo {
 	if x != nil {
 		return x.ReplyTo
 	}
@@ -3431,14 +3431,14 @@ type StateRecord struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
 	//
-	//	*StateRecord_Hold
-	//	*StateRecord_Parked
-	//	*StateRecord_Entry
+	//	*StateRecord_Lock
+	//	*StateRecord_SuspendedVisit
+	//	*StateRecord_IdempotencyRecord
 	//	*StateRecord_Cancel
 	//	*StateRecord_Related
 	//	*StateRecord_Received
 	//	*StateRecord_Snapshot
-	//	*StateRecord_Cut
+	//	*StateRecord_ReadEpoch
 	//	*StateRecord_Deferred
 	//	*StateRecord_Checkpoint
 	//	*StateRecord_IdempotencyBounds
@@ -3484,28 +3484,28 @@ func (x *StateRecord) GetKind() isStateRecord_Kind {
 	return nil
 }
 
-func (x *StateRecord) GetHold() *Hold {
+func (x *StateRecord) GetLock() *Lock {
 	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Hold); ok {
-			return x.Hold
+		if x, ok := x.Kind.(*StateRecord_Lock); ok {
+			return x.Lock
 		}
 	}
 	return nil
 }
 
-func (x *StateRecord) GetParked() *Parked {
+func (x *StateRecord) GetSuspendedVisit() *SuspendedVisit {
 	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Parked); ok {
-			return x.Parked
+		if x, ok := x.Kind.(*StateRecord_SuspendedVisit); ok {
+			return x.SuspendedVisit
 		}
 	}
 	return nil
 }
 
-func (x *StateRecord) GetEntry() *Entry {
+func (x *StateRecord) GetIdempotencyRecord() *IdempotencyRecord {
 	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Entry); ok {
-			return x.Entry
+		if x, ok := x.Kind.(*StateRecord_IdempotencyRecord); ok {
+			return x.IdempotencyRecord
 		}
 	}
 	return nil
@@ -3547,10 +3547,10 @@ func (x *StateRecord) GetSnapshot() *Snapshot {
 	return nil
 }
 
-func (x *StateRecord) GetCut() *Cut {
+func (x *StateRecord) GetReadEpoch() *ReadEpoch {
 	if x != nil {
-		if x, ok := x.Kind.(*StateRecord_Cut); ok {
-			return x.Cut
+		if x, ok := x.Kind.(*StateRecord_ReadEpoch); ok {
+			return x.ReadEpoch
 		}
 	}
 	return nil
@@ -3587,16 +3587,16 @@ type isStateRecord_Kind interface {
 	isStateRecord_Kind()
 }
 
-type StateRecord_Hold struct {
-	Hold *Hold `protobuf:"bytes,1,opt,name=hold,proto3,oneof"`
+type StateRecord_Lock struct {
+	Lock *Lock `protobuf:"bytes,1,opt,name=lock,proto3,oneof"`
 }
 
-type StateRecord_Parked struct {
-	Parked *Parked `protobuf:"bytes,2,opt,name=parked,proto3,oneof"`
+type StateRecord_SuspendedVisit struct {
+	SuspendedVisit *SuspendedVisit `protobuf:"bytes,2,opt,name=suspended_visit,json=suspendedVisit,proto3,oneof"`
 }
 
-type StateRecord_Entry struct {
-	Entry *Entry `protobuf:"bytes,3,opt,name=entry,proto3,oneof"`
+type StateRecord_IdempotencyRecord struct {
+	IdempotencyRecord *IdempotencyRecord `protobuf:"bytes,3,opt,name=idempotency_record,json=idempotencyRecord,proto3,oneof"`
 }
 
 type StateRecord_Cancel struct {
@@ -3616,8 +3616,8 @@ type StateRecord_Snapshot struct {
 	Snapshot *Snapshot `protobuf:"bytes,7,opt,name=snapshot,proto3,oneof"`
 }
 
-type StateRecord_Cut struct {
-	Cut *Cut `protobuf:"bytes,8,opt,name=cut,proto3,oneof"`
+type StateRecord_ReadEpoch struct {
+	ReadEpoch *ReadEpoch `protobuf:"bytes,8,opt,name=read_epoch,json=readEpoch,proto3,oneof"`
 }
 
 type StateRecord_Deferred struct {
@@ -3633,11 +3633,11 @@ type StateRecord_IdempotencyBounds struct {
 	IdempotencyBounds *IdempotencyBounds `protobuf:"bytes,19,opt,name=idempotency_bounds,json=idempotencyBounds,proto3,oneof"`
 }
 
-func (*StateRecord_Hold) isStateRecord_Kind() {}
+func (*StateRecord_Lock) isStateRecord_Kind() {}
 
-func (*StateRecord_Parked) isStateRecord_Kind() {}
+func (*StateRecord_SuspendedVisit) isStateRecord_Kind() {}
 
-func (*StateRecord_Entry) isStateRecord_Kind() {}
+func (*StateRecord_IdempotencyRecord) isStateRecord_Kind() {}
 
 func (*StateRecord_Cancel) isStateRecord_Kind() {}
 
@@ -3647,7 +3647,7 @@ func (*StateRecord_Received) isStateRecord_Kind() {}
 
 func (*StateRecord_Snapshot) isStateRecord_Kind() {}
 
-func (*StateRecord_Cut) isStateRecord_Kind() {}
+func (*StateRecord_ReadEpoch) isStateRecord_Kind() {}
 
 func (*StateRecord_Deferred) isStateRecord_Kind() {}
 
@@ -3878,28 +3878,28 @@ func (x *Suspect) GetLastMs() int64 {
 	return 0
 }
 
-// Cut is the last one that the partition's worker knew, see AskPosition.
-type Cut struct {
+// ReadEpoch is the last one that the partition's worker knew, see PositionRequest.
+type ReadEpoch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Cut) Reset() {
-	*x = Cut{}
+func (x *ReadEpoch) Reset() {
+	*x = ReadEpoch{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Cut) String() string {
+func (x *ReadEpoch) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Cut) ProtoMessage() {}
+func (*ReadEpoch) ProtoMessage() {}
 
-func (x *Cut) ProtoReflect() protoreflect.Message {
+func (x *ReadEpoch) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -3911,12 +3911,12 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Cut.ProtoReflect.Descriptor instead.
-func (*Cut) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReadEpoch.ProtoReflect.Descriptor instead.
+func (*ReadEpoch) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{42}
 }
 
-func (x *Cut) GetNumber() uint64 {
+func (x *ReadEpoch) GetNumber() uint64 {
 	if x != nil {
 		return x.Number
 	}
@@ -4006,13 +4006,13 @@ type Response struct {
 	Attempts uint32        `protobuf:"varint,5,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The transaction that did the work, where this one was a repeat of it.
 	OriginalTxnId []byte `protobuf:"bytes,6,opt,name=original_txn_id,json=originalTxnId,proto3" json:"original_txn_id,omitempty"`
-	// Of an AskPosition: the partition, and the number of its last storage record.
+	// Of an PositionRequest: the partition, and the number of its last storage record.
 	Partition *Participant `protobuf:"bytes,7,opt,name=partition,proto3" json:"partition,omitempty"`
 	Changes   uint64       `protobuf:"varint,8,opt,name=changes,proto3" json:"changes,omitempty"`
-	// The last cut that the worker knew; of an AskPosition, before that came.
-	Cut uint64 `protobuf:"varint,9,opt,name=cut,proto3" json:"cut,omitempty"`
-	// Of an AskPosition: the partition has no holds, so no more changes from before the cut can follow.
-	Settled bool `protobuf:"varint,10,opt,name=settled,proto3" json:"settled,omitempty"`
+	// The last cut that the worker knew; of an PositionRequest, before that came.
+	ReadEpoch uint64 `protobuf:"varint,9,opt,name=read_epoch,json=readEpoch,proto3" json:"read_epoch,omitempty"`
+	// Of an PositionRequest: the partition has no holds, so no more changes from before the cut can follow.
+	LocksResolved bool `protobuf:"varint,10,opt,name=locks_resolved,json=locksResolved,proto3" json:"locks_resolved,omitempty"`
 	// Set with an error if the attempt had locks and abort markers were sent for them.
 	// The rejection of a duplicate request never has it.
 	AbortedLocks bool `protobuf:"varint,13,opt,name=aborted_locks,json=abortedLocks,proto3" json:"aborted_locks,omitempty"`
@@ -4113,16 +4113,16 @@ func (x *Response) GetChanges() uint64 {
 	return 0
 }
 
-func (x *Response) GetCut() uint64 {
+func (x *Response) GetReadEpoch() uint64 {
 	if x != nil {
-		return x.Cut
+		return x.ReadEpoch
 	}
 	return 0
 }
 
-func (x *Response) GetSettled() bool {
+func (x *Response) GetLocksResolved() bool {
 	if x != nil {
-		return x.Settled
+		return x.LocksResolved
 	}
 	return false
 }
@@ -4155,8 +4155,8 @@ func (x *Response) GetEndedMs() int64 {
 	return 0
 }
 
-// Quarantined is the value of a record on an error topic.
-type Quarantined struct {
+// DeadLetter is the value of a record on an error topic.
+type DeadLetter struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
@@ -4165,9 +4165,9 @@ type Quarantined struct {
 	TxnId     []byte                 `protobuf:"bytes,5,opt,name=txn_id,json=txnId,proto3" json:"txn_id,omitempty"`
 	Key       []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
 	// The record; of a step whose handler panicked, the Step.
-	Value  []byte `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
-	TimeMs int64  `protobuf:"varint,8,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	Fate   Fate   `protobuf:"varint,9,opt,name=fate,proto3,enum=rkcy.v1.Fate" json:"fate,omitempty"`
+	Value       []byte      `protobuf:"bytes,7,opt,name=value,proto3" json:"value,omitempty"`
+	TimeMs      int64       `protobuf:"varint,8,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	Disposition Disposition `protobuf:"varint,9,opt,name=disposition,proto3,enum=rkcy.v1.Disposition" json:"disposition,omitempty"`
 	// The transaction as it was submitted, if it ended without effect.
 	Txn *Transaction `protobuf:"bytes,10,opt,name=txn,proto3" json:"txn,omitempty"`
 	// Present: nothing was quarantined; this tells of an earlier record.
@@ -4180,20 +4180,20 @@ type Quarantined struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Quarantined) Reset() {
-	*x = Quarantined{}
+func (x *DeadLetter) Reset() {
+	*x = DeadLetter{}
 	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Quarantined) String() string {
+func (x *DeadLetter) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Quarantined) ProtoMessage() {}
+func (*DeadLetter) ProtoMessage() {}
 
-func (x *Quarantined) ProtoReflect() protoreflect.Message {
+func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_v1_txn_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4205,96 +4205,96 @@ func (x *Quarantined) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Quarantined.ProtoReflect.Descriptor instead.
-func (*Quarantined) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
+func (*DeadLetter) Descriptor() ([]byte, []int) {
 	return file_rkcy_v1_txn_proto_rawDescGZIP(), []int{45}
 }
 
-func (x *Quarantined) GetTopic() string {
+func (x *DeadLetter) GetTopic() string {
 	if x != nil {
 		return x.Topic
 	}
 	return ""
 }
 
-func (x *Quarantined) GetPartition() int32 {
+func (x *DeadLetter) GetPartition() int32 {
 	if x != nil {
 		return x.Partition
 	}
 	return 0
 }
 
-func (x *Quarantined) GetOffset() int64 {
+func (x *DeadLetter) GetOffset() int64 {
 	if x != nil {
 		return x.Offset
 	}
 	return 0
 }
 
-func (x *Quarantined) GetReason() string {
+func (x *DeadLetter) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *Quarantined) GetTxnId() []byte {
+func (x *DeadLetter) GetTxnId() []byte {
 	if x != nil {
 		return x.TxnId
 	}
 	return nil
 }
 
-func (x *Quarantined) GetKey() []byte {
+func (x *DeadLetter) GetKey() []byte {
 	if x != nil {
 		return x.Key
 	}
 	return nil
 }
 
-func (x *Quarantined) GetValue() []byte {
+func (x *DeadLetter) GetValue() []byte {
 	if x != nil {
 		return x.Value
 	}
 	return nil
 }
 
-func (x *Quarantined) GetTimeMs() int64 {
+func (x *DeadLetter) GetTimeMs() int64 {
 	if x != nil {
 		return x.TimeMs
 	}
 	return 0
 }
 
-func (x *Quarantined) GetFate() Fate {
+func (x *DeadLetter) GetDisposition() Disposition {
 	if x != nil {
-		return x.Fate
+		return x.Disposition
 	}
-	return Fate_FATE_UNSPECIFIED
+	return Disposition_DISPOSITION_UNSPECIFIED
 }
 
-func (x *Quarantined) GetTxn() *Transaction {
+func (x *DeadLetter) GetTxn() *Transaction {
 	if x != nil {
 		return x.Txn
 	}
 	return nil
 }
 
-func (x *Quarantined) GetRedrive() *Redrive {
+func (x *DeadLetter) GetRedrive() *Redrive {
 	if x != nil {
 		return x.Redrive
 	}
 	return nil
 }
 
-func (x *Quarantined) GetRecordTimeMs() int64 {
+func (x *DeadLetter) GetRecordTimeMs() int64 {
 	if x != nil {
 		return x.RecordTimeMs
 	}
 	return 0
 }
 
-func (x *Quarantined) GetSource() string {
+func (x *DeadLetter) GetSource() string {
 	if x != nil {
 		return x.Source
 	}
@@ -4498,7 +4498,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tfrom_step\x18\x01 \x01(\rR\bfromStep\x12\x1b\n" +
 	"\tfrom_type\x18\x02 \x01(\tR\bfromType\x12\x1b\n" +
 	"\tfrom_path\x18\x03 \x01(\tR\bfromPath\x12\x17\n" +
-	"\ato_path\x18\x04 \x01(\tR\x06toPath\"\xb0\x03\n" +
+	"\ato_path\x18\x04 \x01(\tR\x06toPath\"\xb2\x03\n" +
 	"\x04Step\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x18\n" +
@@ -4511,8 +4511,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tskip_when\x18\t \x03(\v2\x12.rkcy.v1.ConditionR\bskipWhen\x129\n" +
 	"\fprecondition\x18\n" +
 	" \x01(\v2\x15.rkcy.v1.PreconditionR\fprecondition\x12\x17\n" +
-	"\anew_key\x18\v \x01(\bR\x06newKey\x12\x18\n" +
-	"\aoutside\x18\f \x01(\bR\aoutside\"y\n" +
+	"\anew_key\x18\v \x01(\bR\x06newKey\x12\x1a\n" +
+	"\bexternal\x18\f \x01(\bR\bexternal\"y\n" +
 	"\fPrecondition\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\x04R\bversions\x12\x1d\n" +
 	"\n" +
@@ -4561,11 +4561,11 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\baccepted\x18\x10 \x01(\bR\baccepted\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9f\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xad\x01\n" +
 	"\vIdempotency\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
-	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12(\n" +
-	"\x04home\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\x04home\x12\x1c\n" +
+	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x126\n" +
+	"\vcoordinator\x18\x03 \x01(\v2\x14.rkcy.v1.ParticipantR\vcoordinator\x12\x1c\n" +
 	"\tsignature\x18\b \x01(\fR\tsignature\x12\x14\n" +
 	"\x05probe\x18\t \x01(\bR\x05probe\"V\n" +
 	"\n" +
@@ -4575,19 +4575,20 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\askipped\x18\x03 \x01(\bR\askipped\"A\n" +
 	"\vParticipant\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
-	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xd6\x02\n" +
+	"\tpartition\x18\x02 \x01(\x05R\tpartition\"\xfa\x02\n" +
 	"\x05Visit\x12&\n" +
 	"\x03txn\x18\x01 \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
 	"\x05visit\x18\x03 \x01(\rR\x05visit\x12-\n" +
 	"\aresults\x18\x04 \x03(\v2\x13.rkcy.v1.StepResultR\aresults\x128\n" +
-	"\fparticipants\x18\x05 \x03(\v2\x14.rkcy.v1.ParticipantR\fparticipants\x12\x14\n" +
-	"\x05claim\x18\x06 \x01(\bR\x05claim\x12\"\n" +
+	"\fparticipants\x18\x05 \x03(\v2\x14.rkcy.v1.ParticipantR\fparticipants\x12+\n" +
+	"\x11check_idempotency\x18\x06 \x01(\bR\x10checkIdempotency\x12\"\n" +
 	"\x04undo\x18\a \x01(\v2\x0e.rkcy.v1.ErrorR\x04undo\x12\x14\n" +
 	"\x05tries\x18\b \x01(\rR\x05tries\x12*\n" +
-	"\arelated\x18\t \x03(\v2\x10.rkcy.v1.RelatedR\arelated\x12\x10\n" +
-	"\x03cut\x18\n" +
-	" \x01(\x04R\x03cut\">\n" +
+	"\arelated\x18\t \x03(\v2\x10.rkcy.v1.RelatedR\arelated\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\n" +
+	" \x01(\x04R\treadEpoch\">\n" +
 	"\x06Cancel\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x1d\n" +
 	"\n" +
@@ -4606,36 +4607,38 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x0fRelatedInstance\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"c\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"p\n" +
 	"\x06Marker\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
-	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x10\n" +
-	"\x03cut\x18\x04 \x01(\x04R\x03cut\"\xd4\x02\n" +
+	"\x06commit\x18\x03 \x01(\bR\x06commit\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\x04 \x01(\x04R\treadEpoch\"\xe0\x02\n" +
 	"\rProcessRecord\x12&\n" +
 	"\x05visit\x18\x01 \x01(\v2\x0e.rkcy.v1.VisitH\x00R\x05visit\x12)\n" +
 	"\x06marker\x18\x02 \x01(\v2\x0f.rkcy.v1.MarkerH\x00R\x06marker\x12,\n" +
 	"\aoutcome\x18\x03 \x01(\v2\x10.rkcy.v1.OutcomeH\x00R\aoutcome\x12)\n" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12&\n" +
 	"\x05retry\x18\x05 \x01(\v2\x0e.rkcy.v1.RetryH\x00R\x05retry\x12,\n" +
-	"\arelated\x18\x06 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x129\n" +
-	"\fask_position\x18\a \x01(\v2\x14.rkcy.v1.AskPositionH\x00R\vaskPositionB\x06\n" +
-	"\x04kind\"\\\n" +
-	"\vAskPosition\x12\x0e\n" +
+	"\arelated\x18\x06 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12E\n" +
+	"\x10position_request\x18\a \x01(\v2\x18.rkcy.v1.PositionRequestH\x00R\x0fpositionRequestB\x06\n" +
+	"\x04kind\"m\n" +
+	"\x0fPositionRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12\x10\n" +
-	"\x03cut\x18\x03 \x01(\x04R\x03cut\"7\n" +
-	"\x04Pack\x12/\n" +
-	"\arecords\x18\x0f \x03(\v2\x15.rkcy.v1.PackedRecordR\arecords\"\x98\x01\n" +
-	"\fPackedRecord\x12\x10\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\x03 \x01(\x04R\treadEpoch\"B\n" +
+	"\x10AggregatedRecord\x12.\n" +
+	"\arecords\x18\x0f \x03(\v2\x14.rkcy.v1.InnerRecordR\arecords\"\x9b\x01\n" +
+	"\vInnerRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12/\n" +
-	"\aheaders\x18\x03 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
-	"\x06number\x18\x04 \x01(\x04R\x06number\x12\x17\n" +
+	"\aheaders\x18\x03 \x03(\v2\x15.rkcy.v1.RecordHeaderR\aheaders\x12\x1a\n" +
+	"\bsequence\x18\x04 \x01(\x04R\bsequence\x12\x17\n" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\"6\n" +
-	"\fPackedHeader\x12\x10\n" +
+	"\fRecordHeader\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xc3\x02\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xc7\x02\n" +
 	"\x06Commit\x12;\n" +
 	"\n" +
 	"partitions\x18\x01 \x03(\v2\x1b.rkcy.v1.CommittedPartitionR\n" +
@@ -4643,21 +4646,21 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\x12.\n" +
 	"\x05state\x18\x03 \x03(\v2\x18.rkcy.v1.CommittedRecordR\x05state\x122\n" +
 	"\achanges\x18\x04 \x03(\v2\x18.rkcy.v1.CommittedRecordR\achanges\x124\n" +
-	"\bmessages\x18\x05 \x03(\v2\x18.rkcy.v1.CommittedRecordR\bmessages\x122\n" +
-	"\aanswers\x18\x06 \x03(\v2\x18.rkcy.v1.CommittedRecordR\aanswers\x12\x16\n" +
+	"\bmessages\x18\x05 \x03(\v2\x18.rkcy.v1.CommittedRecordR\bmessages\x126\n" +
+	"\tresponses\x18\x06 \x03(\v2\x18.rkcy.v1.CommittedRecordR\tresponses\x12\x16\n" +
 	"\x06offset\x18\x0f \x01(\x03R\x06offset\"v\n" +
 	"\x12CommittedPartition\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x03R\x04next\x12\x18\n" +
-	"\achanges\x18\x04 \x01(\x04R\achanges\"\xce\x01\n" +
+	"\achanges\x18\x04 \x01(\x04R\achanges\"\xd2\x01\n" +
 	"\x0fCommittedRecord\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12/\n" +
-	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
-	"\x06number\x18\x06 \x01(\x04R\x06number\x12\x16\n" +
+	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.RecordHeaderR\aheaders\x12\x1a\n" +
+	"\bsequence\x18\x06 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06writer\x18\a \x01(\x04R\x06writer\"$\n" +
 	"\bSnapshot\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\rR\arecords\"\xab\x01\n" +
@@ -4677,14 +4680,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\bInstance\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x122\n" +
-	"\arelated\x18\x03 \x03(\v2\x18.rkcy.v1.RelatedInstanceR\arelated\"\xd7\x02\n" +
-	"\x04Hold\x12\x15\n" +
+	"\arelated\x18\x03 \x03(\v2\x18.rkcy.v1.RelatedInstanceR\arelated\"\xd5\x02\n" +
+	"\x04Lock\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x14\n" +
 	"\x05visit\x18\x03 \x01(\rR\x05visit\x12\x10\n" +
 	"\x03key\x18\x04 \x01(\tR\x03key\x12'\n" +
-	"\x06access\x18\x05 \x01(\x0e2\x0f.rkcy.v1.AccessR\x06access\x12+\n" +
-	"\apending\x18\x06 \x01(\v2\x11.rkcy.v1.InstanceR\apending\x12$\n" +
+	"\x06access\x18\x05 \x01(\x0e2\x0f.rkcy.v1.AccessR\x06access\x12)\n" +
+	"\x06intent\x18\x06 \x01(\v2\x11.rkcy.v1.InstanceR\x06intent\x12$\n" +
 	"\x0esubmit_time_ms\x18\a \x01(\x03R\fsubmitTimeMs\x12*\n" +
 	"\x11effective_time_ms\x18\b \x01(\x03R\x0feffectiveTimeMs\x12\x1b\n" +
 	"\x06before\x18\t \x01(\fH\x00R\x06before\x88\x01\x01\x12&\n" +
@@ -4694,26 +4697,26 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05Event\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\fR\x05value\"\xf8\x01\n" +
-	"\x06Parked\x12\x1a\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\"\x84\x02\n" +
+	"\x0eSuspendedVisit\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12$\n" +
 	"\x05visit\x18\x02 \x01(\v2\x0e.rkcy.v1.VisitR\x05visit\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12'\n" +
-	"\x06access\x18\x04 \x01(\x0e2\x0f.rkcy.v1.AccessR\x06access\x12\x18\n" +
-	"\arestart\x18\x05 \x01(\bR\arestart\x12\x15\n" +
+	"\x06access\x18\x04 \x01(\x0e2\x0f.rkcy.v1.AccessR\x06access\x12 \n" +
+	"\vplaceholder\x18\x05 \x01(\bR\vplaceholder\x12\x15\n" +
 	"\x06due_ms\x18\x06 \x01(\x03R\x05dueMs\x12\x14\n" +
-	"\x05stuck\x18\a \x01(\bR\x05stuck\x12*\n" +
-	"\acalling\x18\b \x01(\v2\x10.rkcy.v1.CallingR\acalling\"R\n" +
-	"\aCalling\x12\x19\n" +
+	"\x05stuck\x18\a \x01(\bR\x05stuck\x12&\n" +
+	"\x04call\x18\b \x01(\v2\x12.rkcy.v1.CallStateR\x04call\"T\n" +
+	"\tCallState\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\rR\x06failed\x12\x14\n" +
-	"\x05error\x18\x03 \x01(\tR\x05error\"\xe4\x01\n" +
-	"\x05Entry\x12\x10\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\"\xf6\x01\n" +
+	"\x11IdempotencyRecord\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12 \n" +
 	"\vfingerprint\x18\x02 \x01(\fR\vfingerprint\x12\x15\n" +
 	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12+\n" +
-	"\aoutcome\x18\x05 \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\x12)\n" +
-	"\awaiters\x18\x06 \x03(\v2\x0f.rkcy.v1.WaiterR\awaiters\x12\x1c\n" +
+	"\aoutcome\x18\x05 \x01(\v2\x11.rkcy.v1.ResponseR\aoutcome\x12/\n" +
+	"\awaiters\x18\x06 \x03(\v2\x15.rkcy.v1.WaitingRetryR\awaiters\x12\x1c\n" +
 	"\tsignature\x18\f \x01(\fR\tsignature\x12\x1a\n" +
 	"\baccepted\x18\r \x01(\bR\baccepted\"\xc6\x01\n" +
 	"\x10IdempotencyBlock\x12\x18\n" +
@@ -4728,19 +4731,20 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"horizon_ms\x18\x01 \x01(\x03R\thorizonMs\x12\"\n" +
 	"\rfuture_min_ms\x18\x02 \x01(\x03R\vfutureMinMs\x12\"\n" +
 	"\rfuture_max_ms\x18\x03 \x01(\x03R\vfutureMaxMs\x12\x1a\n" +
-	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"L\n" +
-	"\x06Waiter\x12\x15\n" +
+	"\bfiltered\x18\x04 \x01(\bR\bfiltered\"R\n" +
+	"\fWaitingRetry\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12+\n" +
-	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\x9f\x04\n" +
+	"\breply_to\x18\x02 \x01(\v2\x10.rkcy.v1.ReplyToR\areplyTo\"\xf0\x04\n" +
 	"\vStateRecord\x12#\n" +
-	"\x04hold\x18\x01 \x01(\v2\r.rkcy.v1.HoldH\x00R\x04hold\x12)\n" +
-	"\x06parked\x18\x02 \x01(\v2\x0f.rkcy.v1.ParkedH\x00R\x06parked\x12&\n" +
-	"\x05entry\x18\x03 \x01(\v2\x0e.rkcy.v1.EntryH\x00R\x05entry\x12)\n" +
+	"\x04lock\x18\x01 \x01(\v2\r.rkcy.v1.LockH\x00R\x04lock\x12B\n" +
+	"\x0fsuspended_visit\x18\x02 \x01(\v2\x17.rkcy.v1.SuspendedVisitH\x00R\x0esuspendedVisit\x12K\n" +
+	"\x12idempotency_record\x18\x03 \x01(\v2\x1a.rkcy.v1.IdempotencyRecordH\x00R\x11idempotencyRecord\x12)\n" +
 	"\x06cancel\x18\x04 \x01(\v2\x0f.rkcy.v1.CancelH\x00R\x06cancel\x12,\n" +
 	"\arelated\x18\x05 \x01(\v2\x10.rkcy.v1.RelatedH\x00R\arelated\x12/\n" +
 	"\breceived\x18\x06 \x01(\v2\x11.rkcy.v1.ReceivedH\x00R\breceived\x12/\n" +
-	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x12 \n" +
-	"\x03cut\x18\b \x01(\v2\f.rkcy.v1.CutH\x00R\x03cut\x12/\n" +
+	"\bsnapshot\x18\a \x01(\v2\x11.rkcy.v1.SnapshotH\x00R\bsnapshot\x123\n" +
+	"\n" +
+	"read_epoch\x18\b \x01(\v2\x12.rkcy.v1.ReadEpochH\x00R\treadEpoch\x12/\n" +
 	"\bdeferred\x18\x0e \x01(\v2\x11.rkcy.v1.DeferredH\x00R\bdeferred\x125\n" +
 	"\n" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
@@ -4768,14 +4772,14 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x05visit\x18\x02 \x01(\rR\x05visit\x12\x12\n" +
 	"\x04undo\x18\x03 \x01(\bR\x04undo\x12\x1a\n" +
 	"\battempts\x18\x04 \x01(\rR\battempts\x12\x17\n" +
-	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"\x1d\n" +
-	"\x03Cut\x12\x16\n" +
+	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs\"#\n" +
+	"\tReadEpoch\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\"f\n" +
 	"\bDeferred\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x04 \x01(\fR\x05value\"\xb8\x03\n" +
+	"\x05value\x18\x04 \x01(\fR\x05value\"\xd2\x03\n" +
 	"\bResponse\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\fR\x05txnId\x12\x12\n" +
 	"\x04edge\x18\x02 \x01(\x06R\x04edge\x12$\n" +
@@ -4784,15 +4788,17 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\battempts\x18\x05 \x01(\rR\battempts\x12&\n" +
 	"\x0foriginal_txn_id\x18\x06 \x01(\fR\roriginalTxnId\x122\n" +
 	"\tpartition\x18\a \x01(\v2\x14.rkcy.v1.ParticipantR\tpartition\x12\x18\n" +
-	"\achanges\x18\b \x01(\x04R\achanges\x12\x10\n" +
-	"\x03cut\x18\t \x01(\x04R\x03cut\x12\x18\n" +
-	"\asettled\x18\n" +
-	" \x01(\bR\asettled\x12#\n" +
+	"\achanges\x18\b \x01(\x04R\achanges\x12\x1d\n" +
+	"\n" +
+	"read_epoch\x18\t \x01(\x04R\treadEpoch\x12%\n" +
+	"\x0elocks_resolved\x18\n" +
+	" \x01(\bR\rlocksResolved\x12#\n" +
 	"\raborted_locks\x18\r \x01(\bR\fabortedLocks\x12\x1c\n" +
 	"\tsignature\x18\x0e \x01(\fR\tsignature\x12\x10\n" +
 	"\x03txn\x18\x0f \x01(\fR\x03txn\x12\x19\n" +
-	"\bended_ms\x18\x10 \x01(\x03R\aendedMs\"\xfe\x02\n" +
-	"\vQuarantined\x12\x14\n" +
+	"\bended_ms\x18\x10 \x01(\x03R\aendedMs\"\x92\x03\n" +
+	"\n" +
+	"DeadLetter\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x16\n" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x16\n" +
@@ -4800,8 +4806,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x06txn_id\x18\x05 \x01(\fR\x05txnId\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\a \x01(\fR\x05value\x12\x17\n" +
-	"\atime_ms\x18\b \x01(\x03R\x06timeMs\x12!\n" +
-	"\x04fate\x18\t \x01(\x0e2\r.rkcy.v1.FateR\x04fate\x12&\n" +
+	"\atime_ms\x18\b \x01(\x03R\x06timeMs\x126\n" +
+	"\vdisposition\x18\t \x01(\x0e2\x14.rkcy.v1.DispositionR\vdisposition\x12&\n" +
 	"\x03txn\x18\n" +
 	" \x01(\v2\x14.rkcy.v1.TransactionR\x03txn\x12*\n" +
 	"\aredrive\x18\v \x01(\v2\x10.rkcy.v1.RedriveR\aredrive\x12$\n" +
@@ -4840,17 +4846,17 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\tMODE_SAGA\x10\x01*+\n" +
 	"\x06Access\x12\x10\n" +
 	"\fACCESS_WRITE\x10\x00\x12\x0f\n" +
-	"\vACCESS_READ\x10\x01*\xae\x01\n" +
-	"\x04Fate\x12\x14\n" +
-	"\x10FATE_UNSPECIFIED\x10\x00\x12\x0f\n" +
-	"\vFATE_UNREAD\x10\x01\x12\x10\n" +
-	"\fFATE_REFUSED\x10\x02\x12\x10\n" +
-	"\fFATE_UNDOING\x10\x03\x12\x15\n" +
-	"\x11FATE_COMPENSATING\x10\x04\x12\x10\n" +
-	"\fFATE_CUT_OFF\x10\x05\x12\x0f\n" +
-	"\vFATE_UNTOLD\x10\x06\x12\x12\n" +
-	"\x0eFATE_UNCERTAIN\x10\a\x12\r\n" +
-	"\tFATE_LOST\x10\bB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"\vACCESS_READ\x10\x01*\x8d\x02\n" +
+	"\vDisposition\x12\x1b\n" +
+	"\x17DISPOSITION_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16DISPOSITION_UNREADABLE\x10\x01\x12\x17\n" +
+	"\x13DISPOSITION_ABORTED\x10\x02\x12\x17\n" +
+	"\x13DISPOSITION_UNDOING\x10\x03\x12\x1c\n" +
+	"\x18DISPOSITION_COMPENSATING\x10\x04\x12 \n" +
+	"\x1cDISPOSITION_PARTIALLY_UNDONE\x10\x05\x12\"\n" +
+	"\x1eDISPOSITION_PARENT_NOT_UPDATED\x10\x06\x12\x19\n" +
+	"\x15DISPOSITION_UNCERTAIN\x10\a\x12\x14\n" +
+	"\x10DISPOSITION_LOST\x10\bB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_txn_proto_rawDescOnce sync.Once
@@ -4870,7 +4876,7 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(Code)(0),                  // 0: rkcy.v1.Code
 	(Mode)(0),                  // 1: rkcy.v1.Mode
 	(Access)(0),                // 2: rkcy.v1.Access
-	(Fate)(0),                  // 3: rkcy.v1.Fate
+	(Disposition)(0),           // 3: rkcy.v1.Disposition
 	(Condition_Operator)(0),    // 4: rkcy.v1.Condition.Operator
 	(*Error)(nil),              // 5: rkcy.v1.Error
 	(*Input)(nil),              // 6: rkcy.v1.Input
@@ -4891,10 +4897,10 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*RelatedInstance)(nil),    // 21: rkcy.v1.RelatedInstance
 	(*Marker)(nil),             // 22: rkcy.v1.Marker
 	(*ProcessRecord)(nil),      // 23: rkcy.v1.ProcessRecord
-	(*AskPosition)(nil),        // 24: rkcy.v1.AskPosition
-	(*Pack)(nil),               // 25: rkcy.v1.Pack
-	(*PackedRecord)(nil),       // 26: rkcy.v1.PackedRecord
-	(*PackedHeader)(nil),       // 27: rkcy.v1.PackedHeader
+	(*PositionRequest)(nil),    // 24: rkcy.v1.PositionRequest
+	(*AggregatedRecord)(nil),   // 25: rkcy.v1.AggregatedRecord
+	(*InnerRecord)(nil),        // 26: rkcy.v1.InnerRecord
+	(*RecordHeader)(nil),       // 27: rkcy.v1.RecordHeader
 	(*Commit)(nil),             // 28: rkcy.v1.Commit
 	(*CommittedPartition)(nil), // 29: rkcy.v1.CommittedPartition
 	(*CommittedRecord)(nil),    // 30: rkcy.v1.CommittedRecord
@@ -4903,21 +4909,21 @@ var file_rkcy_v1_txn_proto_goTypes = []any{
 	(*MessageStream)(nil),      // 33: rkcy.v1.MessageStream
 	(*RequestSet)(nil),         // 34: rkcy.v1.RequestSet
 	(*Instance)(nil),           // 35: rkcy.v1.Instance
-	(*Hold)(nil),               // 36: rkcy.v1.Hold
+	(*Lock)(nil),               // 36: rkcy.v1.Lock
 	(*Event)(nil),              // 37: rkcy.v1.Event
-	(*Parked)(nil),             // 38: rkcy.v1.Parked
-	(*Calling)(nil),            // 39: rkcy.v1.Calling
-	(*Entry)(nil),              // 40: rkcy.v1.Entry
+	(*SuspendedVisit)(nil),     // 38: rkcy.v1.SuspendedVisit
+	(*CallState)(nil),          // 39: rkcy.v1.CallState
+	(*IdempotencyRecord)(nil),  // 40: rkcy.v1.IdempotencyRecord
 	(*IdempotencyBlock)(nil),   // 41: rkcy.v1.IdempotencyBlock
 	(*IdempotencyBounds)(nil),  // 42: rkcy.v1.IdempotencyBounds
-	(*Waiter)(nil),             // 43: rkcy.v1.Waiter
+	(*WaitingRetry)(nil),       // 43: rkcy.v1.WaitingRetry
 	(*StateRecord)(nil),        // 44: rkcy.v1.StateRecord
 	(*Checkpoint)(nil),         // 45: rkcy.v1.Checkpoint
 	(*Suspect)(nil),            // 46: rkcy.v1.Suspect
-	(*Cut)(nil),                // 47: rkcy.v1.Cut
+	(*ReadEpoch)(nil),          // 47: rkcy.v1.ReadEpoch
 	(*Deferred)(nil),           // 48: rkcy.v1.Deferred
 	(*Response)(nil),           // 49: rkcy.v1.Response
-	(*Quarantined)(nil),        // 50: rkcy.v1.Quarantined
+	(*DeadLetter)(nil),         // 50: rkcy.v1.DeadLetter
 	(*Redrive)(nil),            // 51: rkcy.v1.Redrive
 	(*UpdatePayload)(nil),      // 52: rkcy.v1.UpdatePayload
 	(*Empty)(nil),              // 53: rkcy.v1.Empty
@@ -4938,7 +4944,7 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	10, // 10: rkcy.v1.Transaction.visits:type_name -> rkcy.v1.VisitPlan
 	55, // 11: rkcy.v1.Transaction.headers:type_name -> rkcy.v1.Transaction.HeadersEntry
 	13, // 12: rkcy.v1.Transaction.idempotency:type_name -> rkcy.v1.Idempotency
-	15, // 13: rkcy.v1.Idempotency.home:type_name -> rkcy.v1.Participant
+	15, // 13: rkcy.v1.Idempotency.coordinator:type_name -> rkcy.v1.Participant
 	12, // 14: rkcy.v1.Visit.txn:type_name -> rkcy.v1.Transaction
 	14, // 15: rkcy.v1.Visit.results:type_name -> rkcy.v1.StepResult
 	15, // 16: rkcy.v1.Visit.participants:type_name -> rkcy.v1.Participant
@@ -4952,37 +4958,37 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	17, // 24: rkcy.v1.ProcessRecord.cancel:type_name -> rkcy.v1.Cancel
 	18, // 25: rkcy.v1.ProcessRecord.retry:type_name -> rkcy.v1.Retry
 	20, // 26: rkcy.v1.ProcessRecord.related:type_name -> rkcy.v1.Related
-	24, // 27: rkcy.v1.ProcessRecord.ask_position:type_name -> rkcy.v1.AskPosition
-	11, // 28: rkcy.v1.AskPosition.reply_to:type_name -> rkcy.v1.ReplyTo
-	26, // 29: rkcy.v1.Pack.records:type_name -> rkcy.v1.PackedRecord
-	27, // 30: rkcy.v1.PackedRecord.headers:type_name -> rkcy.v1.PackedHeader
+	24, // 27: rkcy.v1.ProcessRecord.position_request:type_name -> rkcy.v1.PositionRequest
+	11, // 28: rkcy.v1.PositionRequest.reply_to:type_name -> rkcy.v1.ReplyTo
+	26, // 29: rkcy.v1.AggregatedRecord.records:type_name -> rkcy.v1.InnerRecord
+	27, // 30: rkcy.v1.InnerRecord.headers:type_name -> rkcy.v1.RecordHeader
 	29, // 31: rkcy.v1.Commit.partitions:type_name -> rkcy.v1.CommittedPartition
 	30, // 32: rkcy.v1.Commit.state:type_name -> rkcy.v1.CommittedRecord
 	30, // 33: rkcy.v1.Commit.changes:type_name -> rkcy.v1.CommittedRecord
 	30, // 34: rkcy.v1.Commit.messages:type_name -> rkcy.v1.CommittedRecord
-	30, // 35: rkcy.v1.Commit.answers:type_name -> rkcy.v1.CommittedRecord
-	27, // 36: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.PackedHeader
+	30, // 35: rkcy.v1.Commit.responses:type_name -> rkcy.v1.CommittedRecord
+	27, // 36: rkcy.v1.CommittedRecord.headers:type_name -> rkcy.v1.RecordHeader
 	33, // 37: rkcy.v1.Received.stream:type_name -> rkcy.v1.MessageStream
 	34, // 38: rkcy.v1.Received.requests:type_name -> rkcy.v1.RequestSet
 	21, // 39: rkcy.v1.Instance.related:type_name -> rkcy.v1.RelatedInstance
-	2,  // 40: rkcy.v1.Hold.access:type_name -> rkcy.v1.Access
-	35, // 41: rkcy.v1.Hold.pending:type_name -> rkcy.v1.Instance
-	37, // 42: rkcy.v1.Hold.events:type_name -> rkcy.v1.Event
-	16, // 43: rkcy.v1.Parked.visit:type_name -> rkcy.v1.Visit
-	2,  // 44: rkcy.v1.Parked.access:type_name -> rkcy.v1.Access
-	39, // 45: rkcy.v1.Parked.calling:type_name -> rkcy.v1.Calling
-	49, // 46: rkcy.v1.Entry.outcome:type_name -> rkcy.v1.Response
-	43, // 47: rkcy.v1.Entry.waiters:type_name -> rkcy.v1.Waiter
+	2,  // 40: rkcy.v1.Lock.access:type_name -> rkcy.v1.Access
+	35, // 41: rkcy.v1.Lock.intent:type_name -> rkcy.v1.Instance
+	37, // 42: rkcy.v1.Lock.events:type_name -> rkcy.v1.Event
+	16, // 43: rkcy.v1.SuspendedVisit.visit:type_name -> rkcy.v1.Visit
+	2,  // 44: rkcy.v1.SuspendedVisit.access:type_name -> rkcy.v1.Access
+	39, // 45: rkcy.v1.SuspendedVisit.call:type_name -> rkcy.v1.CallState
+	49, // 46: rkcy.v1.IdempotencyRecord.outcome:type_name -> rkcy.v1.Response
+	43, // 47: rkcy.v1.IdempotencyRecord.waiters:type_name -> rkcy.v1.WaitingRetry
 	42, // 48: rkcy.v1.IdempotencyBlock.bounds:type_name -> rkcy.v1.IdempotencyBounds
-	11, // 49: rkcy.v1.Waiter.reply_to:type_name -> rkcy.v1.ReplyTo
-	36, // 50: rkcy.v1.StateRecord.hold:type_name -> rkcy.v1.Hold
-	38, // 51: rkcy.v1.StateRecord.parked:type_name -> rkcy.v1.Parked
-	40, // 52: rkcy.v1.StateRecord.entry:type_name -> rkcy.v1.Entry
+	11, // 49: rkcy.v1.WaitingRetry.reply_to:type_name -> rkcy.v1.ReplyTo
+	36, // 50: rkcy.v1.StateRecord.lock:type_name -> rkcy.v1.Lock
+	38, // 51: rkcy.v1.StateRecord.suspended_visit:type_name -> rkcy.v1.SuspendedVisit
+	40, // 52: rkcy.v1.StateRecord.idempotency_record:type_name -> rkcy.v1.IdempotencyRecord
 	17, // 53: rkcy.v1.StateRecord.cancel:type_name -> rkcy.v1.Cancel
 	20, // 54: rkcy.v1.StateRecord.related:type_name -> rkcy.v1.Related
 	32, // 55: rkcy.v1.StateRecord.received:type_name -> rkcy.v1.Received
 	31, // 56: rkcy.v1.StateRecord.snapshot:type_name -> rkcy.v1.Snapshot
-	47, // 57: rkcy.v1.StateRecord.cut:type_name -> rkcy.v1.Cut
+	47, // 57: rkcy.v1.StateRecord.read_epoch:type_name -> rkcy.v1.ReadEpoch
 	48, // 58: rkcy.v1.StateRecord.deferred:type_name -> rkcy.v1.Deferred
 	45, // 59: rkcy.v1.StateRecord.checkpoint:type_name -> rkcy.v1.Checkpoint
 	42, // 60: rkcy.v1.StateRecord.idempotency_bounds:type_name -> rkcy.v1.IdempotencyBounds
@@ -4990,9 +4996,9 @@ var file_rkcy_v1_txn_proto_depIdxs = []int32{
 	5,  // 62: rkcy.v1.Response.error:type_name -> rkcy.v1.Error
 	14, // 63: rkcy.v1.Response.results:type_name -> rkcy.v1.StepResult
 	15, // 64: rkcy.v1.Response.partition:type_name -> rkcy.v1.Participant
-	3,  // 65: rkcy.v1.Quarantined.fate:type_name -> rkcy.v1.Fate
-	12, // 66: rkcy.v1.Quarantined.txn:type_name -> rkcy.v1.Transaction
-	51, // 67: rkcy.v1.Quarantined.redrive:type_name -> rkcy.v1.Redrive
+	3,  // 65: rkcy.v1.DeadLetter.disposition:type_name -> rkcy.v1.Disposition
+	12, // 66: rkcy.v1.DeadLetter.txn:type_name -> rkcy.v1.Transaction
+	51, // 67: rkcy.v1.DeadLetter.redrive:type_name -> rkcy.v1.Redrive
 	68, // [68:68] is the sub-list for method output_type
 	68, // [68:68] is the sub-list for method input_type
 	68, // [68:68] is the sub-list for extension type_name
@@ -5012,7 +5018,7 @@ func file_rkcy_v1_txn_proto_init() {
 		(*ProcessRecord_Cancel)(nil),
 		(*ProcessRecord_Retry)(nil),
 		(*ProcessRecord_Related)(nil),
-		(*ProcessRecord_AskPosition)(nil),
+		(*ProcessRecord_PositionRequest)(nil),
 	}
 	file_rkcy_v1_txn_proto_msgTypes[27].OneofWrappers = []any{
 		(*Received_Stream)(nil),
@@ -5021,14 +5027,14 @@ func file_rkcy_v1_txn_proto_init() {
 	}
 	file_rkcy_v1_txn_proto_msgTypes[31].OneofWrappers = []any{}
 	file_rkcy_v1_txn_proto_msgTypes[39].OneofWrappers = []any{
-		(*StateRecord_Hold)(nil),
-		(*StateRecord_Parked)(nil),
-		(*StateRecord_Entry)(nil),
+		(*StateRecord_Lock)(nil),
+		(*StateRecord_SuspendedVisit)(nil),
+		(*StateRecord_IdempotencyRecord)(nil),
 		(*StateRecord_Cancel)(nil),
 		(*StateRecord_Related)(nil),
 		(*StateRecord_Received)(nil),
 		(*StateRecord_Snapshot)(nil),
-		(*StateRecord_Cut)(nil),
+		(*StateRecord_ReadEpoch)(nil),
 		(*StateRecord_Deferred)(nil),
 		(*StateRecord_Checkpoint)(nil),
 		(*StateRecord_IdempotencyBounds)(nil),

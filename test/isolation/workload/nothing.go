@@ -17,7 +17,7 @@ func (nothing) Load(context.Context, string, []string) (map[string]*rkcyv1.Insta
 }
 
 // LoadKeys implements processor.KeyLoader.
-func (nothing) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.Entry, time.Time, error) {
+func (nothing) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	return nil, time.Time{}, nil
 }
 

@@ -1,6 +1,6 @@
 
- topics key"value*
-keyvalue0" key"value*
-keyvalue0* key"value*
-keyvalue02 key"value*
-keyvalue0
+ topics"key"value*
+keyvalue08""key"value*
+keyvalue08*"key"value*
+keyvalue082"key"value*
+keyvalue08x

@@ -1,3 +1,3 @@
-O
-idauthor"action*subject2reason:outcomeB
-concerntarget"schedule
+W
+idauthor"action*subject2reason:outcomeB%
+concerntarget"schedule*source

@@ -2627,7 +2627,7 @@ func (x *ListErrorsRequest) GetPageToken() string {
 
 type ListErrorsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Errors        []*QuarantinedRecord   `protobuf:"bytes,1,rep,name=errors,proto3" json:"errors,omitempty"`
+	Errors        []*DeadLetter          `protobuf:"bytes,1,rep,name=errors,proto3" json:"errors,omitempty"`
 	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2663,7 +2663,7 @@ func (*ListErrorsResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *ListErrorsResponse) GetErrors() []*QuarantinedRecord {
+func (x *ListErrorsResponse) GetErrors() []*DeadLetter {
 	if x != nil {
 		return x.Errors
 	}
@@ -2677,7 +2677,7 @@ func (x *ListErrorsResponse) GetNextPageToken() string {
 	return ""
 }
 
-type QuarantinedRecord struct {
+type DeadLetter struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// In the error topic; with the Concern it names the record.
@@ -2701,20 +2701,20 @@ type QuarantinedRecord struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *QuarantinedRecord) Reset() {
-	*x = QuarantinedRecord{}
+func (x *DeadLetter) Reset() {
+	*x = DeadLetter{}
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *QuarantinedRecord) String() string {
+func (x *DeadLetter) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*QuarantinedRecord) ProtoMessage() {}
+func (*DeadLetter) ProtoMessage() {}
 
-func (x *QuarantinedRecord) ProtoReflect() protoreflect.Message {
+func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2726,89 +2726,89 @@ func (x *QuarantinedRecord) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use QuarantinedRecord.ProtoReflect.Descriptor instead.
-func (*QuarantinedRecord) Descriptor() ([]byte, []int) {
+// Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
+func (*DeadLetter) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{34}
 }
 
-func (x *QuarantinedRecord) GetConcern() string {
+func (x *DeadLetter) GetConcern() string {
 	if x != nil {
 		return x.Concern
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetOffset() int64 {
+func (x *DeadLetter) GetOffset() int64 {
 	if x != nil {
 		return x.Offset
 	}
 	return 0
 }
 
-func (x *QuarantinedRecord) GetTimeMs() int64 {
+func (x *DeadLetter) GetTimeMs() int64 {
 	if x != nil {
 		return x.TimeMs
 	}
 	return 0
 }
 
-func (x *QuarantinedRecord) GetTxnId() string {
+func (x *DeadLetter) GetTxnId() string {
 	if x != nil {
 		return x.TxnId
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetKey() string {
+func (x *DeadLetter) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetReason() string {
+func (x *DeadLetter) GetReason() string {
 	if x != nil {
 		return x.Reason
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetSourceTopic() string {
+func (x *DeadLetter) GetSourceTopic() string {
 	if x != nil {
 		return x.SourceTopic
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetSourcePartition() int32 {
+func (x *DeadLetter) GetSourcePartition() int32 {
 	if x != nil {
 		return x.SourcePartition
 	}
 	return 0
 }
 
-func (x *QuarantinedRecord) GetSourceOffset() int64 {
+func (x *DeadLetter) GetSourceOffset() int64 {
 	if x != nil {
 		return x.SourceOffset
 	}
 	return 0
 }
 
-func (x *QuarantinedRecord) GetRecord() *structpb.Value {
+func (x *DeadLetter) GetRecord() *structpb.Value {
 	if x != nil {
 		return x.Record
 	}
 	return nil
 }
 
-func (x *QuarantinedRecord) GetFate() string {
+func (x *DeadLetter) GetFate() string {
 	if x != nil {
 		return x.Fate
 	}
 	return ""
 }
 
-func (x *QuarantinedRecord) GetDone() string {
+func (x *DeadLetter) GetDone() string {
 	if x != nil {
 		return x.Done
 	}
@@ -5522,11 +5522,12 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"v\n" +
-	"\x12ListErrorsResponse\x128\n" +
-	"\x06errors\x18\x01 \x03(\v2 .rkcy.admin.v1.QuarantinedRecordR\x06errors\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xea\x02\n" +
-	"\x11QuarantinedRecord\x12\x18\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"o\n" +
+	"\x12ListErrorsResponse\x121\n" +
+	"\x06errors\x18\x01 \x03(\v2\x19.rkcy.admin.v1.DeadLetterR\x06errors\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xe3\x02\n" +
+	"\n" +
+	"DeadLetter\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x15\n" +
@@ -5737,7 +5738,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xa9\x1a\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xa2\x1a\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12{\n" +
@@ -5751,8 +5752,8 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x11RetryTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"0\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/platform/transactions:retry\x12\x9d\x01\n" +
 	"\x12ResolveTransaction\x12(.rkcy.admin.v1.ResolveTransactionRequest\x1a).rkcy.admin.v1.ResolveTransactionResponse\"2\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/transactions:resolve\x12n\n" +
 	"\n" +
-	"ListErrors\x12 .rkcy.admin.v1.ListErrorsRequest\x1a!.rkcy.admin.v1.ListErrorsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/errors\x12|\n" +
-	"\bGetError\x12\x1e.rkcy.admin.v1.GetErrorRequest\x1a .rkcy.admin.v1.QuarantinedRecord\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/errors/{concern}/{offset}\x12v\n" +
+	"ListErrors\x12 .rkcy.admin.v1.ListErrorsRequest\x1a!.rkcy.admin.v1.ListErrorsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/errors\x12u\n" +
+	"\bGetError\x12\x1e.rkcy.admin.v1.GetErrorRequest\x1a\x19.rkcy.admin.v1.DeadLetter\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/errors/{concern}/{offset}\x12v\n" +
 	"\aRedrive\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\",\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1/platform/errors:redrive\x12v\n" +
 	"\aDiscard\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\",\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1/platform/errors:discard\x12z\n" +
 	"\rListSchedules\x12#.rkcy.admin.v1.ListSchedulesRequest\x1a$.rkcy.admin.v1.ListSchedulesResponse\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/v1/platform/schedules\x12\x83\x01\n" +
@@ -5816,7 +5817,7 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*BulkItem)(nil),                   // 31: rkcy.admin.v1.BulkItem
 	(*ListErrorsRequest)(nil),          // 32: rkcy.admin.v1.ListErrorsRequest
 	(*ListErrorsResponse)(nil),         // 33: rkcy.admin.v1.ListErrorsResponse
-	(*QuarantinedRecord)(nil),          // 34: rkcy.admin.v1.QuarantinedRecord
+	(*DeadLetter)(nil),                 // 34: rkcy.admin.v1.DeadLetter
 	(*GetErrorRequest)(nil),            // 35: rkcy.admin.v1.GetErrorRequest
 	(*RedriveRequest)(nil),             // 36: rkcy.admin.v1.RedriveRequest
 	(*RedriveResponse)(nil),            // 37: rkcy.admin.v1.RedriveResponse
@@ -5889,8 +5890,8 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	31, // 25: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
 	74, // 26: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
 	73, // 27: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	34, // 28: rkcy.admin.v1.ListErrorsResponse.errors:type_name -> rkcy.admin.v1.QuarantinedRecord
-	75, // 29: rkcy.admin.v1.QuarantinedRecord.record:type_name -> google.protobuf.Value
+	34, // 28: rkcy.admin.v1.ListErrorsResponse.errors:type_name -> rkcy.admin.v1.DeadLetter
+	75, // 29: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
 	38, // 30: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
 	74, // 31: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
 	42, // 32: rkcy.admin.v1.ListSchedulesResponse.schedules:type_name -> rkcy.admin.v1.ScheduleStatus
@@ -5951,7 +5952,7 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	30, // 87: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
 	21, // 88: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
 	33, // 89: rkcy.admin.v1.PlatformService.ListErrors:output_type -> rkcy.admin.v1.ListErrorsResponse
-	34, // 90: rkcy.admin.v1.PlatformService.GetError:output_type -> rkcy.admin.v1.QuarantinedRecord
+	34, // 90: rkcy.admin.v1.PlatformService.GetError:output_type -> rkcy.admin.v1.DeadLetter
 	37, // 91: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
 	37, // 92: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
 	40, // 93: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse

@@ -123,7 +123,7 @@ type PlatformServiceClient interface {
 	// "lost" reports messages between partitions that the brokers lost.
 	ListErrors(ctx context.Context, in *ListErrorsRequest, opts ...grpc.CallOption) (*ListErrorsResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
-	GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*QuarantinedRecord, error)
+	GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*DeadLetter, error)
 	// Sends quarantined records again.
 	//
 	// A transaction that was refused starts again from its first step, as a new one: its
@@ -324,9 +324,9 @@ func (c *platformServiceClient) ListErrors(ctx context.Context, in *ListErrorsRe
 	return out, nil
 }
 
-func (c *platformServiceClient) GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*QuarantinedRecord, error) {
+func (c *platformServiceClient) GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*DeadLetter, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(QuarantinedRecord)
+	out := new(DeadLetter)
 	err := c.cc.Invoke(ctx, PlatformService_GetError_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -555,7 +555,7 @@ type PlatformServiceServer interface {
 	// "lost" reports messages between partitions that the brokers lost.
 	ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
-	GetError(context.Context, *GetErrorRequest) (*QuarantinedRecord, error)
+	GetError(context.Context, *GetErrorRequest) (*DeadLetter, error)
 	// Sends quarantined records again.
 	//
 	// A transaction that was refused starts again from its first step, as a new one: its
@@ -672,7 +672,7 @@ func (UnimplementedPlatformServiceServer) ResolveTransaction(context.Context, *R
 func (UnimplementedPlatformServiceServer) ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListErrors not implemented")
 }
-func (UnimplementedPlatformServiceServer) GetError(context.Context, *GetErrorRequest) (*QuarantinedRecord, error) {
+func (UnimplementedPlatformServiceServer) GetError(context.Context, *GetErrorRequest) (*DeadLetter, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetError not implemented")
 }
 func (UnimplementedPlatformServiceServer) Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error) {

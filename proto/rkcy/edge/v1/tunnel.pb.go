@@ -85,7 +85,7 @@ type TunnelRecord struct {
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
 	Key       []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
 	Value     []byte                 `protobuf:"bytes,4,opt,name=value,proto3" json:"value,omitempty"`
-	Headers   []*v1.PackedHeader     `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
+	Headers   []*v1.RecordHeader     `protobuf:"bytes,5,rep,name=headers,proto3" json:"headers,omitempty"`
 	// ID of the record's producer.
 	Writer uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
 	// Sequence number of the record, per writer and partition.
@@ -152,7 +152,7 @@ func (x *TunnelRecord) GetValue() []byte {
 	return nil
 }
 
-func (x *TunnelRecord) GetHeaders() []*v1.PackedHeader {
+func (x *TunnelRecord) GetHeaders() []*v1.RecordHeader {
 	if x != nil {
 		return x.Headers
 	}
@@ -514,7 +514,7 @@ const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12/\n" +
-	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.PackedHeaderR\aheaders\x12\x16\n" +
+	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.RecordHeaderR\aheaders\x12\x16\n" +
 	"\x06writer\x18\x06 \x01(\x06R\x06writer\x12\x16\n" +
 	"\x06number\x18\a \x01(\x04R\x06number\"J\n" +
 	"\x14TunnelSubmitResponse\x12\x18\n" +
@@ -563,14 +563,14 @@ var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 	(*TunnelReadAnswer)(nil),     // 5: rkcy.edge.v1.TunnelReadAnswer
 	(*TunnelResultRequest)(nil),  // 6: rkcy.edge.v1.TunnelResultRequest
 	(*TunnelResultResponse)(nil), // 7: rkcy.edge.v1.TunnelResultResponse
-	(*v1.PackedHeader)(nil),      // 8: rkcy.v1.PackedHeader
+	(*v1.RecordHeader)(nil),      // 8: rkcy.v1.RecordHeader
 	(*v1.Instance)(nil),          // 9: rkcy.v1.Instance
 	(*v1.Error)(nil),             // 10: rkcy.v1.Error
 	(*v1.Response)(nil),          // 11: rkcy.v1.Response
 }
 var file_rkcy_edge_v1_tunnel_proto_depIdxs = []int32{
 	1,  // 0: rkcy.edge.v1.TunnelSubmitRequest.records:type_name -> rkcy.edge.v1.TunnelRecord
-	8,  // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.PackedHeader
+	8,  // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.RecordHeader
 	5,  // 2: rkcy.edge.v1.TunnelReadResponse.answers:type_name -> rkcy.edge.v1.TunnelReadAnswer
 	9,  // 3: rkcy.edge.v1.TunnelReadAnswer.instance:type_name -> rkcy.v1.Instance
 	10, // 4: rkcy.edge.v1.TunnelReadAnswer.error:type_name -> rkcy.v1.Error

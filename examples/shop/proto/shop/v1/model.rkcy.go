@@ -282,14 +282,14 @@ func OrderDelete(id string) txn.TypedStep[*Order] {
 // Charges the order total. The call is retried for up to ten minutes, until the provider
 // responds.
 func OrderPay(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").Outside(txn.DefaultWithin)
+	return txn.NewStep(OrderConcern, id, "Pay", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).CompensatedBy("Refund").External(txn.DefaultWithin)
 }
 
 // OrderRefund returns a step that runs Refund on the Order with the given id.
 //
 // Refunds the payment, if there was one.
 func OrderRefund(id string, in *Card) txn.TypedStep[*Payment] {
-	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().Outside(txn.DefaultWithin)
+	return txn.NewStep(OrderConcern, id, "Refund", v1.Access_ACCESS_WRITE, in, func() *Payment { return new(Payment) }).WithoutCompensation().External(txn.DefaultWithin)
 }
 
 // OrderConfirm returns a step that runs Confirm on the Order with the given id.
@@ -336,7 +336,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				Name:       "Pay",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				Outside: &concern.Outside{
+				External: &concern.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Pay(ctx, instance.(*Order), payload.(*Card))
 					},
@@ -346,7 +346,7 @@ func NewOrder(h OrderHandler) concern.Definition {
 				Name:       "Refund",
 				NewPayload: func() proto.Message { return new(Card) },
 				NewResult:  func() proto.Message { return new(Payment) },
-				Outside: &concern.Outside{
+				External: &concern.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.Refund(ctx, instance.(*Order), payload.(*Card))
 					},

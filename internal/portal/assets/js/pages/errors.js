@@ -8,8 +8,8 @@ import { act, portal } from '../session.js';
 import { poll } from '../poll.js';
 
 const fates = {
-  refused: 'Its transaction was refused, and nothing took effect: it can run again as a new one.', unread: 'Nobody could read it, so nobody acted on it: it can go back as it is.',
-  undoing: 'What its saga had done is being undone.', compensating: 'A compensation failed and is tried again.', cut_off: 'Its saga ended, and some of what it had done stays.', untold: 'A parent was not told of a child.',
+  aborted: 'Its transaction was refused, and nothing took effect: it can run again as a new one.', unreadable: 'Nobody could read it, so nobody acted on it: it can go back as it is.',
+  undoing: 'What its saga had done is being undone.', compensating: 'A compensation failed and is tried again.', partially_undone: 'Its saga ended, and some of what it had done stays.', parent_not_updated: 'A parent was not told of a child.',
 };
 
 export function errors(root, r) {
@@ -41,7 +41,7 @@ export function errors(root, r) {
       list.map((e, i) => h('tr', { class: i === at ? 'chosen' : '', onclick: (ev) => { if (!ev.target.closest('a,button,input')) open(e); } },
         h('td', null, h('input', { type: 'checkbox', 'aria-label': `Choose ${name(e)}`, checked: chosen.has(name(e)), onchange: (ev) => { if (ev.target.checked) chosen.add(name(e)); else chosen.delete(name(e)); tools(); } })),
         h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', null, e.concern, h('span', { class: 'muted mono' }, `@${e.offset}`)), h('td', { class: 'mono clip' }, e.key), h('td', { class: 'reason' }, h('a', { href: `#/errors/${segment(e.concern)}/${e.offset}` }, e.reason)),
-        h('td', { class: 'nowrap' }, e.done ? badge(e.done) : badge(e.fate, e.fate === 'refused' || e.fate === 'unread' ? 'info' : 'warn')), h('td', null, e.txn_id ? h('a', { class: 'mono', href: `#/transactions/${e.txn_id}` }, e.txn_id.slice(-12)) : '—')))))
+        h('td', { class: 'nowrap' }, e.done ? badge(e.done) : badge(e.fate, e.fate === 'aborted' || e.fate === 'unreadable' ? 'info' : 'warn')), h('td', null, e.txn_id ? h('a', { class: 'mono', href: `#/transactions/${e.txn_id}` }, e.txn_id.slice(-12)) : '—')))))
       : filter.concern || filter.error ? empty('search', 'Nothing matches') : empty('check', 'Nothing was quarantined', 'Every record that came could be processed.'),
     res.next_page_token ? h('p', { class: 'muted small' }, 'There are more; narrow the filter to see them.') : null);
     tools();
@@ -102,7 +102,7 @@ function one(root, concern, offset) {
     try {
       const e = await get(`/v1/platform/errors/${segment(concern)}/${offset}`, {}, { signal });
       put(body, pageHead([h('span', { class: 'muted' }, `${concern}@${offset}`)], e.reason, act('Redrive…', 'operator', () => redrive([e], () => turn.now()), { tone: 'primary', icon: icon('retry') }), act('Discard…', 'operator', () => discard([e], () => turn.now()), { why: e.done === 'redriving' ? 'A redrive was begun: it may have been sent.' : e.done ? `It was ${e.done} already.` : null })),
-        e.done === 'redriving' ? callout('warn', 'A redrive was begun', 'If it was interrupted, redrive it again: nothing happens twice.') : e.done ? callout(e.done === 'redriven' ? 'good' : '', `It was ${e.done}.`) : fates[e.fate] ? callout(e.fate === 'refused' || e.fate === 'unread' ? '' : 'warn', e.fate.replace('_', ' '), fates[e.fate]) : null,
+        e.done === 'redriving' ? callout('warn', 'A redrive was begun', 'If it was interrupted, redrive it again: nothing happens twice.') : e.done ? callout(e.done === 'redriven' ? 'good' : '', `It was ${e.done}.`) : fates[e.fate] ? callout(e.fate === 'aborted' || e.fate === 'unreadable' ? '' : 'warn', e.fate.replace('_', ' '), fates[e.fate]) : null,
         facts(['When', full(e.time_ms)], ['Transaction', e.txn_id ? ident(e.txn_id, { short: true, href: `#/transactions/${e.txn_id}` }) : '—'], ['Read at', h('span', { class: 'mono' }, `${e.source_topic}[${e.source_partition}]@${e.source_offset}`)], ['Key', h('span', { class: 'mono' }, e.key || '—')]),
         card('Record', {}, tree(e.record)));
       return true;

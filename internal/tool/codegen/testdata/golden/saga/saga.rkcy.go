@@ -71,12 +71,12 @@ func StockCount(id string, in *Order) txn.TypedStep[*Stock] {
 //
 // Asks the supplier for more.
 func StockBuy(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").Outside(90 * time.Second)
+	return txn.NewStep(StockConcern, id, "Buy", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).CompensatedBy("SendBack").External(90 * time.Second)
 }
 
 // StockSendBack returns a step that runs SendBack on the Stock with the given id.
 func StockSendBack(id string, in *Order) txn.TypedStep[*Reservation] {
-	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().Outside(txn.DefaultWithin)
+	return txn.NewStep(StockConcern, id, "SendBack", v1.Access_ACCESS_WRITE, in, func() *Reservation { return new(Reservation) }).WithoutCompensation().External(txn.DefaultWithin)
 }
 
 // StockHandler implements the Concern's commands. Its methods are called concurrently for different
@@ -158,7 +158,7 @@ func NewStock(h StockHandler) concern.Definition {
 				Name:       "Buy",
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
-				Outside: &concern.Outside{
+				External: &concern.External{
 					Within:   90 * time.Second,
 					Timeout:  1500 * time.Millisecond,
 					Parallel: 3,
@@ -171,7 +171,7 @@ func NewStock(h StockHandler) concern.Definition {
 				Name:       "SendBack",
 				NewPayload: func() proto.Message { return new(Order) },
 				NewResult:  func() proto.Message { return new(Reservation) },
-				Outside: &concern.Outside{
+				External: &concern.External{
 					Call: func(ctx concern.Call, instance, payload proto.Message) (proto.Message, error) {
 						return h.SendBack(ctx, instance.(*Stock), payload.(*Order))
 					},

@@ -1,3 +1,0 @@
-z
-keyvalue
-keyvalue

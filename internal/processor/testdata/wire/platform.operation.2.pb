@@ -1,3 +1,0 @@
-W
-idauthor"action*subject2reason:outcomeB%
-concerntarget"schedule*source

@@ -1,5 +1,0 @@
-
-A
-txn_id"key(2 
-value
-concernkeyvalue8@Jbefore
