@@ -223,14 +223,14 @@ func TestTradesApplyOnceWhenEdgeFails(t *testing.T) {
 	cast(within(t), t, rpgv1.NewRpgServiceClient(p.Conn()), 2)
 	one, two := p.StartEdge(), p.StartEdge()
 	var wg sync.WaitGroup
-	for _, socket := range []bool{false, true} {
-		game := rpgv1.NewRpgServiceClient(edgetest.Client(t, client.Config{WebSocket: socket, Attempts: 100}, one.Clients, two.Clients))
+	for trader := range 2 {
+		game := rpgv1.NewRpgServiceClient(edgetest.Client(t, client.Config{Attempts: 100}, one.Clients, two.Clients))
 		wg.Go(func() {
 			for i := range 20 {
 				if err := trade(within(t), game, "c0", "c1", 1); err != nil {
 					t.Error(err)
 				}
-				if i == 5 && !socket {
+				if i == 5 && trader == 0 {
 					one.Kill()
 				}
 			}

@@ -15,7 +15,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A client that asks owners itself reads what it wrote there, over each way; once the
+// A client that asks owners itself reads what it wrote there; once the
 // owner has gone, the edge that it knows reads for it.
 func TestClientAsksOwners(t *testing.T) {
 	t.Parallel()
@@ -27,51 +27,39 @@ func TestClientAsksOwners(t *testing.T) {
 	w.characters(t, client(t, near), 100, "c1", "c2")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	clients := map[string]*edgeclient.Client{}
-	for name, cfg := range map[string]edgeclient.Config{
-		"grpc": {Addrs: []string{near.GRPCAddr()}}, "websocket": {Addrs: []string{near.HTTPAddr()}, WebSocket: true}, "http": {Addrs: []string{near.HTTPAddr()}, HTTP: true},
-	} {
-		cfg.AskOwners = true
-		c, err := edgeclient.New(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		clients[name] = c
+	c, err := edgeclient.New(edgeclient.Config{Addrs: []string{near.GRPCAddr()}, AskOwners: true})
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer c.Close()
 	// The cache of the owner answers, and the node of the answer is that which was
 	// asked: it names no other.
 	becomes(t, func(ctx context.Context) string {
-		out, err := clients["grpc"].Read(ctx, "character", "c1")
+		out, err := c.Read(ctx, "character", "c1")
 		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() {
 			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
 		}
 		return ""
 	})
-	gold := int64(100)
-	for name, c := range clients {
-		var header metadata.MD
-		if _, err := client(t, near).Trade(ctx, tradeOf(1), grpc.Header(&header)); err != nil {
-			t.Fatal(err)
-		}
-		gold--
-		c.Join(header.Get("rkcy-txn-id")...)
-		out, err := c.Read(ctx, "character", "c1", "c2", "nobody")
-		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
-			t.Fatalf("%s: %v, %v", name, out, err)
-		}
-		if got := goldIn(t, out[0]); got != gold {
-			t.Errorf("%s: c1 has %d, want %d", name, got, gold)
-		}
+	var header metadata.MD
+	if _, err := client(t, near).Trade(ctx, tradeOf(1), grpc.Header(&header)); err != nil {
+		t.Fatal(err)
+	}
+	const gold = 99
+	c.Join(header.Get("rkcy-txn-id")...)
+	out, err := c.Read(ctx, "character", "c1", "c2", "nobody")
+	if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() || out[2].GetVersion() != 0 || out[2].GetError() != nil {
+		t.Fatalf("%v, %v", out, err)
+	}
+	if got := goldIn(t, out[0]); got != gold {
+		t.Errorf("c1 has %d, want %d", got, gold)
 	}
 	_, stopOther := w.start(t, node.Roles{Processor: true, Storage: true})
 	defer stopOther()
 	stopOwner()
-	for name, c := range clients {
-		out, err := c.Read(ctx, "character", "c1")
-		if err != nil || out[0].GetError() != nil || goldIn(t, out[0]) != gold {
-			t.Errorf("%s: after the owner: %v, %v", name, out, err)
-		}
+	out, err = c.Read(ctx, "character", "c1")
+	if err != nil || out[0].GetError() != nil || goldIn(t, out[0]) != gold {
+		t.Errorf("after the owner stopped: %v, %v", out, err)
 	}
 }
 

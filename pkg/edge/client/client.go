@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,7 +15,6 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -24,7 +22,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// These names are used both as gRPC metadata keys and as HTTP headers.
+// gRPC metadata keys.
 const (
 	idempotencyKey = "idempotency-key"
 	txnIDKey       = "rkcy-txn-id"
@@ -41,20 +39,11 @@ type Client struct {
 
 	mu     sync.Mutex
 	at     int // index in cfg.Addrs of the current edge
-	conns  map[string]transport
+	conns  map[string]*grpc.ClientConn
 	closed bool
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
-
-// transport is a connection to one edge.
-type transport interface {
-	// invoke makes a unary call and returns the response headers.
-	invoke(ctx context.Context, method string, in, out proto.Message, md metadata.MD) (metadata.MD, error)
-	// stream calls a server-streaming method and passes each serialized message to take.
-	stream(ctx context.Context, method string, in proto.Message, take func([]byte) error) error
-	close()
-}
 
 // New returns a client, which connects on first use.
 func New(cfg Config) (*Client, error) {
@@ -62,7 +51,7 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("edge client: %w", err)
 	}
-	c := &Client{cfg: cfg, conns: map[string]transport{}, at: rand.IntN(len(cfg.Addrs))} //nolint:gosec // to spread load
+	c := &Client{cfg: cfg, conns: map[string]*grpc.ClientConn{}, at: rand.IntN(len(cfg.Addrs))} //nolint:gosec // to spread load
 	c.life, c.end = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -77,8 +66,8 @@ func (c *Client) Close() {
 	c.calls.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for addr, t := range c.conns {
-		t.close()
+	for addr, conn := range c.conns {
+		_ = conn.Close()
 		delete(c.conns, addr)
 	}
 }
@@ -103,56 +92,32 @@ func (c *Client) enter(ctx context.Context) (context.Context, func(), error) {
 
 func errClosed() error { return status.Error(codes.Canceled, "the client is closed") }
 
-// transport returns the connection to the current edge, and its address.
-func (c *Client) transport() (transport, string, error) {
+// current returns the connection to the current edge, and its address.
+func (c *Client) current() (*grpc.ClientConn, string, error) {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, "", errClosed()
-	}
 	addr := c.cfg.Addrs[c.at]
-	t, err := c.connection(addr)
-	return t, addr, err
+	c.mu.Unlock()
+	conn, err := c.connection(addr)
+	return conn, addr, err
 }
 
-// transportAt returns the connection to addr, which need not be in cfg.Addrs.
-func (c *Client) transportAt(addr string) (transport, error) {
+// connection returns the connection to addr, creating it if necessary. addr need not be in
+// cfg.Addrs.
+func (c *Client) connection(addr string) (*grpc.ClientConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return nil, errClosed()
 	}
-	return c.connection(addr)
-}
-
-// connection returns the connection to addr, creating it if necessary. c.mu must be held.
-func (c *Client) connection(addr string) (transport, error) {
-	if t := c.conns[addr]; t != nil {
-		return t, nil
+	if conn := c.conns[addr]; conn != nil {
+		return conn, nil
 	}
-	t, err := c.dial(addr)
+	conn, err := c.cfg.dial(addr)
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "edge %s: %v", addr, err)
 	}
-	c.conns[addr] = t
-	return t, nil
-}
-
-func (c *Client) dial(addr string) (transport, error) {
-	var t transport
-	var err error
-	switch {
-	case c.cfg.WebSocket:
-		t = newSocket(c.cfg, addr)
-	case c.cfg.HTTP:
-		t = newWeb(c.cfg, addr)
-	default:
-		t, err = newRPC(c.cfg, addr)
-	}
-	if err == nil && c.cfg.Gather > 0 {
-		t = newGatherer(c.cfg, t)
-	}
-	return t, err
+	c.conns[addr] = conn
+	return conn, nil
 }
 
 // lost fails over from addr to the next edge, unless another call has already done so.
@@ -168,11 +133,6 @@ func (c *Client) lost(addr string) {
 // has side effects and the metadata has no idempotency-key, it generates one. The only supported
 // call option is grpc.Header.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	in, ok := args.(proto.Message)
-	out, too := reply.(proto.Message)
-	if !ok || !too {
-		return status.Errorf(codes.Internal, "%T and %T are not messages", args, reply)
-	}
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {
 		return err
@@ -194,10 +154,10 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 		}
 	}
 	var header metadata.MD
-	err = c.withRetries(ctx, repeatable(method, in, md), func(t transport) (bool, error) {
-		var err error
-		header, err = t.invoke(ctx, method, in, out, md)
-		return false, err
+	ctx = metadata.NewOutgoingContext(ctx, md)
+	err = c.withRetries(ctx, repeatable(method, args, md), func(conn *grpc.ClientConn) (bool, error) {
+		header = nil
+		return false, conn.Invoke(ctx, method, args, reply, grpc.Header(&header))
 	})
 	for _, o := range opts {
 		if h, ok := o.(grpc.HeaderCallOption); ok {
@@ -211,42 +171,32 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 }
 
 // NewStream implements grpc.ClientConnInterface. Unlike Watch and Subscribe, it does not reopen a
-// broken stream. The WebSocket and HTTP transports support only server streams that are marked
-// lasting.
+// broken stream.
 func (c *Client) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	t, _, err := c.transport()
+	conn, _, err := c.current()
 	if err != nil {
 		return nil, err
 	}
-	if g, ok := t.(*gatherer); ok {
-		t = g.transport
-	}
-	if r, ok := t.(*rpc); ok {
-		return r.conn.NewStream(r.outgoing(ctx, nil), desc, method, opts...)
-	}
-	if desc.ClientStreams {
-		return nil, status.Errorf(codes.Unimplemented, "%s is a client stream, which requires gRPC", method)
-	}
-	return newServerStream(ctx, c, t, method), nil
+	return conn.NewStream(ctx, desc, method, opts...)
 }
 
 // withRetries calls do until it succeeds or a retry would not help. do reports whether it made progress,
 // which resets the attempt count. A request that is not repeatable is retried only if the edge says
 // that it had no effect.
-func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(transport) (fresh bool, err error)) error {
+func (c *Client) withRetries(ctx context.Context, repeatable bool, do func(*grpc.ClientConn) (fresh bool, err error)) error {
 	for attempt := 1; ; attempt++ {
-		t, addr, err := c.transport()
+		conn, addr, err := c.current()
 		if err != nil {
 			return err
 		}
-		fresh, err := do(t)
+		fresh, err := do(conn)
 		if err == nil {
 			return nil
 		}
 		if fresh {
 			attempt = 1
 		}
-		if fresh && isBehind(err) { // the receiver has caught up by now
+		if fresh && isSlowReader(err) { // the receiver has caught up by now
 			continue
 		}
 		wait, requested := retry(err)
@@ -277,9 +227,19 @@ func retry(err error) (wait time.Duration, requested bool) {
 	return wait, requested
 }
 
+// isSlowReader reports whether the edge ended a stream because the client did not read it.
+func isSlowReader(err error) bool {
+	for _, d := range status.Convert(err).Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok && info.GetReason() == "SLOW_READER" {
+			return true
+		}
+	}
+	return false
+}
+
 // repeatable reports whether a request is safe to send twice: it is read-only, or it has an
 // idempotency key and is not for one of the platform's own methods, which ignore keys.
-func repeatable(method string, in proto.Message, md metadata.MD) bool {
+func repeatable(method string, in any, md metadata.MD) bool {
 	if batch, ok := in.(*edgev1.BatchRequest); ok {
 		return !slices.ContainsFunc(batch.GetItems(), func(i *edgev1.Envelope) bool {
 			return !onlyReads(i.GetMethod()) && (i.GetIdempotencyKey() == "" || !hasEffects(i.GetMethod()))
@@ -334,12 +294,9 @@ func onlyReads(method string) bool {
 	return reads
 }
 
-// contextError returns the status for a call whose context has ended.
-func contextError(ctx context.Context) error {
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return status.Error(codes.DeadlineExceeded, "the deadline passed; the request may have taken effect, so retry with the same idempotency key")
-	}
-	return status.Error(codes.Canceled, "the caller stopped waiting")
+// dotted converts /package.Service/Method to the descriptor name package.Service.Method.
+func dotted(method string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 }
 
 // newKey returns an idempotency key. The time in a UUIDv7 lets processors

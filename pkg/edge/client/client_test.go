@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -145,32 +146,24 @@ func serveServices(t testing.TB, cfg edge.Config, register func(grpc.ServiceRegi
 	return &running{s, stop}
 }
 
-// ways runs a test over gRPC, WebSocket and HTTP, and with Gather. at returns a client for the
-// given edges.
-func ways(t *testing.T, test func(t *testing.T, at func(...*running) *client.Client)) {
-	for name, cfg := range map[string]client.Config{
-		"grpc": {}, "websocket": {WebSocket: true}, "http": {HTTP: true},
-		"grpc gathered": {Gather: time.Millisecond}, "websocket gathered": {WebSocket: true, Gather: time.Millisecond},
-	} {
-		t.Run(name, func(t *testing.T) {
-			test(t, func(edges ...*running) *client.Client {
-				cfg.Backoff, cfg.MaxBackoff, cfg.Attempts, cfg.Addrs = time.Millisecond, 20*time.Millisecond, 20, nil
-				for _, e := range edges {
-					addr := e.GRPCAddr()
-					if cfg.WebSocket || cfg.HTTP {
-						addr = e.HTTPAddr()
-					}
-					cfg.Addrs = append(cfg.Addrs, addr)
-				}
-				c, err := client.New(cfg)
-				if err != nil {
-					t.Fatal(err)
-				}
-				t.Cleanup(c.Close)
-				return c
-			})
-		})
+// connect returns a client for the given edges.
+func connect(t *testing.T, edges ...*running) *client.Client {
+	t.Helper()
+	return connectWith(t, client.Config{}, edges...)
+}
+
+func connectWith(t *testing.T, cfg client.Config, edges ...*running) *client.Client {
+	t.Helper()
+	cfg.Backoff, cfg.MaxBackoff, cfg.Attempts = time.Millisecond, 20*time.Millisecond, 20
+	for _, e := range edges {
+		cfg.Addrs = append(cfg.Addrs, e.GRPCAddr())
 	}
+	c, err := client.New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(c.Close)
+	return c
 }
 
 func create(ctx context.Context, c *client.Client, id string) (*rpgv1.Player, error) {
@@ -180,347 +173,345 @@ func create(ctx context.Context, c *client.Client, id string) (*rpgv1.Player, er
 // A retry uses the same key and waits for the delay that the edge requests. Permanent errors are
 // not retried. Reads have no key.
 func TestRetries(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		asked := 30 * time.Millisecond
-		busy, err := status.New(codes.ResourceExhausted, "busy").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(asked)})
-		if err != nil {
-			t.Fatal(err)
+	asked := 30 * time.Millisecond
+	busy, err := status.New(codes.ResourceExhausted, "busy").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(asked)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &game{before: func(n int) error {
+		switch n {
+		case 1:
+			return busy.Err()
+		case 2, 3:
+			return status.Error(codes.Unavailable, "away")
 		}
-		g := &game{before: func(n int) error {
-			switch n {
-			case 1:
-				return busy.Err()
-			case 2, 3:
-				return status.Error(codes.Unavailable, "away")
-			}
-			return nil
-		}}
-		c := at(serve(t, g))
-		began := time.Now()
-		p, err := create(t.Context(), c, "p")
-		if err != nil || p.GetId() != "p" || time.Since(began) < asked {
-			t.Errorf("%v %v after %v", p, err, time.Since(began))
+		return nil
+	}}
+	c := connect(t, serve(t, g))
+	began := time.Now()
+	p, err := create(t.Context(), c, "p")
+	if err != nil || p.GetId() != "p" || time.Since(began) < asked {
+		t.Errorf("%v %v after %v", p, err, time.Since(began))
+	}
+	keys := g.seen()
+	if len(keys) != 4 || keys[0] == "" || len(slices.Compact(slices.Clone(keys))) != 1 {
+		t.Errorf("keys %q", keys)
+	}
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "mine")
+	if _, err := create(ctx, c, "q"); err != nil || g.seen()[4] != "mine" {
+		t.Errorf("%v %q", err, g.seen())
+	}
+	if _, err := rpgv1.NewRpgServiceClient(c).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil || g.seen()[5] != "" {
+		t.Errorf("%v %q", err, g.seen())
+	}
+	for _, final := range []error{status.Error(codes.FailedPrecondition, "no"), status.Error(codes.ResourceExhausted, "too large")} {
+		before := len(g.seen())
+		g.mu.Lock()
+		g.before = func(int) error { return final }
+		g.mu.Unlock()
+		if _, err := create(t.Context(), c, "r"); status.Code(err) != status.Code(final) || len(g.seen()) != before+1 {
+			t.Errorf("%v, sent %d times", err, len(g.seen())-before)
 		}
-		keys := g.seen()
-		if len(keys) != 4 || keys[0] == "" || len(slices.Compact(slices.Clone(keys))) != 1 {
-			t.Errorf("keys %q", keys)
-		}
-		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "mine")
-		if _, err := create(ctx, c, "q"); err != nil || g.seen()[4] != "mine" {
-			t.Errorf("%v %q", err, g.seen())
-		}
-		if _, err := rpgv1.NewRpgServiceClient(c).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil || g.seen()[5] != "" {
-			t.Errorf("%v %q", err, g.seen())
-		}
-		for _, final := range []error{status.Error(codes.FailedPrecondition, "no"), status.Error(codes.ResourceExhausted, "too large")} {
-			before := len(g.seen())
-			g.mu.Lock()
-			g.before = func(int) error { return final }
-			g.mu.Unlock()
-			if _, err := create(t.Context(), c, "r"); status.Code(err) != status.Code(final) || len(g.seen()) != before+1 {
-				t.Errorf("%v, sent %d times", err, len(g.seen())-before)
-			}
-		}
-	})
+	}
 }
 
 // Operator requests have no idempotency key, so they are retried only if the edge reports that they
 // had no effect.
 func TestRequestWithoutKeyIsRetriedOnlyIfSafe(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		busy, err := status.New(codes.Unavailable, "stops").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Millisecond)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		g := &game{}
-		c := at(serve(t, g))
-		ask := func(what string, want int, ask func() error) {
-			t.Helper()
-			g.mu.Lock()
-			g.keys = nil
-			g.before = func(n int) error {
-				switch n {
-				case 1:
-					return busy.Err()
-				case 2:
-					return status.Error(codes.Unavailable, "away")
-				}
-				return nil
+	busy, err := status.New(codes.Unavailable, "stops").WithDetails(&errdetails.RetryInfo{RetryDelay: durationpb.New(time.Millisecond)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	g := &game{}
+	c := connect(t, serve(t, g))
+	ask := func(what string, want int, ask func() error) {
+		t.Helper()
+		g.mu.Lock()
+		g.keys = nil
+		g.before = func(n int) error {
+			switch n {
+			case 1:
+				return busy.Err()
+			case 2:
+				return status.Error(codes.Unavailable, "away")
 			}
-			g.mu.Unlock()
-			if err := ask(); (err == nil) != (want == 3) || len(g.seen()) != want {
-				t.Errorf("%s: %v, sent %d times, want %d", what, err, len(g.seen()), want)
-			}
+			return nil
 		}
-		txns := adminv1.NewTransactionServiceClient(c)
-		ask("an action", 2, func() error {
-			_, err := txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: "x"})
-			return err
-		})
-		ask("an action with a key, which is ignored", 2, func() error {
-			ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "mine")
-			_, err := txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: "x"})
-			return err
-		})
-		ask("a question", 3, func() error {
-			_, err := txns.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: "x"})
-			return err
-		})
+		g.mu.Unlock()
+		if err := ask(); (err == nil) != (want == 3) || len(g.seen()) != want {
+			t.Errorf("%s: %v, sent %d times, want %d", what, err, len(g.seen()), want)
+		}
+	}
+	txns := adminv1.NewTransactionServiceClient(c)
+	ask("an action", 2, func() error {
+		_, err := txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: "x"})
+		return err
+	})
+	ask("an action with a key, which is ignored", 2, func() error {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "mine")
+		_, err := txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: "x"})
+		return err
+	})
+	ask("a question", 3, func() error {
+		_, err := txns.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: "x"})
+		return err
 	})
 }
 
 // An empty key counts as absent: the client generates one for a request with side effects, and
 // sends none otherwise.
 func TestEmptyKey(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{before: func(n int) error {
-			if n == 1 {
-				return status.Error(codes.Unavailable, "away")
-			}
-			return nil
-		}}
-		c := at(serve(t, g))
-		ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "")
-		if _, err := create(ctx, c, "p"); err != nil {
-			t.Fatal(err)
+	g := &game{before: func(n int) error {
+		if n == 1 {
+			return status.Error(codes.Unavailable, "away")
 		}
-		if k := g.seen(); len(k) != 2 || k[0] == "" || k[0] != k[1] {
-			t.Errorf("keys %q", k)
-		}
-		if _, err := rpgv1.NewRpgServiceClient(c).ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil || g.seen()[2] != "" {
-			t.Errorf("a read: %v %q", err, g.seen())
-		}
-	})
+		return nil
+	}}
+	c := connect(t, serve(t, g))
+	ctx := metadata.AppendToOutgoingContext(t.Context(), "idempotency-key", "")
+	if _, err := create(ctx, c, "p"); err != nil {
+		t.Fatal(err)
+	}
+	if k := g.seen(); len(k) != 2 || k[0] == "" || k[0] != k[1] {
+		t.Errorf("keys %q", k)
+	}
+	if _, err := rpgv1.NewRpgServiceClient(c).ReadPlayer(ctx, &rpgv1.ReadPlayerRequest{Id: "p"}); err != nil || g.seen()[2] != "" {
+		t.Errorf("a read: %v %q", err, g.seen())
+	}
 }
 
 // The client fails over to the next edge, and respects deadlines and Close.
 func TestFailoverRespectsDeadlines(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{}
-		one, two := serve(t, g), serve(t, g)
-		c := at(one, two)
-		for i := range 4 {
-			if _, err := create(t.Context(), c, fmt.Sprint(i)); err != nil {
-				t.Fatal(err)
-			}
-			if i == 1 {
-				one.stop()
-			}
+	g := &game{}
+	one, two := serve(t, g), serve(t, g)
+	c := connect(t, one, two)
+	for i := range 4 {
+		if _, err := create(t.Context(), c, fmt.Sprint(i)); err != nil {
+			t.Fatal(err)
 		}
-		two.stop()
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-		defer cancel()
-		if _, err := create(ctx, c, "x"); status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded {
-			t.Errorf("no edge is reachable: %v", err)
+		if i == 1 {
+			one.stop()
 		}
-		c.Close()
-		if _, err := create(t.Context(), c, "x"); status.Code(err) != codes.Canceled {
-			t.Errorf("closed: %v", err)
-		}
-	})
+	}
+	two.stop()
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	if _, err := create(ctx, c, "x"); status.Code(err) != codes.Unavailable && status.Code(err) != codes.DeadlineExceeded {
+		t.Errorf("no edge is reachable: %v", err)
+	}
+	c.Close()
+	if _, err := create(t.Context(), c, "x"); status.Code(err) != codes.Canceled {
+		t.Errorf("closed: %v", err)
+	}
 }
 
 func TestCancel(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		entered, release := make(chan struct{}, 2), make(chan struct{})
-		defer close(release)
-		g := &game{before: func(int) error {
-			entered <- struct{}{}
-			<-release
-			return nil
-		}}
-		c := at(serve(t, g))
-		ctx, cancel := context.WithCancel(t.Context())
-		go func() {
-			<-entered
-			cancel()
-		}()
-		if _, err := create(ctx, c, "p"); status.Code(err) != codes.Canceled {
-			t.Errorf("cancelled: %v", err)
-		}
-		done := make(chan error, 1)
-		go func() {
-			_, err := create(t.Context(), c, "p")
-			done <- err
-		}()
+	entered, release := make(chan struct{}, 2), make(chan struct{})
+	defer close(release)
+	g := &game{before: func(int) error {
+		entered <- struct{}{}
+		<-release
+		return nil
+	}}
+	c := connect(t, serve(t, g))
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
 		<-entered
-		c.Close() // cancels pending calls
-		if err := <-done; status.Code(err) != codes.Canceled {
-			t.Errorf("closed: %v", err)
-		}
-	})
+		cancel()
+	}()
+	if _, err := create(ctx, c, "p"); status.Code(err) != codes.Canceled {
+		t.Errorf("cancelled: %v", err)
+	}
+	done := make(chan error, 1)
+	go func() {
+		_, err := create(t.Context(), c, "p")
+		done <- err
+	}()
+	<-entered
+	c.Close() // cancels pending calls
+	if err := <-done; status.Code(err) != codes.Canceled {
+		t.Errorf("closed: %v", err)
+	}
 }
 
 // Reads list the transactions from the client's earlier responses.
 func TestSession(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{}
-		c := at(serve(t, g))
-		for i := range 70 {
-			if _, err := create(t.Context(), c, fmt.Sprint(i)); err != nil {
-				t.Fatal(err)
-			}
+	g := &game{}
+	c := connect(t, serve(t, g))
+	for i := range 70 {
+		if _, err := create(t.Context(), c, fmt.Sprint(i)); err != nil {
+			t.Fatal(err)
 		}
-		answers, err := c.Read(t.Context(), "player", "69", "1")
-		if err != nil || len(answers) != 2 || answers[0].GetKey() != "69" {
-			t.Fatalf("%v %v", answers, err)
-		}
-		if len(g.after) != 64 || g.after[63] != "txn-of-69" || g.after[0] != "txn-of-6" || !slices.Equal(g.after, c.Session()) {
-			t.Errorf("after %q", g.after)
-		}
-		other := at(serve(t, g))
-		other.Join(c.Session()[:2]...)
-		if _, err := other.Read(t.Context(), "player", "x"); err != nil || len(g.after) != 2 {
-			t.Errorf("%v %q", err, g.after)
-		}
-	})
+	}
+	answers, err := c.Read(t.Context(), "player", "69", "1")
+	if err != nil || len(answers) != 2 || answers[0].GetKey() != "69" {
+		t.Fatalf("%v %v", answers, err)
+	}
+	if len(g.after) != 64 || g.after[63] != "txn-of-69" || g.after[0] != "txn-of-6" || !slices.Equal(g.after, c.Session()) {
+		t.Errorf("after %q", g.after)
+	}
+	other := connect(t, serve(t, g))
+	other.Join(c.Session()[:2]...)
+	if _, err := other.Read(t.Context(), "player", "x"); err != nil || len(g.after) != 2 {
+		t.Errorf("%v %q", err, g.after)
+	}
 }
 
 // The session includes every committed transaction: those from a request that ran several, even if
 // it then failed, and those seen by Watch.
 func TestSessionIncludesEveryCommittedTransaction(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{watch: func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			e := &edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_COMMITTED, TxnId: in.GetTxnId()}
-			if in.GetTxnId() == "repeat" {
-				e.OriginalTxnId = "original"
-			}
-			return out.Send(e)
-		}}
-		c := at(serve(t, g))
-		stub := rpgv1.NewRpgServiceClient(c)
-		if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "p"}); err != nil {
+	g := &game{watch: func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		e := &edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_COMMITTED, TxnId: in.GetTxnId()}
+		if in.GetTxnId() == "repeat" {
+			e.OriginalTxnId = "original"
+		}
+		return out.Send(e)
+	}}
+	c := connect(t, serve(t, g))
+	stub := rpgv1.NewRpgServiceClient(c)
+	if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "p"}); err != nil {
+		t.Fatal(err)
+	}
+	g.mu.Lock()
+	g.before = func(int) error { return status.Error(codes.FailedPrecondition, "no") }
+	g.mu.Unlock()
+	if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "q"}); status.Code(err) != codes.FailedPrecondition {
+		t.Fatal(err)
+	}
+	item := client.Item{Method: rpgv1.RpgService_DeletePlayer_FullMethodName, Request: &rpgv1.DeletePlayerRequest{Id: "r"}}
+	if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []string{"watched", "repeat"} {
+		if _, err := c.Outcome(t.Context(), id); err != nil {
 			t.Fatal(err)
 		}
-		g.mu.Lock()
-		g.before = func(int) error { return status.Error(codes.FailedPrecondition, "no") }
-		g.mu.Unlock()
-		if _, err := stub.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "q"}); status.Code(err) != codes.FailedPrecondition {
-			t.Fatal(err)
-		}
-		item := client.Item{Method: rpgv1.RpgService_DeletePlayer_FullMethodName, Request: &rpgv1.DeletePlayerRequest{Id: "r"}}
-		if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item); err != nil {
-			t.Fatal(err)
-		}
-		for _, id := range []string{"watched", "repeat"} {
-			if _, err := c.Outcome(t.Context(), id); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want := []string{"first-of-p", "second-of-p", "first-of-q", "second-of-q", "first-of-r", "second-of-r", "watched", "original"}
-		if got := c.Session(); !slices.Equal(got, want) {
-			t.Errorf("%q, want %q", got, want)
-		}
-	})
+	}
+	want := []string{"first-of-p", "second-of-p", "first-of-q", "second-of-q", "first-of-r", "second-of-r", "watched", "original"}
+	if got := c.Session(); !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
+	}
 }
 
 func TestBatch(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{before: func(n int) error {
-			if n == 2 {
-				return txn.Errorf(errcode.NotFound, "no")
-			}
-			return nil
-		}}
-		c := at(serve(t, g))
-		player := &rpgv1.Player{}
-		item := client.Item{Method: rpgv1.RpgService_CreatePlayer_FullMethodName, Request: &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}}, Response: player}
-		read := client.Item{Method: rpgv1.RpgService_ReadPlayer_FullMethodName, Request: &rpgv1.ReadPlayerRequest{Id: "p"}}
-		faults, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item, read)
-		if err != nil || len(faults) != 2 || faults[0] != nil || status.Code(faults[1]) != codes.NotFound || player.GetId() != "p" {
-			t.Errorf("%v %v %v", faults, err, player)
+	g := &game{before: func(n int) error {
+		if n == 2 {
+			return txn.Errorf(errcode.NotFound, "no")
 		}
-		if k := g.seen(); k[0] == "" || k[1] != "" || !slices.Equal(c.Session(), []string{"txn-of-p"}) {
-			t.Errorf("keys %q, session %q", k, c.Session())
-		}
-		if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED); status.Code(err) != codes.InvalidArgument {
-			t.Errorf("nothing: %v", err)
-		}
-	})
+		return nil
+	}}
+	c := connect(t, serve(t, g))
+	player := &rpgv1.Player{}
+	item := client.Item{Method: rpgv1.RpgService_CreatePlayer_FullMethodName, Request: &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p"}}, Response: player}
+	read := client.Item{Method: rpgv1.RpgService_ReadPlayer_FullMethodName, Request: &rpgv1.ReadPlayerRequest{Id: "p"}}
+	faults, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED, item, read)
+	if err != nil || len(faults) != 2 || faults[0] != nil || status.Code(faults[1]) != codes.NotFound || player.GetId() != "p" {
+		t.Errorf("%v %v %v", faults, err, player)
+	}
+	if k := g.seen(); k[0] == "" || k[1] != "" || !slices.Equal(c.Session(), []string{"txn-of-p"}) {
+		t.Errorf("keys %q, session %q", k, c.Session())
+	}
+	if _, err := c.Batch(t.Context(), edgev1.BatchRequest_ORDERED); status.Code(err) != codes.InvalidArgument {
+		t.Errorf("nothing: %v", err)
+	}
 }
 
 // An interrupted watch resumes after its last event on another edge. A rejected watch is not
 // retried.
 func TestWatchResumes(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{}
-		const last = 9
-		g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			if in.GetTxnId() == "gone" {
-				return status.Error(codes.NotFound, "unknown")
+	g := &game{}
+	const last = 9
+	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		if in.GetTxnId() == "gone" {
+			return status.Error(codes.NotFound, "unknown")
+		}
+		for p := in.GetAfter() + 1; p <= last; p++ {
+			if p%3 == 0 && in.GetAfter() != p-1 {
+				return status.Error(codes.Unavailable, "the edge stops")
 			}
-			for p := in.GetAfter() + 1; p <= last; p++ {
-				if p%3 == 0 && in.GetAfter() != p-1 {
-					return status.Error(codes.Unavailable, "the edge stops")
-				}
-				e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE}
-				if p == last {
-					e.Kind = edgev1.TransactionEvent_COMMITTED
-				}
-				if err := out.Send(e); err != nil {
-					return err
-				}
+			e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE}
+			if p == last {
+				e.Kind = edgev1.TransactionEvent_COMMITTED
 			}
-			return nil
+			if err := out.Send(e); err != nil {
+				return err
+			}
 		}
-		c := at(serve(t, g), serve(t, g))
-		var got []uint64
-		if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-			got = append(got, e.GetPosition())
-			return nil
-		}); err != nil || !slices.Equal(got, []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}) {
-			t.Errorf("%v %v", got, err)
-		}
-		if e, err := c.Outcome(t.Context(), "t"); err != nil || e.GetKind() != edgev1.TransactionEvent_COMMITTED {
-			t.Errorf("%v %v", e, err)
-		}
-		if _, err := c.Outcome(t.Context(), "gone"); status.Code(err) != codes.NotFound {
-			t.Errorf("unknown: %v", err)
-		}
-		enough := fmt.Errorf("enough")
-		if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(*edgev1.TransactionEvent) error { return enough }); err != enough { //nolint:errorlint // itself
-			t.Errorf("enough: %v", err)
-		}
-	})
+		return nil
+	}
+	c := connect(t, serve(t, g), serve(t, g))
+	var got []uint64
+	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
+		got = append(got, e.GetPosition())
+		return nil
+	}); err != nil || !slices.Equal(got, []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9}) {
+		t.Errorf("%v %v", got, err)
+	}
+	if e, err := c.Outcome(t.Context(), "t"); err != nil || e.GetKind() != edgev1.TransactionEvent_COMMITTED {
+		t.Errorf("%v %v", e, err)
+	}
+	if _, err := c.Outcome(t.Context(), "gone"); status.Code(err) != codes.NotFound {
+		t.Errorf("unknown: %v", err)
+	}
+	enough := fmt.Errorf("enough")
+	if err := c.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"}, func(*edgev1.TransactionEvent) error { return enough }); err != enough { //nolint:errorlint // itself
+		t.Errorf("enough: %v", err)
+	}
 }
 
 // A subscription resumes from its position, or restarts if the position has expired.
 func TestSubscribeResumes(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g, n := &game{}, 0
-		var asked []string
-		g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
-			asked = append(asked, in.GetAfter())
-			n++
-			switch n {
-			case 1:
-				_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "a"})
-				return status.Error(codes.Unavailable, "the edge stops")
-			case 2:
-				return status.Error(codes.OutOfRange, "too old")
-			case 3:
-				_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "b", Version: 3})
-			}
-			<-out.Context().Done()
-			return out.Context().Err()
+	g, n := &game{}, 0
+	var asked []string
+	g.follow = func(in *edgev1.SubscribeRequest, out grpc.ServerStreamingServer[edgev1.InstanceEvent]) error {
+		asked = append(asked, in.GetAfter())
+		n++
+		switch n {
+		case 1:
+			_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "a"})
+			return status.Error(codes.Unavailable, "the edge stops")
+		case 2:
+			return status.Error(codes.OutOfRange, "too old")
+		case 3:
+			_ = out.Send(&edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_CURRENT, Position: "b", Version: 3})
 		}
-		c := at(serve(t, g))
-		ctx, cancel := context.WithCancel(t.Context())
-		var got []string
-		err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Concern: "player", Key: "p"}, func(e *edgev1.InstanceEvent) error {
-			if got = append(got, e.GetPosition()); len(got) == 2 {
-				cancel()
-			}
-			return nil
-		})
-		if status.Code(err) != codes.Canceled || !slices.Equal(got, []string{"a", "b"}) || !slices.Equal(asked, []string{"", "a", ""}) {
-			t.Errorf("%v, told %q, asked %q", err, got, asked)
+		<-out.Context().Done()
+		return out.Context().Err()
+	}
+	c := connect(t, serve(t, g))
+	ctx, cancel := context.WithCancel(t.Context())
+	var got []string
+	err := c.Subscribe(ctx, &edgev1.SubscribeRequest{Concern: "player", Key: "p"}, func(e *edgev1.InstanceEvent) error {
+		if got = append(got, e.GetPosition()); len(got) == 2 {
+			cancel()
 		}
+		return nil
 	})
+	if status.Code(err) != codes.Canceled || !slices.Equal(got, []string{"a", "b"}) || !slices.Equal(asked, []string{"", "a", ""}) {
+		t.Errorf("%v, told %q, asked %q", err, got, asked)
+	}
+}
+
+// A call whose token cannot be obtained is not sent or retried, and returns the cause.
+func TestTokenErrorIsReturned(t *testing.T) {
+	cause, calls := status.Error(codes.Unavailable, "the token service is down"), 0
+	g := &game{}
+	c := connectWith(t, client.Config{Token: func() (string, error) { calls++; return "", cause }}, serve(t, g))
+	_, call := create(t.Context(), c, "p")
+	_, watch := c.Outcome(t.Context(), "t")
+	_, stream := edgev1.NewPushServiceClient(c).Watch(t.Context(), &edgev1.WatchRequest{TxnId: "t"})
+	for name, err := range map[string]error{"call": call, "watch": watch, "stream": stream} {
+		if !errors.Is(err, cause) || status.Code(err) != codes.Unauthenticated {
+			t.Errorf("%s: got %v, want Unauthenticated wrapping the cause", name, err)
+		}
+	}
+	if calls != 3 || len(g.seen()) != 0 {
+		t.Errorf("Token was called %d times and the edge received %d requests, want 3 and 0", calls, len(g.seen()))
+	}
 }
 
 func TestConfig(t *testing.T) {
-	for _, cfg := range []client.Config{{}, {Addrs: []string{"x"}}, {Addrs: []string{"x:1"}, Attempts: -1}, {Addrs: []string{"x:1"}, WebSocket: true, HTTP: true}} {
+	for _, cfg := range []client.Config{{}, {Addrs: []string{"x"}}, {Addrs: []string{"x:1"}, Attempts: -1}} {
 		if _, err := client.New(cfg); err == nil {
 			t.Errorf("%+v is accepted", cfg)
 		}

@@ -12,22 +12,14 @@ import (
 
 // Config configures a Client. A zero field selects the default.
 type Config struct {
-	// Addrs lists the edges as host:port: their gRPC addresses, or their HTTP addresses if
-	// WebSocket or HTTP is set. The client uses one edge at a time, and fails over to the next.
+	// Addrs lists the gRPC addresses of the edges as host:port. The client uses one edge at a time,
+	// and fails over to the next.
 	Addrs []string
-	// WebSocket sends all requests over one WebSocket instead of gRPC.
-	WebSocket bool
-	// HTTP sends plain HTTP requests, for networks that block gRPC and WebSockets.
-	HTTP bool
-	// Gather is the time for which a request waits for others, to be sent with them in one batch.
-	// The requests still succeed or fail independently. Default 0, which disables batching.
-	Gather time.Duration
-	// GatherItems limits the number of requests in such a batch. Default 100.
-	GatherItems int
 	// TLS, if set, enables TLS.
 	TLS *tls.Config
-	// Token, if set, returns the token to send as "Authorization: Bearer …". A WebSocket sends
-	// credentials only when it connects.
+	// Token, if set, returns the token to send as "Authorization: Bearer …". It is called before
+	// every attempt. If it fails, the attempt is not sent, and the call returns an error with code
+	// Unauthenticated that wraps Token's error.
 	Token func() (string, error)
 	// APIKey, if set, is sent in the x-api-key header.
 	APIKey string
@@ -64,9 +56,6 @@ func (c Config) WithDefaults() Config {
 	if c.MaxBackoff == 0 {
 		c.MaxBackoff = 5 * time.Second
 	}
-	if c.GatherItems == 0 {
-		c.GatherItems = 100
-	}
 	if c.KeepAlive == 0 {
 		c.KeepAlive = 30 * time.Second
 	}
@@ -84,11 +73,8 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("the address %q is not host:port", a))
 		}
 	}
-	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 || c.Gather < 0 || c.GatherItems < 0 {
+	if c.Timeout < 0 || c.Attempts < 0 || c.Backoff < 0 || c.MaxBackoff < 0 || c.KeepAlive < 0 {
 		errs = append(errs, errors.New("a limit is negative"))
-	}
-	if c.WebSocket && c.HTTP {
-		errs = append(errs, errors.New("WebSocket and HTTP are mutually exclusive; choose one"))
 	}
 	return errors.Join(errs...)
 }

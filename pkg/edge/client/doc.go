@@ -1,5 +1,4 @@
-// Package client is the Go client for edges. A Client is a connection for generated gRPC stubs that
-// uses gRPC, a WebSocket or plain HTTP:
+// Package client is the Go client for edges. A Client is a connection for generated gRPC stubs:
 //
 //	c, err := client.New(client.Config{Addrs: []string{"edge-1:11371", "edge-2:11371"}})
 //	defer c.Close()
@@ -11,8 +10,8 @@
 // still takes effect only once. Watch and Subscribe resume from their last position after a
 // failover. Read reflects every transaction whose response the client has received.
 //
-// A slow stream receiver does not block other calls: each stream has a bounded queue, and is
-// resumed if the queue overflows. The client fails over from an edge that stops responding.
+// A slow stream receiver does not block other calls. If the edge ends its stream for being slow,
+// Watch and Subscribe resume it. The client fails over from an edge that stops responding.
 //
-// The package imports edge/frame and the protos. It must not depend on the server.
+// The package must not depend on the server.
 package client

@@ -36,7 +36,7 @@ func ExampleClient_Watch() {
 	addr, stop := exampleEdge()
 	defer stop()
 	ctx := context.Background()
-	c, err := client.New(client.Config{Addrs: []string{addr}, WebSocket: false})
+	c, err := client.New(client.Config{Addrs: []string{addr}})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -4,9 +4,6 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
-
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -16,7 +13,6 @@ const maxHops = 3
 // These keys appear in the error details of a redirect.
 const (
 	ownerGRPC = "owner_grpc"
-	ownerHTTP = "owner_http"
 	notOwner  = "not_owner"
 )
 
@@ -29,7 +25,7 @@ func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*e
 		all[i] = i
 	}
 	var left []int
-	_, first, err := c.transport()
+	_, first, err := c.current()
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +40,7 @@ func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*e
 			}
 			for n, a := range out {
 				i := list[n]
-				switch owner, elsewhere := c.ownerIn(a); {
+				switch owner, elsewhere := ownerIn(a); {
 				case !elsewhere:
 					answers[i] = a
 				case owner == "" || owner == addr || hop == maxHops:
@@ -80,13 +76,10 @@ func part(in *edgev1.ReadRequest, list []int, redirect bool) *edgev1.ReadRequest
 
 // ownerIn reports whether a response is a redirect. addr is the owner's address, or empty if it is
 // unknown.
-func (c *Client) ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
+func ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
 	details := a.GetError().GetDetails()
 	if details[notOwner] != "true" {
 		return "", false
-	}
-	if c.cfg.WebSocket || c.cfg.HTTP {
-		return details[ownerHTTP], true
 	}
 	return details[ownerGRPC], true
 }
@@ -103,13 +96,10 @@ func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest
 	defer leave()
 	ctx, cancel := context.WithTimeout(ctx, ownerTimeout)
 	defer cancel()
-	t, err := c.transportAt(addr)
+	conn, err := c.connection(addr)
 	if err != nil {
 		return nil, err
 	}
-	out := &edgev1.ReadResponse{}
-	if _, err := t.invoke(ctx, edgev1.ReadService_Read_FullMethodName, in, out, metadata.MD{}); err != nil {
-		return nil, status.Convert(err).Err()
-	}
-	return out.GetAnswers(), nil
+	out, err := edgev1.NewReadServiceClient(conn).Read(ctx, in)
+	return out.GetAnswers(), err
 }

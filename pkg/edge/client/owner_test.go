@@ -19,7 +19,7 @@ import (
 type owner struct {
 	*game
 	name  string
-	where func(key string) (grpcAddr, httpAddr string)
+	where func(key string) (addr string)
 	asked []string
 }
 
@@ -29,10 +29,10 @@ func (o *owner) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRes
 		a := &edgev1.ReadAnswer{Key: k, Version: 1, Node: o.name}
 		text := k
 		if in.GetRedirect() {
-			if g, h := o.where(k); g != "" {
+			if g := o.where(k); g != "" {
 				a = &edgev1.ReadAnswer{Key: k, Error: &rkcyv1.Error{Code: 14, Details: map[string]string{"not_owner": "true"}}}
 				if g != "nobody" {
-					a.Error.Details["owner_grpc"], a.Error.Details["owner_http"] = g, h
+					a.Error.Details["owner_grpc"] = g
 				}
 				text += " elsewhere"
 			}
@@ -48,68 +48,55 @@ func (o *owner) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRes
 // The client follows up to three redirects. It falls back to the edge if the owner is unknown or
 // unreachable, or if the redirects loop.
 func TestAskOwners(t *testing.T) {
-	for name, cfg := range map[string]client.Config{"grpc": {}, "websocket": {WebSocket: true}, "http": {HTTP: true}} {
-		t.Run(name, func(t *testing.T) {
-			one, two := &owner{game: &game{}, name: "one"}, &owner{game: &game{}, name: "two"}
-			serveOwner := func(o *owner) *running {
-				return serveServices(t, edge.Config{}, func(r grpc.ServiceRegistrar) {
-					rpgv1.RegisterRpgServiceServer(r, o)
-					edgev1.RegisterReadServiceServer(r, o)
-				})
-			}
-			at1, at2 := serveOwner(one), serveOwner(two)
-			hops := 0
-			one.where = func(key string) (string, string) {
-				switch key {
-				case "nobody's":
-					return "nobody", ""
-				case "away":
-					return "127.0.0.1:1", "127.0.0.1:1"
-				case "two's", "circle":
-					return at2.GRPCAddr(), at2.HTTPAddr()
-				}
-				return "", ""
-			}
-			two.where = func(key string) (string, string) {
-				if key == "circle" {
-					hops++
-					return at1.GRPCAddr(), at1.HTTPAddr()
-				}
-				return "", ""
-			}
-			addr := at1.GRPCAddr()
-			if cfg.WebSocket || cfg.HTTP {
-				addr = at1.HTTPAddr()
-			}
-			cfg.AskOwners, cfg.Addrs = true, []string{addr}
-			c, err := client.New(cfg)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			keys := []string{"one's", "nobody's", "two's", "away", "circle"}
-			answers, err := c.Read(t.Context(), "player", keys...)
-			if err != nil {
-				t.Fatal(err)
-			}
-			var got []string
-			for i, a := range answers {
-				if a.GetKey() != keys[i] || a.GetError() != nil {
-					t.Errorf("%d: %v", i, a)
-				}
-				got = append(got, fmt.Sprint(a.GetKey(), " of ", a.GetNode()))
-			}
-			if !slices.Equal(got, []string{"one's of one", "nobody's of one", "two's of two", "away of one", "circle of one"}) {
-				t.Errorf("%q", got)
-			}
-			for _, k := range []string{"nobody's", "away", "circle"} {
-				if !slices.Contains(one.asked, k+" for the caller") {
-					t.Errorf("%s: %q", k, one.asked)
-				}
-			}
-			if slices.Contains(two.asked, "two's for the caller") || hops != 2 {
-				t.Errorf("asked %q, %d turns", two.asked, hops)
-			}
+	one, two := &owner{game: &game{}, name: "one"}, &owner{game: &game{}, name: "two"}
+	serveOwner := func(o *owner) *running {
+		return serveServices(t, edge.Config{}, func(r grpc.ServiceRegistrar) {
+			rpgv1.RegisterRpgServiceServer(r, o)
+			edgev1.RegisterReadServiceServer(r, o)
 		})
+	}
+	at1, at2 := serveOwner(one), serveOwner(two)
+	hops := 0
+	one.where = func(key string) string {
+		switch key {
+		case "nobody's":
+			return "nobody"
+		case "away":
+			return "127.0.0.1:1"
+		case "two's", "circle":
+			return at2.GRPCAddr()
+		}
+		return ""
+	}
+	two.where = func(key string) string {
+		if key == "circle" {
+			hops++
+			return at1.GRPCAddr()
+		}
+		return ""
+	}
+	c := connectWith(t, client.Config{AskOwners: true}, at1)
+	keys := []string{"one's", "nobody's", "two's", "away", "circle"}
+	answers, err := c.Read(t.Context(), "player", keys...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for i, a := range answers {
+		if a.GetKey() != keys[i] || a.GetError() != nil {
+			t.Errorf("%d: %v", i, a)
+		}
+		got = append(got, fmt.Sprint(a.GetKey(), " of ", a.GetNode()))
+	}
+	if !slices.Equal(got, []string{"one's of one", "nobody's of one", "two's of two", "away of one", "circle of one"}) {
+		t.Errorf("%q", got)
+	}
+	for _, k := range []string{"nobody's", "away", "circle"} {
+		if !slices.Contains(one.asked, k+" for the caller") {
+			t.Errorf("%s: %q", k, one.asked)
+		}
+	}
+	if slices.Contains(two.asked, "two's for the caller") || hops != 2 {
+		t.Errorf("asked %q, %d turns", two.asked, hops)
 	}
 }

@@ -21,107 +21,93 @@ import (
 // A blocked receiver does not delay the client's other requests and streams. When it continues, it
 // receives every event exactly once.
 func TestSlowReceiverDoesNotBlockOtherCalls(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		const last = 1000
-		g := &game{}
-		var mu sync.Mutex
-		begun := 0
-		g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			mu.Lock()
-			begun++
-			mu.Unlock()
-			for p := in.GetAfter() + 1; p <= last; p++ {
-				e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 1024)}
-				if p == last {
-					e.Kind = edgev1.TransactionEvent_COMMITTED
-				}
-				if err := out.Send(e); err != nil {
-					return err
-				}
+	const last = 1000
+	g := &game{}
+	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		for p := in.GetAfter() + 1; p <= last; p++ {
+			e := &edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 1024)}
+			if p == last {
+				e.Kind = edgev1.TransactionEvent_COMMITTED
+			}
+			if err := out.Send(e); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	c := connect(t, serve(t, g))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	standing, others := make(chan struct{}), make(chan struct{})
+	var got []uint64
+	slow := make(chan error, 1)
+	go func() {
+		slow <- c.Watch(ctx, &edgev1.WatchRequest{TxnId: "slow"}, func(e *edgev1.TransactionEvent) error {
+			if got = append(got, e.GetPosition()); len(got) == 1 {
+				close(standing)
+				<-others
 			}
 			return nil
+		})
+	}()
+	<-standing
+	for range 3 {
+		n := 0
+		if err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "quick"}, func(*edgev1.TransactionEvent) error { n++; return nil }); err != nil || n != last {
+			t.Errorf("another stream: %d events, %v", n, err)
 		}
-		c := at(serve(t, g))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		standing, others := make(chan struct{}), make(chan struct{})
-		var got []uint64
-		slow := make(chan error, 1)
-		go func() {
-			slow <- c.Watch(ctx, &edgev1.WatchRequest{TxnId: "slow"}, func(e *edgev1.TransactionEvent) error {
-				if got = append(got, e.GetPosition()); len(got) == 1 {
-					close(standing)
-					<-others
-				}
-				return nil
-			})
-		}()
-		<-standing
-		for range 3 {
-			n := 0
-			if err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "quick"}, func(*edgev1.TransactionEvent) error { n++; return nil }); err != nil || n != last {
-				t.Errorf("another stream: %d events, %v", n, err)
-			}
-			if _, err := create(ctx, c, "p"); err != nil {
-				t.Errorf("a request: %v", err)
-			}
+		if _, err := create(ctx, c, "p"); err != nil {
+			t.Errorf("a request: %v", err)
 		}
-		close(others)
-		if err := <-slow; err != nil {
-			t.Error(err)
+	}
+	close(others)
+	if err := <-slow; err != nil {
+		t.Error(err)
+	}
+	for i, p := range got {
+		if p != uint64(i)+1 { //nolint:gosec // not negative
+			t.Fatalf("event %d has position %d", i, p)
 		}
-		for i, p := range got {
-			if p != uint64(i)+1 { //nolint:gosec // not negative
-				t.Fatalf("event %d has position %d", i, p)
-			}
-		}
-		if len(got) != last {
-			t.Errorf("received %d of %d", len(got), last)
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		if t.Name() == "TestSlowReceiverDoesNotBlockOtherCalls/websocket" && begun < 5 {
-			t.Errorf("the slow receiver's stream was not canceled: %d streams were opened", begun)
-		}
-	})
+	}
+	if len(got) != last {
+		t.Errorf("received %d of %d", len(got), last)
+	}
 }
 
 // A receiver that blocks until the edge ends its stream still receives the remaining events.
 func TestSlowReceiverResumesAfterDisconnect(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		const last = 400
-		g, cut, once := &game{}, make(chan struct{}), sync.Once{}
-		g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			for p := in.GetAfter() + 1; p <= last; p++ { // more than the socket buffers hold
-				if err := out.Send(&edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 64<<10)}); err != nil {
-					once.Do(func() { close(cut) })
-					return err
-				}
+	const last = 400
+	g, cut, once := &game{}, make(chan struct{}), sync.Once{}
+	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		for p := in.GetAfter() + 1; p <= last; p++ { // more than the socket buffers hold
+			if err := out.Send(&edgev1.TransactionEvent{Position: p, Kind: edgev1.TransactionEvent_STEP_DONE, TxnId: strings.Repeat("x", 64<<10)}); err != nil {
+				once.Do(func() { close(cut) })
+				return err
 			}
-			return nil
 		}
-		c := at(serveServices(t, edge.Config{SlowReader: 100 * time.Millisecond}, services(g)))
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		next := uint64(1)
-		err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-			if e.GetPosition() == 1 {
-				select {
-				case <-cut:
-				case <-ctx.Done():
-					t.Error("the edge waits for ever")
-				}
+		return nil
+	}
+	c := connect(t, serveServices(t, edge.Config{SlowReader: 100 * time.Millisecond}, services(g)))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	next := uint64(1)
+	err := c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
+		if e.GetPosition() == 1 {
+			select {
+			case <-cut:
+			case <-ctx.Done():
+				t.Error("the edge waits for ever")
 			}
-			if e.GetPosition() != next {
-				t.Errorf("position %d, want %d", e.GetPosition(), next)
-			}
-			next = e.GetPosition() + 1
-			return nil
-		})
-		if err != nil || next != last+1 {
-			t.Errorf("%v at %d", err, next)
 		}
+		if e.GetPosition() != next {
+			t.Errorf("position %d, want %d", e.GetPosition(), next)
+		}
+		next = e.GetPosition() + 1
+		return nil
 	})
+	if err != nil || next != last+1 {
+		t.Errorf("%v at %d", err, next)
+	}
 }
 
 // mute is a proxy to an edge that can go silent, like a machine that has lost power: it accepts
@@ -187,51 +173,42 @@ func newMute(t *testing.T, to string) *mute {
 
 // The client detects a silent edge and resumes its watch on the next one.
 func TestSilentEdge(t *testing.T) {
-	for name, ws := range map[string]bool{"grpc": false, "websocket": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel() // gRPC's minimum ping interval is 10 s
-			g := &game{}
-			g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-				if in.GetAfter() == 0 {
-					if err := out.Send(&edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_ACCEPTED}); err != nil {
-						return err
-					}
-					<-out.Context().Done()
-					return out.Context().Err()
-				}
-				return out.Send(&edgev1.TransactionEvent{Position: 2, Kind: edgev1.TransactionEvent_COMMITTED})
+	g := &game{}
+	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		if in.GetAfter() == 0 {
+			if err := out.Send(&edgev1.TransactionEvent{Position: 1, Kind: edgev1.TransactionEvent_ACCEPTED}); err != nil {
+				return err
 			}
-			s := serve(t, g)
-			addr := s.GRPCAddr()
-			if ws {
-				addr = s.HTTPAddr()
-			}
-			one, two := newMute(t, addr), newMute(t, addr)
-			c, err := client.New(client.Config{
-				Addrs: []string{one.addr, two.addr}, WebSocket: ws, KeepAlive: 50 * time.Millisecond, Backoff: time.Millisecond,
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			var got []uint64
-			err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
-				if got = append(got, e.GetPosition()); len(got) > 1 {
-					return nil
-				}
-				// A late pong may already have caused a failover.
-				if one.used.Load() > two.used.Load() {
-					close(one.silent)
-				} else {
-					close(two.silent)
-				}
-				return nil
-			})
-			if err != nil || !slices.Equal(got, []uint64{1, 2}) || one.used.Load() == 0 || two.used.Load() == 0 {
-				t.Errorf("%v, told %v", err, got)
-			}
-		})
+			<-out.Context().Done()
+			return out.Context().Err()
+		}
+		return out.Send(&edgev1.TransactionEvent{Position: 2, Kind: edgev1.TransactionEvent_COMMITTED})
+	}
+	addr := serve(t, g).GRPCAddr()
+	one, two := newMute(t, addr), newMute(t, addr)
+	c, err := client.New(client.Config{
+		Addrs: []string{one.addr, two.addr}, KeepAlive: 50 * time.Millisecond, Backoff: time.Millisecond,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var got []uint64
+	err = c.Watch(ctx, &edgev1.WatchRequest{TxnId: "t"}, func(e *edgev1.TransactionEvent) error {
+		if got = append(got, e.GetPosition()); len(got) > 1 {
+			return nil
+		}
+		// A late pong may already have caused a failover.
+		if one.used.Load() > two.used.Load() {
+			close(one.silent)
+		} else {
+			close(two.silent)
+		}
+		return nil
+	})
+	if err != nil || !slices.Equal(got, []uint64{1, 2}) || one.used.Load() == 0 || two.used.Load() == 0 {
+		t.Errorf("%v, told %v", err, got)
 	}
 }

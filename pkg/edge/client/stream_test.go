@@ -10,67 +10,64 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Streams of generated stubs work on every transport, including errors, cancellation and Close.
-func TestGeneratedStubsStreamOnEveryTransport(t *testing.T) {
-	ways(t, func(t *testing.T, at func(...*running) *client.Client) {
-		g := &game{}
-		ended := make(chan struct{}, 4)
-		g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
-			if in.GetTxnId() == "gone" {
-				return status.Error(codes.NotFound, "unknown")
+// Streams of generated stubs work, including errors, cancellation and Close.
+func TestGeneratedStubsStream(t *testing.T) {
+	g := &game{}
+	ended := make(chan struct{}, 4)
+	g.watch = func(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[edgev1.TransactionEvent]) error {
+		if in.GetTxnId() == "gone" {
+			return status.Error(codes.NotFound, "unknown")
+		}
+		for p := range uint64(3) {
+			if err := out.Send(&edgev1.TransactionEvent{Position: p + 1}); err != nil {
+				return err
 			}
-			for p := range uint64(3) {
-				if err := out.Send(&edgev1.TransactionEvent{Position: p + 1}); err != nil {
-					return err
-				}
+		}
+		if in.GetTxnId() == "lasts" {
+			<-out.Context().Done()
+			ended <- struct{}{}
+			return out.Context().Err()
+		}
+		return nil
+	}
+	c := connect(t, serve(t, g))
+	stub := edgev1.NewPushServiceClient(c)
+	open := func(ctx context.Context, id string, want int) grpc.ServerStreamingClient[edgev1.TransactionEvent] {
+		t.Helper()
+		s, err := stub.Watch(ctx, &edgev1.WatchRequest{TxnId: id})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for p := range want {
+			if e, err := s.Recv(); err != nil || e.GetPosition() != uint64(p)+1 { //nolint:gosec // few
+				t.Fatalf("%v, %v", e, err)
 			}
-			if in.GetTxnId() == "lasts" {
-				<-out.Context().Done()
-				ended <- struct{}{}
-				return out.Context().Err()
-			}
-			return nil
 		}
-		c := at(serve(t, g))
-		stub := edgev1.NewPushServiceClient(c)
-		open := func(ctx context.Context, id string, want int) grpc.ServerStreamingClient[edgev1.TransactionEvent] {
-			t.Helper()
-			s, err := stub.Watch(ctx, &edgev1.WatchRequest{TxnId: id})
-			if err != nil {
-				t.Fatal(err)
-			}
-			for p := range want {
-				if e, err := s.Recv(); err != nil || e.GetPosition() != uint64(p)+1 { //nolint:gosec // few
-					t.Fatalf("%v, %v", e, err)
-				}
-			}
-			return s
-		}
-		if _, err := open(t.Context(), "ends", 3).Recv(); !errors.Is(err, io.EOF) {
-			t.Errorf("the end: %v", err)
-		}
-		if _, err := open(t.Context(), "gone", 0).Recv(); status.Code(err) != codes.NotFound {
-			t.Errorf("a refusal: %v", err)
-		}
-		ctx, cancel := context.WithCancel(t.Context())
-		s := open(ctx, "lasts", 3)
-		cancel()
-		if _, err := s.Recv(); status.Code(err) != codes.Canceled {
-			t.Errorf("cancelled: %v", err)
-		}
-		<-ended
-		s = open(t.Context(), "lasts", 3)
-		c.Close()
-		if _, err := s.Recv(); status.Code(err) != codes.Canceled {
-			t.Errorf("closed: %v", err)
-		}
-		<-ended
-		if _, err := stub.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "ends"}); status.Code(err) != codes.Canceled {
-			t.Errorf("after Close: %v", err)
-		}
-	})
+		return s
+	}
+	if _, err := open(t.Context(), "ends", 3).Recv(); !errors.Is(err, io.EOF) {
+		t.Errorf("the end: %v", err)
+	}
+	if _, err := open(t.Context(), "gone", 0).Recv(); status.Code(err) != codes.NotFound {
+		t.Errorf("a refusal: %v", err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	s := open(ctx, "lasts", 3)
+	cancel()
+	if _, err := s.Recv(); status.Code(err) != codes.Canceled {
+		t.Errorf("cancelled: %v", err)
+	}
+	<-ended
+	s = open(t.Context(), "lasts", 3)
+	c.Close()
+	if _, err := s.Recv(); status.Code(err) != codes.Canceled {
+		t.Errorf("closed: %v", err)
+	}
+	<-ended
+	if _, err := stub.Watch(t.Context(), &edgev1.WatchRequest{TxnId: "ends"}); status.Code(err) != codes.Canceled {
+		t.Errorf("after Close: %v", err)
+	}
 }

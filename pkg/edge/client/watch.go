@@ -3,7 +3,10 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
+	"io"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -16,11 +19,7 @@ import (
 // event, Read reflects the transaction.
 func (c *Client) Watch(ctx context.Context, in *edgev1.WatchRequest, fn func(*edgev1.TransactionEvent) error) error {
 	in = proto.CloneOf(in)
-	return c.lasting(ctx, edgev1.PushService_Watch_FullMethodName, in, func(raw []byte) error {
-		e := &edgev1.TransactionEvent{}
-		if err := proto.Unmarshal(raw, e); err != nil {
-			return err
-		}
+	return follow(ctx, c, edgev1.PushServiceClient.Watch, in, func(e *edgev1.TransactionEvent) error {
 		if e.GetPosition() > in.GetAfter() {
 			in.After = e.GetPosition()
 		}
@@ -50,11 +49,7 @@ func (c *Client) Outcome(ctx context.Context, txnID string) (last *edgev1.Transa
 func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn func(*edgev1.InstanceEvent) error) error {
 	in = proto.CloneOf(in)
 	for {
-		err := c.lasting(ctx, edgev1.PushService_Subscribe_FullMethodName, in, func(raw []byte) error {
-			e := &edgev1.InstanceEvent{}
-			if err := proto.Unmarshal(raw, e); err != nil {
-				return err
-			}
+		err := follow(ctx, c, edgev1.PushServiceClient.Subscribe, in, func(e *edgev1.InstanceEvent) error {
 			if e.GetPosition() != "" {
 				in.After = e.GetPosition()
 			}
@@ -70,23 +65,35 @@ func (c *Client) Subscribe(ctx context.Context, in *edgev1.SubscribeRequest, fn 
 // callbackError marks an error that came from the caller's callback rather than from an edge.
 type callbackError struct{ error }
 
-// lasting runs a stream and reopens it after failures. take must update in with the position from
-// which to resume.
-func (c *Client) lasting(ctx context.Context, method string, in proto.Message, take func([]byte) error) error {
+// streamMethod is a streaming method of the push service.
+type streamMethod[In, Event any] func(edgev1.PushServiceClient, context.Context, *In, ...grpc.CallOption) (grpc.ServerStreamingClient[Event], error)
+
+// follow passes the events of a stream to handle, and reopens the stream after failures. handle
+// must update in with the position from which to resume.
+func follow[In, Event any](ctx context.Context, c *Client, open streamMethod[In, Event], in *In, handle func(*Event) error) error {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {
 		return err
 	}
 	defer leave()
-	err = c.withRetries(ctx, true, func(t transport) (fresh bool, err error) {
-		err = t.stream(ctx, method, in, func(raw []byte) error {
-			fresh = true
-			if err := take(raw); err != nil {
-				return callbackError{err}
+	err = c.withRetries(ctx, true, func(conn *grpc.ClientConn) (received bool, err error) {
+		stream, err := open(edgev1.NewPushServiceClient(conn), ctx, in)
+		if err != nil {
+			return false, err
+		}
+		for {
+			e, err := stream.Recv()
+			if errors.Is(err, io.EOF) {
+				return received, nil
 			}
-			return nil
-		})
-		return fresh, err
+			if err != nil {
+				return received, err
+			}
+			received = true
+			if err := handle(e); err != nil {
+				return true, callbackError{err} // leave cancels the stream
+			}
+		}
 	})
 	if own, ok := err.(callbackError); ok { //nolint:errorlint // never wrapped
 		return own.error

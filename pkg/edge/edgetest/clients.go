@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
 )
 
@@ -26,10 +27,9 @@ type Clients struct {
 	web, calls *relay // relays to the HTTP and gRPC addresses
 	key        string
 
-	mu     sync.Mutex
-	grpc   *grpc.ClientConn
-	http   *httpConn
-	socket *client.Client
+	mu   sync.Mutex
+	grpc *grpc.ClientConn
+	http *httpConn
 }
 
 // Connect returns clients for the edge at the given host:port addresses.
@@ -101,21 +101,10 @@ func (c *Clients) HTTP() grpc.ClientConnInterface {
 	return c.http
 }
 
-// WebSocket returns a client that uses one WebSocket. For streams, use its Watch and Subscribe
-// methods.
-func (c *Clients) WebSocket() *client.Client {
-	c.t.Helper()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.socket == nil {
-		socket, err := client.New(client.Config{Addrs: []string{c.web.addr()}, WebSocket: true, APIKey: c.key, Attempts: 1})
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		c.t.Cleanup(socket.Close)
-		c.socket = socket
-	}
-	return c.socket
+// WebSocket returns a connection that sends each call as a protobuf frame on a new WebSocket. It
+// does not support streams.
+func (c *Clients) WebSocket() grpc.ClientConnInterface {
+	return socketConn{url: "ws://" + c.web.addr() + edge.SocketPath, key: c.key}
 }
 
 // Each runs f as a subtest for each protocol: gRPC, HTTP and WebSocket.
@@ -148,11 +137,7 @@ func Client(t testing.TB, cfg client.Config, edges ...*Clients) *client.Client {
 	t.Helper()
 	cfg.Addrs = slices.Clone(cfg.Addrs)
 	for _, e := range edges {
-		if cfg.WebSocket || cfg.HTTP {
-			cfg.Addrs = append(cfg.Addrs, e.web.addr())
-		} else {
-			cfg.Addrs = append(cfg.Addrs, e.calls.addr())
-		}
+		cfg.Addrs = append(cfg.Addrs, e.calls.addr())
 		if cfg.APIKey == "" {
 			cfg.APIKey = e.key
 		}

@@ -165,14 +165,12 @@ func TestLoseAnswer(t *testing.T) {
 	if got := goldIn(r); got != 11 {
 		t.Errorf("the request with the lost response had no effect: %d gold", got)
 	}
-	for _, socket := range []bool{false, true} {
-		c := edgetest.Client(t, client.Config{WebSocket: socket, Backoff: time.Millisecond}, e.Clients)
-		before := goldIn(r)
-		e.Inject(edgetest.Times(2, edgetest.LoseAnswer()))
-		got, err := fund(within(t), c, 5)
-		if err != nil || got.GetCurrency().GetGold() != before+5 || goldIn(r) != before+5 {
-			t.Errorf("%v, %v; brock has %d gold and had %d", got, err, goldIn(r), before)
-		}
+	c := edgetest.Client(t, client.Config{Backoff: time.Millisecond}, e.Clients)
+	before := goldIn(r)
+	e.Inject(edgetest.Times(2, edgetest.LoseAnswer()))
+	got, err := fund(within(t), c, 5)
+	if err != nil || got.GetCurrency().GetGold() != before+5 || goldIn(r) != before+5 {
+		t.Errorf("%v, %v; brock has %d gold and had %d", got, err, goldIn(r), before)
 	}
 }
 
@@ -244,17 +242,17 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// A regular client reaches the edge on every protocol.
-func TestClient(t *testing.T) {
+// Metadata reaches the edge on every protocol: a second call with the same key has no effect.
+func TestMetadataIsSent(t *testing.T) {
 	e, r := start(t, edge.Config{})
-	for name, cfg := range map[string]client.Config{"gRPC": {}, "WebSocket": {WebSocket: true}, "HTTP": {HTTP: true}} {
-		t.Run(name, func(t *testing.T) {
-			before := goldIn(r)
-			if _, err := fund(within(t), edgetest.Client(t, cfg, e.Clients), 1); err != nil || goldIn(r) != before+1 {
+	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
+		ctx, before := metadata.AppendToOutgoingContext(within(t), "idempotency-key", t.Name()), goldIn(r)
+		for range 2 {
+			if _, err := fund(ctx, conn, 1); err != nil || goldIn(r) != before+1 {
 				t.Errorf("%v, brock has %d gold and had %d", err, goldIn(r), before)
 			}
-		})
-	}
+		}
+	})
 }
 
 // Asynchronous requests work as on a real edge, even with a fault injected.
