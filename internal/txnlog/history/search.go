@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -218,6 +219,9 @@ func (r *rows) next(ctx context.Context, n int, take func(last time.Time, transa
 // Search returns a page of finished transactions, newest first. next is the value of Query.After
 // for the next page, or the zero Place if this page is the last.
 func (t *Table) Search(ctx context.Context, q Query) (list []Ended, next Place, err error) {
+	if q.Limit <= 0 {
+		return nil, next, txn.Errorf(errcode.InvalidArgument, "history: the page size is %d; it must be positive", q.Limit)
+	}
 	all, groups := q.terms()
 	s := search{Query: q, all: all, groups: groups}
 	r, err := t.rows(ctx, q, all, groups)

@@ -186,6 +186,16 @@ func TestSearch(t *testing.T) {
 	})
 }
 
+func TestSearchRejectsLimitBelowOne(t *testing.T) {
+	table, _ := open(t)
+	fill(t, table, time.Now(), 3)
+	for _, limit := range []int{0, -1} {
+		if _, _, err := table.Search(t.Context(), history.Query{Limit: limit}); txn.CodeOf(err) != errcode.InvalidArgument {
+			t.Errorf("limit %d: got %v, want InvalidArgument", limit, err)
+		}
+	}
+}
+
 // A resent response is stored once, and a saga's final outcome replaces its stuck entry.
 func TestWriteDeduplicatesResentResponses(t *testing.T) {
 	table, _ := open(t)
