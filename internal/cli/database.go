@@ -27,7 +27,7 @@ func newDatabase(app node.Application) *cobra.Command {
 		Args:  cobra.ArbitraryArgs,
 		RunE:  edgecmd.Group,
 	}
-	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app), newShell(app))
+	cmd.AddCommand(newMigrate(app), newDatabaseStatus(app), newDraft(app), newGrants(app), newDatabaseResume(app), newSQL(app))
 	return cmd
 }
 

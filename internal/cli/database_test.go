@@ -27,12 +27,11 @@ func TestDatabaseOfTheFolder(t *testing.T) {
 	t.Setenv(platformfile.EnvPostgresDSN, "")
 	a := clumsyApp()
 	a.PlatformFile = []byte("name: game\nconcerns: [{name: player}, {name: character}]\nkafka: {bootstrap: 127.0.0.1:1}\nstorage: {targets: [{name: main, dsn: \"postgres://x@127.0.0.1:1/y\"}]}\n")
-	run := func(code int, input string, words []string, args ...string) {
+	run := func(code int, words []string, args ...string) {
 		t.Helper()
 		var out bytes.Buffer
 		root := cli.New(a)
 		root.SetArgs(append([]string{"db"}, args...))
-		root.SetIn(strings.NewReader(input))
 		root.SetOut(&out)
 		root.SetErr(&out)
 		err := root.ExecuteContext(t.Context())
@@ -54,15 +53,15 @@ func TestDatabaseOfTheFolder(t *testing.T) {
 	// A field that no migration knows yet.
 	all := a.Migrations
 	a.Migrations = fstest.MapFS{}
-	run(3, "", []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" writes the next one`}, "migrate")
-	run(0, "", []string{"CREATE TABLE player"}, "draft")
+	run(3, []string{"using the database of the embedded run in", "table player of player is missing", `"db draft" writes the next one`}, "migrate")
+	run(0, []string{"CREATE TABLE player"}, "draft")
 	a.Migrations = all
-	run(0, "", []string{"up to date"}, "migrate")
-	run(0, "", []string{"every table has what it must have"}, "draft")
-	run(0, "", []string{"as it must be"}, "status")
-	run(0, "", []string{"n  note\n0  NULL\n"}, "shell", "SELECT count(*) AS n, NULL AS note FROM player")
-	run(0, "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three", []string{"one  two\n1    2\n", "three\na\\nb\n"}, "shell")
-	run(3, "", []string{"read-only"}, "shell", "DELETE FROM player")
-	run(0, "DELETE FROM player;", []string{"DELETE 0"}, "shell", "--write")
-	run(3, "SELECT nonsense;\nSELECT 1 AS later;", []string{"nonsense"}, "shell")
+	run(0, []string{"up to date"}, "migrate")
+	run(0, []string{"every table has what it must have"}, "draft")
+	run(0, []string{"as it must be"}, "status")
+	run(0, []string{"n  note\n0  NULL\n"}, "sql", "SELECT count(*) AS n, NULL AS note FROM player")
+	run(0, []string{"one  two\n1    2\n", "three\na\\nb\n"}, "sql", "SELECT 1 AS one,\n 2 AS two;\nSELECT 'a\nb' AS three")
+	run(3, []string{"read-only"}, "sql", "DELETE FROM player")
+	run(0, []string{"DELETE 0"}, "sql", "--write", "DELETE FROM player")
+	run(3, []string{"nonsense"}, "sql", "SELECT nonsense;\nSELECT 1 AS later;")
 }
