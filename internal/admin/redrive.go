@@ -258,7 +258,7 @@ func (d *redriver) one(ctx context.Context, r *quarantined) (*adminv1.RedriveIte
 }
 
 // act does it: the first note on a record decides who may, and the last one says that it was
-// done. What happens in between can happen again (docs/design.md).
+// done. What happens in between can happen again (docs/design/dead-letters.md).
 func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive) (refused *txn.Error, err error) {
 	if pause := time.Second/time.Duration(d.in.GetRate()) - time.Since(d.last); pause > 0 {
 		select {

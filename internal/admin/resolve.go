@@ -2,7 +2,7 @@ package admin
 
 // A lock ends when its marker arrives. If a marker or a visit is lost, the code in this file sends the
 // marker instead. Markers name an attempt and are idempotent, so sending one again is harmless; the
-// only danger is a marker with the wrong decision. See "Resolving locks" in docs/design.md.
+// only danger is a marker with the wrong decision. See docs/design/resolving-locks.md.
 
 import (
 	"context"

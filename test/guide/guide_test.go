@@ -213,7 +213,7 @@ func hasSection(page, anchor string) bool {
 // What the pages link to exists, sections included.
 func TestLinks(t *testing.T) {
 	all := pages(t)
-	for _, folder := range []string{"docs", "docs/adr", "docs/runbooks"} {
+	for _, folder := range []string{"docs", "docs/adr", "docs/design", "docs/runbooks"} {
 		found, err := filepath.Glob(filepath.Join(root, folder, "*.md"))
 		if err != nil || len(found) == 0 {
 			t.Fatalf("%s: %v, %v", folder, found, err)

@@ -1,5 +1,5 @@
 // Package trigger makes the requests that no client makes: those of schedules, and those for the records
-// of other topics. See "Schedules and sources" in docs/design.md.
+// of other topics. See docs/design/schedules-and-sources.md.
 package trigger
 
 import (

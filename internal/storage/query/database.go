@@ -1,5 +1,5 @@
 // Package query reads the primary database with a consistency guarantee: read-your-writes or a
-// consistent snapshot. See "Lists" and "Snapshots" in docs/design.md.
+// consistent snapshot. See docs/design/lists.md and snapshots.md.
 package query
 
 import (
