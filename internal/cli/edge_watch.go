@@ -19,9 +19,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -92,7 +92,7 @@ func watchTransaction(ctx context.Context, c edgev1.PushServiceClient, in *edgev
 			})
 		switch {
 		case err == nil && last.GetKind() == edgev1.TransactionEvent_ABORTED:
-			return asked.Error(edge.StatusOf(protocol.ErrorFromProto(last.GetError())).Err())
+			return asked.Error(gateway.StatusOf(protocol.ErrorFromProto(last.GetError())).Err())
 		case err == nil:
 			return nil
 		case !began || status.Code(err) != codes.Unavailable || time.Since(heard) > reconnectFor:

@@ -10,8 +10,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/protofile"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
 // fileFlags name the platform file and what overrides it.
@@ -78,7 +78,7 @@ func checkConcerns(app node.Application, cfg platformfile.Config, read error) er
 		defined = append(defined, c.Definition.Name)
 	}
 	more, _ := errors.AsType[protofile.Faults](cfg.CheckConcerns(app.Name, defined))
-	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(edge.CheckCall))
+	calls, _ := errors.AsType[protofile.Faults](cfg.CheckCalls(gateway.CheckCall))
 	if faults = slices.Concat(faults, more, calls); len(faults) > 0 {
 		return faults
 	}

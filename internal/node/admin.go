@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -81,7 +82,7 @@ func (a Application) readPlatform(file string) (platformfile.Config, error) {
 	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // rkcy, which takes any
 		return cfg, nil
 	}
-	if err := cfg.CheckCalls(edge.CheckCall); err != nil {
+	if err := cfg.CheckCalls(gateway.CheckCall); err != nil {
 		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return cfg, Fits(a, cfg.Proto())

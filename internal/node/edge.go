@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -77,7 +78,7 @@ func (n *Node) newEdge() (*edge.Server, error) {
 		AccessLog: e.GetAccessLog(), Keepalive: keepalive(e.GetKeepalive()), Clock: n.cfg.Now,
 		Logger:         n.cfg.Logger,
 		TracerProvider: n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
-	}), slices.Concat(n.cfg.Application.Services(edge.Runner{Runner: serviceRunner{&n.runner, database}}), n.adminServices(), []edge.Service{
+	}), slices.Concat(n.cfg.Application.Services(gateway.Runner{Runner: serviceRunner{&n.runner, database}}), n.adminServices(), []edge.Service{
 		n.newReads(database).service(), clusterService{node: n}.service(), n.push.Service(),
 	})...)
 }

@@ -273,7 +273,7 @@ func TestBatchStopsAtResponseSizeLimit(t *testing.T) {
 	f := &fake{read: func(context.Context, *rpgv1.ReadPlayerRequest) (*rpgv1.Player, error) {
 		return &rpgv1.Player{Username: strings.Repeat("y", 1000)}, nil
 	}}
-	s := start(t, edge.Config{MaxBatchAnswerBytes: 2500}, f)
+	s := start(t, edge.Config{MaxBatchResponseBytes: 2500}, f)
 	_, results := s.post(reads(t, frame.JSON, edgev1.BatchRequest_ORDERED, numbers(5)...))
 	var got []int32
 	for _, r := range results {

@@ -1,6 +1,8 @@
 package edge
 
 import (
+	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -15,7 +17,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -48,9 +52,9 @@ type Config struct {
 	// MaxBatchItems limits the number of items in a batch. MaxRequestBytes limits its total size.
 	// Default 1000.
 	MaxBatchItems int
-	// MaxBatchAnswerBytes limits the total size of the responses to a batch. Once it is exceeded,
+	// MaxBatchResponseBytes limits the total size of the responses to a batch. Once it is exceeded,
 	// the remaining items fail without running. Default 16 MiB.
-	MaxBatchAnswerBytes int
+	MaxBatchResponseBytes int
 	// AllowedOrigins lists the origins (scheme://host[:port]) from which browsers may call the edge
 	// over HTTP and WebSocket. "*" allows any origin. The edge's own origin is always allowed.
 	// Cross-origin requests with cookies are not supported.
@@ -175,8 +179,8 @@ func (c Config) WithDefaults() Config {
 	if c.MaxBatchItems == 0 {
 		c.MaxBatchItems = 1000
 	}
-	if c.MaxBatchAnswerBytes == 0 {
-		c.MaxBatchAnswerBytes = 16 << 20
+	if c.MaxBatchResponseBytes == 0 {
+		c.MaxBatchResponseBytes = 16 << 20
 	}
 	c.WebSocket = c.WebSocket.withDefaults()
 	c.Keepalive = c.Keepalive.withDefaults(c.DefaultTimeout)
@@ -212,7 +216,7 @@ func (c Config) Validate() error {
 	}{
 		{"MaxRequestBytes", int64(c.MaxRequestBytes)}, {"MaxInFlight", int64(c.MaxInFlight)},
 		{"DefaultTimeout", int64(c.DefaultTimeout)}, {"DrainDelay", int64(c.DrainDelay)}, {"DrainTimeout", int64(c.DrainTimeout)},
-		{"MaxBatchItems", int64(c.MaxBatchItems)}, {"MaxBatchAnswerBytes", int64(c.MaxBatchAnswerBytes)},
+		{"MaxBatchItems", int64(c.MaxBatchItems)}, {"MaxBatchResponseBytes", int64(c.MaxBatchResponseBytes)},
 		{"MaxWatches", int64(c.MaxWatches)}, {"MaxWatchesPerConnection", int64(c.MaxWatchesPerConnection)}, {"SlowReader", int64(c.SlowReader)},
 		{"WebSocket.MaxConnections", int64(c.WebSocket.MaxConnections)}, {"WebSocket.MaxInFlight", int64(c.WebSocket.MaxInFlight)},
 		{"WebSocket.OutboxBytes", int64(c.WebSocket.OutboxBytes)}, {"WebSocket.PingInterval", int64(c.WebSocket.PingInterval)},
@@ -222,22 +226,48 @@ func (c Config) Validate() error {
 			errs = append(errs, fmt.Errorf("%s is negative", n.name))
 		}
 	}
-	errs = append(errs, c.TLS.Validate())
-	if _, err := parseProxies(c.TrustedProxies); err != nil {
-		errs = append(errs, err)
-	}
-	if _, err := newAccessLog(c.AccessLog, nil); err != nil {
-		errs = append(errs, err)
-	}
-	if err := c.Keepalive.validate(); err != nil {
-		errs = append(errs, err)
-	}
+	errs = append(errs, c.TLS.Validate(), gateway.CheckProxies(c.TrustedProxies), gateway.CheckAccessLog(c.AccessLog), c.Keepalive.validate())
 	for _, o := range c.AllowedOrigins {
 		if o != "*" && !weborigin.Valid(o) {
 			errs = append(errs, fmt.Errorf("AllowedOrigins: %q is not scheme://host[:port]", o))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// gateway returns the configuration of the server's gateway. encryption is nil without TLS.
+func (c Config) gateway(encryption *tls.Config) gateway.Config {
+	return gateway.Config{
+		HTTPAddr:                c.HTTPAddr,
+		MaxRequestBytes:         c.MaxRequestBytes,
+		MaxInFlight:             c.MaxInFlight,
+		Callers:                 c.Callers,
+		Clock:                   c.Clock,
+		DefaultTimeout:          c.DefaultTimeout,
+		DrainDelay:              c.DrainDelay,
+		DrainTimeout:            c.DrainTimeout,
+		MaxBatchItems:           c.MaxBatchItems,
+		MaxBatchResponseBytes:   c.MaxBatchResponseBytes,
+		AllowedOrigins:          c.AllowedOrigins,
+		Hosts:                   c.Hosts,
+		WebSocket:               gateway.WebSocketConfig(c.WebSocket),
+		RESTDisabled:            c.RESTDisabled,
+		MaxWatches:              c.MaxWatches,
+		MaxWatchesPerConnection: c.MaxWatchesPerConnection,
+		SlowReader:              c.SlowReader,
+		AccessLog:               c.AccessLog,
+		Wrap:                    c.Wrap,
+		Authenticator:           c.Authenticator,
+		Interceptors:            c.Interceptors,
+		StreamInterceptors:      c.StreamInterceptors,
+		TrustedProxies:          c.TrustedProxies,
+		TracerProvider:          c.TracerProvider,
+		MeterProvider:           c.MeterProvider,
+		Logger:                  c.Logger,
+		TLS:                     encryption,
+		GRPCOptions:             c.Keepalive.grpc(),
+		ConfigureHTTP:           func(web *http.Server) { c.Keepalive.http(web, encryption != nil) },
+	}
 }
 
 // Service is one gRPC service with its HTTP mapping.
@@ -252,4 +282,14 @@ type Service struct {
 	Pages fs.FS
 	// PagesPath is the URL prefix for Pages, in the form "/name/".
 	PagesPath string
+}
+
+// Authenticator identifies callers. *auth.Authenticator implements it. Its methods are called
+// concurrently.
+type Authenticator interface {
+	// Authenticate returns the caller's principal, or a txn.Error if the caller cannot be
+	// identified.
+	Authenticate(ctx context.Context, c auth.Credentials) (auth.Principal, error)
+	// Now returns the current time, against which Principal.Expires is compared.
+	Now() time.Time
 }

@@ -8,34 +8,43 @@
 //	...
 //	err = server.Run(ctx) // until ctx ends, then drains
 //
-// A request passes through these stages:
+// An application that runs with platform.Main does not call New. It returns its services from
+// Application.Services, and the platform creates the server.
 //
-//	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, slot, deadline ─┐
-//	HTTP ─► address, log, identity, slot, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
-//	WebSocket, batch ─► slot, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
+// # Contexts
 //
-// The stages are gRPC interceptors, listed in calls.intercept. HTTP requests are routed by the
-// methods' google.api.http options and call them in process. A Server starts and drains these
-// components:
+// The context that a method receives is the innermost of three layers. Canceling a layer cancels
+// the layers inside it.
 //
-//	gateway   HTTP routing, limits and JSON
-//	sockets   WebSocket connections
-//	calls     methods and their interceptors, envelopes, batches
-//	identity  authentication and authorization
-//	origins   CORS and Host checks
+//   - The connection context lasts as long as a client's connection. On a WebSocket, it carries the
+//     principal, which is established by the handshake.
+//   - The message context lasts for one HTTP request, gRPC call or WebSocket frame. A message holds
+//     one request, or a batch of requests that share its deadline. Over HTTP and gRPC, each message
+//     is authenticated separately.
+//   - The request context lasts for one call of a method. It carries the deadline, the headers, the
+//     idempotency key and the trace span, and collects the response headers.
 //
+// A method finds its caller with auth.PrincipalFrom and [ClientAddr], and its headers with gRPC's
+// metadata package, on every protocol. It must pass its context to the txn.Runner, or the request's
+// idempotency key, preconditions and preferences have no effect. [WithBranch] and [Synchronous]
+// derive contexts that change how they apply.
+//
+// # Protocols
+//
+// A method with a google.api.http option is also served over HTTP.
 // An envelope (rkcy.edge.v1.Envelope) names a method and carries its request. A batch is a list of
 // envelopes with one response each; it is not a transaction. Methods marked internal are rejected
 // on every protocol.
 //
+// # Life cycle
+//
 // A server goes through the states new → ready → draining → stopped, and cannot be restarted. While
-// the body is only ready, SetServing controls its health status; it accepts requests either way.
+// it is ready, SetServing controls its health status; it accepts requests either way. Two servers
+// in one process share no state.
+//
+// # Errors
 //
 // Every error has a code. gRPC clients receive it as the status, and HTTP clients as the
 // corresponding HTTP status with a google.rpc.Status in JSON. Both include a google.rpc.ErrorInfo
 // whose metadata holds the details of the txn.Error.
-//
-// The package imports txn, but must not depend on how transactions are run, where instances are
-// stored, or which services it serves. Two servers in one process share no state.
-// two servers in one process.
 package edge

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
-	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +13,6 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
@@ -195,26 +193,6 @@ func TestBadRequests(t *testing.T) {
 				t.Error("no Allow header")
 			}
 		})
-	}
-}
-
-// A Struct stores numbers as doubles, so numbers that would be rounded are rejected.
-func TestNumbersAreNeverRounded(t *testing.T) {
-	for body, want := range map[string]string{
-		`{"value":{"score":9007199254740993}}`:                 `field "value.score": 9007199254740993 would be rounded to 9007199254740992`,
-		`{"value":{"score":9007199254740992,"n":[0.1,1e300]}}`: "",
-	} {
-		m := &nested.Tree{}
-		err := edge.ReadJSON(body, m)
-		if want != "" {
-			if err == nil || !strings.HasPrefix(err.Error(), want) {
-				t.Errorf("%s: %v", body, err)
-			}
-			continue
-		}
-		if kept := m.GetValue().GetStructValue().AsMap(); err != nil || kept["score"] != float64(1<<53) || !reflect.DeepEqual(kept["n"], []any{0.1, 1e300}) {
-			t.Errorf("%s: %v, %v", body, kept, err)
-		}
 	}
 }
 

@@ -23,6 +23,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -83,7 +84,7 @@ func counting(in string, out sending) error {
 		return status.Error(codes.InvalidArgument, "how many?")
 	}
 	for i := range n {
-		if err := out.SendMsg(edge.Prepare(wrapperspb.String(fmt.Sprint(i)))); err != nil {
+		if err := out.SendMsg(gateway.Prepare(wrapperspb.String(fmt.Sprint(i)))); err != nil {
 			return err
 		}
 	}
@@ -452,7 +453,7 @@ func TestInvalidWatchIsRejected(t *testing.T) {
 
 // A Prepared message is encoded once for all clients.
 func TestPreparedOnce(t *testing.T) {
-	p := edge.Prepare(wrapperspb.String("x"))
+	p := gateway.Prepare(wrapperspb.String("x"))
 	s := startServices(t, edge.Config{}, lastingService(t, func(_ string, out sending) error { return out.SendMsg(p) }))
 	for range 3 {
 		for way, watch := range s.ways() {

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -186,6 +187,6 @@ func (s *owned) Trade(ctx context.Context, _ *rpgv1.TradeRequest) (*rpgv1.TradeR
 
 func (o *owner) service(t testing.TB) edge.Service {
 	service := (&fake{}).service(t)
-	service.Register = registers(&owned{runner: edge.Runner{Runner: o}})
+	service.Register = registers(&owned{runner: gateway.Runner{Runner: o}})
 	return service
 }

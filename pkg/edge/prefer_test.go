@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -113,7 +114,7 @@ func (s readsFirst) UpdatePlayer(ctx context.Context, in *rpgv1.UpdatePlayerRequ
 func TestPreferAfterARead(t *testing.T) {
 	o := newOwner(t)
 	service := o.service(t)
-	service.Register = registers(readsFirst{&owned{runner: edge.Runner{Runner: o}}})
+	service.Register = registers(readsFirst{&owned{runner: gateway.Runner{Runner: o}}})
 	s := startServices(t, edge.Config{}, service)
 	a := s.do(http.MethodPatch, "/v1/players/p", `{"username":"x"}`, "Prefer", "respond-async")
 	left := strings.TrimPrefix(a.Header.Get("Location"), "/v1/txns/")
@@ -127,7 +128,7 @@ func TestPreferAfterARead(t *testing.T) {
 func TestPreferAndSeveralTransactions(t *testing.T) {
 	for _, synchronous := range []bool{false, true} {
 		o := newOwner(t)
-		h := &twice{owned: &owned{runner: edge.Runner{Runner: o}}, synchronous: synchronous}
+		h := &twice{owned: &owned{runner: gateway.Runner{Runner: o}}, synchronous: synchronous}
 		service := o.service(t)
 		service.Register = registers(h)
 		s := startServices(t, edge.Config{}, service)

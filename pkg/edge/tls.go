@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/http"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/reload"
 )
@@ -76,13 +74,4 @@ func serverTLS(contents [][]byte) (*tls.Config, error) {
 		cfg.ClientCAs, cfg.ClientAuth = pool, tls.RequireAndVerifyClientCert
 	}
 	return cfg, nil
-}
-
-// serveWeb serves HTTP on l, with TLS if it is configured.
-func (s *Server) serveWeb(web *http.Server, l net.Listener) error {
-	if s.tls == nil {
-		return web.Serve(l)
-	}
-	web.TLSConfig = s.tls.Clone()
-	return web.ServeTLS(l, "", "")
 }

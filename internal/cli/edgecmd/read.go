@@ -11,8 +11,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
@@ -86,7 +86,7 @@ func (f *readFlags) read(ctx context.Context, addr, object string, request proto
 	a := out.GetAnswers()[0]
 	switch {
 	case a.GetError() != nil:
-		return nil, callError(edge.StatusOf(protocol.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)
+		return nil, callError(gateway.StatusOf(protocol.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)
 	case a.GetInstance() == nil:
 		return nil, &ExitError{Code: ExitRefused, Err: errMissing(name, key)}
 	}

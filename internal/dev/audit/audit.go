@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -22,7 +22,7 @@ import (
 // read an instance than processors wait, as happens where others use the machine, too.
 // Nothing was done.
 func Slow(err error) bool {
-	return edge.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
+	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
 }
 
 // Insist tries what makes an instance, or needs one that nobody has asked for yet: it is

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -73,9 +73,9 @@ type change struct {
 	// restart after a deletion.
 	deleted bool
 	// full is the event including the instance's value.
-	full *edge.Prepared
+	full *gateway.Prepared
 	// brief is the event without the value.
-	brief *edge.Prepared
+	brief *gateway.Prepared
 }
 
 // subscriber holds the undelivered change for one client. The feed's mutex guards it.
@@ -202,11 +202,11 @@ func (h *instances) change(concern string, r Record) *change {
 	if id, err := protocol.IDFromBytes(m.GetTxnId()); err == nil {
 		e.TxnId = id.String()
 	}
-	c := &change{offset: r.Offset, version: e.GetVersion(), deleted: e.GetVersion() == 0, position: e.GetPosition(), brief: edge.Prepare(e)}
+	c := &change{offset: r.Offset, version: e.GetVersion(), deleted: e.GetVersion() == 0, position: e.GetPosition(), brief: gateway.Prepare(e)}
 	if e.GetVersion() > 0 {
 		with := proto.CloneOf(e)
 		with.Instance = message(h.cfg.InstanceType(concern), m.GetAfter().GetValue())
-		c.full = edge.Prepare(with)
+		c.full = gateway.Prepare(with)
 	} else {
 		c.full = c.brief
 	}
@@ -216,7 +216,7 @@ func (h *instances) change(concern string, r Record) *change {
 // prepare stores the number of missed changes in the events. It must be called before they are
 // shared with subscribers.
 func (c *change) prepare() {
-	for _, p := range []*edge.Prepared{c.full, c.brief} {
+	for _, p := range []*gateway.Prepared{c.full, c.brief} {
 		if e, ok := p.Message().(*edgev1.InstanceEvent); ok {
 			e.Missed = c.missed
 		}

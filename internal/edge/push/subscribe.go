@@ -5,8 +5,8 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -61,7 +61,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 	publish := func(c *change, missed uint64) error {
 		if missed > 0 {
 			gap := &edgev1.InstanceEvent{Kind: edgev1.InstanceEvent_GAP, Position: in.GetAfter(), Missed: missed}
-			if err := send(edge.Prepare(gap)); err != nil {
+			if err := send(gateway.Prepare(gap)); err != nil {
 				return err
 			}
 		}

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -70,7 +70,7 @@ func (w *subscription) ends(code codes.Code, reason string) {
 	w.t.Helper()
 	select {
 	case err := <-w.done:
-		st, got := edge.StatusOf(err), ""
+		st, got := gateway.StatusOf(err), ""
 		for _, d := range st.Details() {
 			if info, ok := d.(*errdetails.ErrorInfo); ok {
 				got = info.GetReason()

@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -41,7 +41,7 @@ func (s eventStream[E]) Send(e *E) error {
 }
 
 func (s eventStream[E]) SendMsg(m any) error {
-	if p, ok := m.(*edge.Prepared); ok {
+	if p, ok := m.(*gateway.Prepared); ok {
 		m = p.Message()
 	}
 	return s.Send(m.(*E))
@@ -113,7 +113,7 @@ func (w *watchCall) ends(code codes.Code, reason string) {
 		w.t.Fatal("the watch did not end")
 	}
 	err := <-w.done
-	st := edge.StatusOf(err)
+	st := gateway.StatusOf(err)
 	got := ""
 	for _, d := range st.Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {

@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -161,7 +161,7 @@ func (c *Client) outcome(id string, err error) error {
 	case code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled:
 		return errUnavailable(id, status.Convert(err).Message())
 	}
-	return txn.Errorf(edge.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
+	return txn.Errorf(gateway.TxnCode(code), "node %s: %s", id, status.Convert(err).Message())
 }
 
 // Read reads instances from a node's caches. It returns an error if the call as a whole failed;

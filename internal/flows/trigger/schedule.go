@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -106,7 +106,7 @@ func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 		}
 	}
 	// A program of an earlier version leaves what it does not have to others.
-	if !time.Now().Before(mine.from) && edge.CheckCall(c.GetMethod(), nil) == nil {
+	if !time.Now().Before(mine.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
 		mine.from = time.Now().Add(claimTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {
 			s.runner.Logger.Warn("a schedule has to wait", "schedule", name, "error", err)
@@ -178,7 +178,7 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 			return
 		}
 		logger.Error("a schedule failed", "error", err)
-		end.Error = &rkcyv1.Error{Code: edge.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
+		end.Error = &rkcyv1.Error{Code: gateway.TxnCode(status.Code(err)), Message: status.Convert(err).Message()}
 	}
 	for end.EndedMs = s.runner.Now().UnixMilli(); ; {
 		if err = s.append(ctx, end); err == nil || ctx.Err() != nil {

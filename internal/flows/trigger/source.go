@@ -20,8 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -61,7 +61,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 		last = state
 		for _, c := range state.Current.GetConfig().GetSources() {
 			// A program of an earlier version leaves what it does not have to others.
-			if state.SourcePaused(c.GetName()) == nil && edge.CheckCall(c.GetMethod(), nil) == nil {
+			if state.SourcePaused(c.GetName()) == nil && gateway.CheckCall(c.GetMethod(), nil) == nil {
 				wanted[c.GetName()] = c
 			}
 		}

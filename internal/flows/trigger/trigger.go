@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -35,7 +36,7 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 			if err != nil {
 				last = "; the last try: " + status.Convert(err).Message()
 			}
-			return txnIDs, edge.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "begun at %s, and nobody can say any more whether it took effect%s", begun.UTC().Format(time.RFC3339), last).
+			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "begun at %s, and nobody can say any more whether it took effect%s", begun.UTC().Format(time.RFC3339), last).
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
 		}
 		again := false

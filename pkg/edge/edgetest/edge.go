@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -35,7 +36,7 @@ func Start(t testing.TB, cfg Config) *Edge {
 		cfg.Edge.Logger = slog.New(slog.NewTextHandler(output{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	}
 	e := &Edge{t: t, cfg: cfg, faults: &faults{runner: cfg.Runner, known: map[int]Fault{}}, done: make(chan error, 1)}
-	server, err := edge.New(cfg.Edge, cfg.Services(edge.Runner{Runner: e.faults})...)
+	server, err := edge.New(cfg.Edge, cfg.Services(gateway.Runner{Runner: e.faults})...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,7 +9,7 @@ import (
 // Code says why a transaction was refused or failed.
 type Code = rkcyv1.Code
 
-// The codes, with their use. pkg/edge maps each to a gRPC code.
+// The codes, with their use. the edge maps each to a gRPC code.
 const (
 	// InvalidArgument: the request is malformed and will never succeed.
 	InvalidArgument = rkcyv1.Code_CODE_INVALID_ARGUMENT

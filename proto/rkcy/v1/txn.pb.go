@@ -25,7 +25,7 @@ const (
 )
 
 // Code says why a transaction was refused or failed. The numbers are part of
-// the wire format; pkg/edge maps each one to a gRPC code.
+// the wire format; the edge maps each one to a gRPC code.
 type Code int32
 
 const (

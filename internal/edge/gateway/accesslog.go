@@ -1,0 +1,188 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/accesslog"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// accessLog logs one line per request. It never logs payloads, query strings or credentials.
+type accessLog struct {
+	logger *slog.Logger
+	level  slog.Level
+	mode   accesslog.Mode
+	seen   atomic.Uint64
+}
+
+func newAccessLog(mode string, logger *slog.Logger) (*accessLog, error) {
+	l := &accessLog{logger: logger, level: slog.LevelInfo}
+	var err error
+	if l.mode, err = accesslog.Parse(mode); err != nil {
+		return nil, fmt.Errorf("AccessLog: %w", err)
+	}
+	if l.mode.Default {
+		l.level = slog.LevelDebug
+	}
+	return l, nil
+}
+
+// enabled reports whether access logging is enabled at all.
+func (l *accessLog) enabled(ctx context.Context) bool {
+	return (l.mode.Failed || l.mode.Every > 0) && l.logger.Enabled(ctx, l.level)
+}
+
+// shouldLog reports whether a finished request should be logged. It advances the sampling counter.
+func (l *accessLog) shouldLog(failed bool) bool {
+	if failed {
+		return l.mode.Failed
+	}
+	return l.mode.Every > 0 && (l.seen.Add(1)-1)%l.mode.Every == 0
+}
+
+// logEntry collects the fields of a request's log line while the request runs. Its setters do
+// nothing on a nil entry; the entry is nil when logging is off.
+type logEntry struct {
+	mu        sync.Mutex
+	txnID     string
+	principal string
+	bytes     int
+	end       codes.Code // final status of a stream, whose HTTP status was sent up front
+}
+
+type logEntryKey struct{}
+
+// begin attaches a new logEntry to ctx if logging is enabled.
+func (l *accessLog) begin(ctx context.Context) context.Context {
+	if !l.enabled(ctx) {
+		return ctx
+	}
+	return context.WithValue(ctx, logEntryKey{}, &logEntry{})
+}
+
+func entryOf(ctx context.Context) *logEntry {
+	e, _ := ctx.Value(logEntryKey{}).(*logEntry)
+	return e
+}
+
+func (e *logEntry) set(change func()) {
+	if e != nil {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		change()
+	}
+}
+
+func (e *logEntry) setBytes(n int)                { e.set(func() { e.bytes = n }) }
+func (e *logEntry) setEnd(code codes.Code)        { e.set(func() { e.end = code }) }
+func (e *logEntry) setPrincipal(p auth.Principal) { e.set(func() { e.principal = p.ID() }) }
+func (e *logEntry) setTransaction(id string) {
+	if id != "" {
+		e.set(func() { e.txnID = id })
+	}
+}
+
+func txnIDIn(st *status.Status) string {
+	for _, d := range st.Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok {
+			return info.GetMetadata()[errdetail.TxnID]
+		}
+	}
+	return ""
+}
+
+func traceIDIn(traceparent string) string {
+	if parts := strings.Split(traceparent, "-"); len(parts) == 4 {
+		return parts[1]
+	}
+	return ""
+}
+
+// intercept logs a gRPC request.
+func (l *accessLog) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	start, ctx := time.Now(), l.begin(stream.Context())
+	setContext(stream, ctx)
+	err := next(srv, stream)
+	traceID := ""
+	if sc := trace.SpanContextFromContext(ctx); sc.HasTraceID() {
+		traceID = sc.TraceID().String()
+	}
+	l.call(ctx, "grpc", info.FullMethod, status.Convert(err), start, traceID)
+	return err
+}
+
+// call logs a method call that arrived over gRPC, in a WebSocket frame or in a batch.
+func (l *accessLog) call(ctx context.Context, protocol, method string, st *status.Status, start time.Time, traceID string) {
+	e := entryOf(ctx)
+	if e == nil || !l.shouldLog(st.Code() != codes.OK) {
+		return
+	}
+	from := ""
+	if p, ok := peer.FromContext(ctx); ok {
+		from = p.Addr.String()
+	}
+	if p, ok := auth.PrincipalFrom(ctx); ok {
+		e.setPrincipal(p)
+	}
+	e.setTransaction(txnIDIn(st))
+	e.mu.Lock()
+	bytes := e.bytes
+	e.mu.Unlock()
+	l.write(ctx, e, bytes, start, from, traceID, slog.String("protocol", protocol), slog.String("method", method), slog.String("code", st.Code().String()))
+}
+
+// http logs an HTTP request.
+func (l *accessLog) http(w *recorder, r *http.Request, start time.Time) {
+	e := entryOf(r.Context())
+	if e == nil {
+		return
+	}
+	code := w.code
+	if code == 0 { // nothing was written: net/http sends 200, unless the connection was upgraded
+		code = http.StatusOK
+		if r.URL.Path == SocketPath {
+			code = http.StatusSwitchingProtocols
+		}
+	}
+	e.mu.Lock()
+	end := e.end
+	e.mu.Unlock()
+	if !l.shouldLog(code >= http.StatusBadRequest || end != codes.OK) {
+		return
+	}
+	e.setTransaction(w.Header().Get(returnedHeaders[TxnIDKey]))
+	traceID := traceIDIn(w.Header().Get(returnedHeaders[txnctx.HeaderTraceparent]))
+	line := []slog.Attr{slog.String("protocol", "http"), slog.String("method", r.Method), slog.String("path", r.URL.Path), slog.Int("code", code)}
+	if end != codes.OK {
+		line = append(line, slog.String("ended", end.String()))
+	}
+	l.write(r.Context(), e, w.bytes, start, r.RemoteAddr, traceID, line...)
+}
+
+func (l *accessLog) write(ctx context.Context, e *logEntry, bytes int, start time.Time, peer, traceID string, line ...slog.Attr) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	line = append(line, slog.Float64("ms", float64(time.Since(start).Microseconds())/1000), slog.Int("bytes", bytes), slog.String("peer", peer))
+	for _, a := range []struct{ name, value string }{{"txn_id", e.txnID}, {"principal", e.principal}, {"trace_id", traceID}} {
+		if a.value != "" {
+			line = append(line, slog.String(a.name, a.value))
+		}
+	}
+	l.logger.LogAttrs(ctx, l.level, "request", line...)
+}

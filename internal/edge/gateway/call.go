@@ -1,0 +1,85 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// Call runs a request that originates in the platform. See edge.Server.Call.
+func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, e *edgev1.Envelope) (txnIDs string, again bool, err error) {
+	c := s.calls
+	ctx = auth.WithPrincipal(ctx, caller)
+	own, full := c.limit.callers.enter(c.limit.pool, accountOf(ctx, ""))
+	if full != nil {
+		return "", true, full.Err()
+	}
+	defer c.limit.callers.leave(c.limit.pool, own)
+	o := origin{protocol: caller.Kind, codec: frame.Proto}
+	if asJSON {
+		o.codec = frame.JSON
+	}
+	answer := c.dispatch(ctx, o, e)
+	txnIDs = answer.GetHeaders()[strings.ToLower(returnedHeaders[TxnIDKey])]
+	if answer.GetError() == nil {
+		return txnIDs, false, nil
+	}
+	st := status.FromProto(answer.GetError())
+	return txnIDs, repeatable(st), st.Err()
+}
+
+// repeatable reports whether a failed request may succeed if it is retried with the same
+// idempotency key.
+func repeatable(st *status.Status) bool {
+	for _, d := range st.Details() {
+		info, ok := d.(*errdetails.ErrorInfo)
+		if ok && info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
+			return true
+		}
+	}
+	switch st.Code() {
+	case codes.Unavailable, codes.Aborted, codes.Canceled, codes.DeadlineExceeded:
+		return true
+	case codes.ResourceExhausted:
+		return retryAfter(st) > 0 // an oversized request has no retry delay
+	default:
+		return false
+	}
+}
+
+// CheckCall returns an error unless name (package.Service/Method) is a unary method of this program
+// that Call can invoke with the submitter role, and request is valid JSON input for it.
+func CheckCall(name string, request []byte) error {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.ReplaceAll(name, "/", ".")))
+	described, ok := d.(protoreflect.MethodDescriptor)
+	if err != nil || !ok {
+		return fmt.Errorf("this program has no method %q; write it as package.Service/Method", name)
+	}
+	m, err := newMethod(described)
+	switch {
+	case err != nil:
+		return err
+	case m.internal:
+		return fmt.Errorf("%s is internal to the platform", name)
+	case m.info.IsClientStream || m.info.IsServerStream:
+		return fmt.Errorf("%s is a stream", name)
+	case m.role > auth.Submitter:
+		return fmt.Errorf("%s requires the role %s, but schedules and sources have the role %s", name, m.role, auth.Submitter)
+	}
+	if err := decodeBody(frame.JSON, m, request, m.input.New().Interface()); err != nil {
+		return errors.New(status.Convert(err).Message())
+	}
+	return nil
+}

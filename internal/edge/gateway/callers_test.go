@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+)
+
+// shop is a pool of request slots with a manual clock.
+type shop struct {
+	*callers
+	t        *testing.T
+	at       time.Time
+	requests *pool
+}
+
+func newShop(t *testing.T, slots int, limits ...*platformv1.CallerLimit) *shop {
+	s := &shop{t: t, at: time.Unix(1e9, 0)}
+	s.callers = newCallers(func() time.Time { return s.at }, limits)
+	s.requests = newLimiter(s.callers, slots).pool
+	return s
+}
+
+// fill takes up to most slots, and returns the first rejection, if any.
+func (s *shop) fill(name string, most int) (taken []*caller, st *status.Status) {
+	for range most {
+		own, st := s.enter(s.requests, name)
+		if st != nil {
+			return taken, st
+		}
+		taken = append(taken, own)
+	}
+	return taken, nil
+}
+
+func (s *shop) want(name string, most, slots int, reason string) []*caller {
+	s.t.Helper()
+	taken, st := s.fill(name, most)
+	if len(taken) != slots || reason != "" && reasonOf(st) != reason || reason == "" && st != nil {
+		s.t.Errorf("%s got %d slots, then %v; want %d, then %q", name, len(taken), st, slots, reason)
+	}
+	return taken
+}
+
+func (s *shop) empty(taken []*caller) {
+	for _, own := range taken {
+		s.leave(s.requests, own)
+	}
+}
+
+func TestShares(t *testing.T) {
+	s := newShop(t, 100, &platformv1.CallerLimit{Caller: new("*"), Share: new(int32(10))},
+		&platformv1.CallerLimit{Caller: new("tenant:*"), Share: new(int32(20))}, &platformv1.CallerLimit{Caller: new("key:ops")})
+	// A single caller can exceed its share until the pool is nearly full.
+	greedy := s.want("key:a", 200, 75, errreason.CallerLimit)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
+	// Other callers get their shares of the rest, according to their most specific limit.
+	b := s.want("key:b", 200, 10, errreason.CallerLimit)
+	s.want("tenant:c", 10, 10, "")
+	s.want("key:ops", 200, 5, errreason.Overloaded)
+	if s.requests.shed != 1 || s.refused["*"] != 3 || s.refused["key:ops"] != 0 {
+		t.Errorf("%d shed, %v refused", s.requests.shed, s.refused)
+	}
+	s.empty(b)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
+	s.empty(greedy)
+	s.want("key:a", 200, 60, errreason.CallerLimit)
+}
+
+func TestRates(t *testing.T) {
+	s := newShop(t, 1000, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(2)), Burst: new(int32(5))})
+	mine := s.want("key:a", 10, 5, errreason.CallerLimit)
+	s.want("key:b", 5, 5, "")
+	_, st := s.fill("key:a", 1)
+	if text := st.Message(); st.Code() != codes.ResourceExhausted || !strings.Contains(text, "2 requests per second") || !strings.Contains(text, `"*" of edge.callers`) || retryAfter(st) != 1 {
+		t.Errorf("%v", st)
+	}
+	h := http.Header{}
+	s.describe(h, mine[0])
+	if h.Get(rateLimitHeader) != `, "caller";r=0;t=1` || h.Get(ratePolicyHeader) != `, "caller";q=2;w=1` {
+		t.Errorf("%v", h)
+	}
+	s.at = s.at.Add(500 * time.Millisecond)
+	s.want("key:a", 10, 1, errreason.CallerLimit)
+	// Batch items count as requests, and any excess delays later requests.
+	s.at = s.at.Add(time.Minute)
+	s.want("key:a", 1, 1, "")
+	s.charge("key:a", 13) // the burst is 5, so the debt is 9
+	s.at = s.at.Add(4900 * time.Millisecond)
+	s.want("key:a", 1, 0, errreason.CallerLimit)
+	s.at = s.at.Add(100 * time.Millisecond)
+	s.want("key:a", 10, 1, errreason.CallerLimit)
+	// New limits apply immediately, and usage is not reset.
+	s.limit([]*platformv1.CallerLimit{{Caller: new("key:a"), Rate: new(int32(10))}})
+	s.want("key:a", 1, 0, errreason.CallerLimit)
+	s.want("key:b", 100, 100, "")
+	s.at = s.at.Add(time.Minute)
+	s.want("key:a", 100, 10, errreason.CallerLimit)
+	s.want("source:orders", 100, 100, "")
+	s.limit([]*platformv1.CallerLimit{{Caller: new("*"), Rate: new(int32(1))}, {Caller: new("source:slow"), Rate: new(int32(2))}})
+	s.want("source:orders", 100, 100, "") // the platform's own requests
+	s.want("source:slow", 100, 2, errreason.CallerLimit)
+	s.limit(nil)
+	s.want("key:a", 100, 100, "")
+}
+
+// Memory stays bounded when requests come from ever more addresses.
+func TestCallerTableIsBounded(t *testing.T) {
+	s := newShop(t, 10, &platformv1.CallerLimit{Caller: new("*"), Rate: new(int32(1))})
+	for i := range 3 * fewCallers {
+		s.empty(s.want(fmt.Sprint("address:", i), 1, 1, ""))
+		s.at = s.at.Add(10 * time.Millisecond)
+	}
+	if n := len(s.known); n > fewCallers {
+		t.Errorf("%d callers are known", n)
+	}
+	for i := range maxCallers + 10 {
+		s.of(fmt.Sprint("key:", i), s.at).spend(1, s.at)
+	}
+	if n := len(s.known); n > maxCallers+1 || s.of("key:new", s.at) != s.known[otherCallers] {
+		t.Errorf("%d callers are known", n)
+	}
+}
+
+func TestAccounts(t *testing.T) {
+	for _, c := range []struct {
+		who        auth.Principal
+		from, want string
+	}{
+		{auth.Principal{Kind: auth.KindJWT, Name: "anna", Tenant: "acme"}, "10.0.0.1:5", "tenant:acme"},
+		{auth.Principal{Kind: auth.KindKey, Name: "ci"}, "10.0.0.1:5", "key:ci"},
+		{auth.Principal{}, "10.0.0.1:5", "address:10.0.0.1"},
+		{auth.Principal{}, "[::ffff:10.0.0.1]:5", "address:10.0.0.1"},
+		{auth.Principal{}, "[2001:db8:0:1:2:3:4:5]:5", "address:2001:db8:0:1::/64"},
+		{auth.Principal{}, "[::1]:5", "address:::1"},
+	} {
+		if got := accountOf(auth.WithPrincipal(t.Context(), c.who), c.from); got != c.want {
+			t.Errorf("%v from %s is %s, want %s", c.who, c.from, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,110 @@
+package gateway
+
+import (
+	"errors"
+	"sync"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/encoding"
+	protocodec "google.golang.org/grpc/encoding/proto"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+)
+
+// codec wraps gRPC's protobuf codec so that a malformed request fails with InvalidArgument instead
+// of Internal. gRPC sends its own status when a codec returns an error, so Unmarshal stores the
+// error in the request instead.
+type codec struct{ encoding.CodecV2 }
+
+// request is the value that remoteStream passes to gRPC for decoding.
+type request struct {
+	target    any
+	decodeErr error
+}
+
+func newCodec() codec { return codec{encoding.GetCodecV2(protocodec.Name)} }
+
+func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
+	r, ours := v.(*request)
+	if !ours {
+		return c.CodecV2.Unmarshal(data, v)
+	}
+	if err := c.CodecV2.Unmarshal(data, r.target); err != nil {
+		r.decodeErr = explain(data, r.target, err).Err()
+	}
+	return nil
+}
+
+// Marshal implements encoding.CodecV2.
+func (c codec) Marshal(v any) (mem.BufferSlice, error) {
+	p, ok := v.(*Prepared)
+	if !ok {
+		return c.CodecV2.Marshal(v)
+	}
+	raw, err := p.encoded(frame.Proto)
+	return mem.BufferSlice{mem.SliceBuffer(raw)}, err
+}
+
+func explain(data mem.BufferSlice, v any, err error) *status.Status {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return newStatus(codes.InvalidArgument, "", nil, "the request cannot be decoded: %v", err)
+	}
+	// The fast decoder for generated messages does not report where it failed; the reflective one
+	// does.
+	if slow := proto.Unmarshal(data.Materialize(), dynamicpb.NewMessage(m.ProtoReflect().Descriptor())); slow != nil {
+		err = slow
+	}
+	return newStatus(codes.InvalidArgument, "", nil, "not a valid %s: %s", m.ProtoReflect().Descriptor().FullName(), tidy(err.Error()))
+}
+
+var errNoMessage = errors.New("the value is not a protobuf message")
+
+// Prepared is a message that is sent to many clients and encoded only once per encoding. A stream
+// handler passes it to SendMsg like any other message. It is safe for concurrent use.
+type Prepared struct {
+	message proto.Message
+	forms   [2]form // indexed by frame.Codec
+}
+
+type form struct {
+	once sync.Once
+	raw  []byte
+	err  error
+}
+
+// Prepare returns a Prepared for m. The caller must not modify m afterwards.
+func Prepare(m proto.Message) *Prepared { return &Prepared{message: m} }
+
+// Message returns the underlying message, which must not be modified.
+func (p *Prepared) Message() proto.Message { return p.message }
+
+func (p *Prepared) encoded(codec frame.Codec) ([]byte, error) {
+	f := &p.forms[codec]
+	f.once.Do(func() { f.raw, f.err = encodeBody(codec, p.message) })
+	return f.raw, f.err
+}
+
+// encodeBody encodes a response message.
+func encodeBody(codec frame.Codec, m proto.Message) ([]byte, error) {
+	if codec == frame.JSON {
+		return marshalJSON(m)
+	}
+	return proto.Marshal(m)
+}
+
+// encodeAny encodes a stream message, which is a proto.Message or a *Prepared.
+func encodeAny(codec frame.Codec, v any) ([]byte, error) {
+	if p, ok := v.(*Prepared); ok {
+		return p.encoded(codec)
+	}
+	m, ok := v.(proto.Message)
+	if !ok {
+		return nil, errNoMessage
+	}
+	return encodeBody(codec, m)
+}

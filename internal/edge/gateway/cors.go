@@ -1,0 +1,112 @@
+package gateway
+
+import (
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/rs/cors"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/weborigin"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
+
+// preflightAge is the time for which a browser may cache a preflight response.
+const preflightAge = 10 * time.Minute
+
+// origins checks the Origin and Host headers of HTTP requests.
+type origins struct {
+	pages  []string // allowed origins besides the edge's own; "*" allows any
+	logger *slog.Logger
+	// local is set if the server listens on loopback without authentication, which enables the Host
+	// check. Run sets it before serving.
+	local bool
+	// hosts lists the names that the Host check accepts in addition to local ones.
+	hosts []string
+	// warnUnknownHost logs only the first request that fails the Host check.
+	warnUnknownHost sync.Once
+}
+
+// crossOrigin adds CORS support for the allowed origins. It also rejects unsafe methods from all
+// other origins, because a browser may send such a request even though it hides the response from
+// the page.
+func (o *origins) crossOrigin(api http.Handler) http.Handler {
+	next := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		safe := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
+		if from := r.Header.Get("Origin"); !safe && !o.allowed(from, r.Host) {
+			fail(w, newStatus(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not call this edge", from))
+			return
+		}
+		api.ServeHTTP(w, r)
+	})
+	if len(o.pages) == 0 {
+		return next
+	}
+	return cors.New(cors.Options{
+		AllowedOrigins: o.pages,
+		AllowedMethods: []string{http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete},
+		AllowedHeaders: append(slices.Sorted(maps.Keys(forwardedHeaders)), "Authorization", "X-Api-Key", "Content-Type", "Grpc-Timeout"),
+		ExposedHeaders: append(slices.Sorted(maps.Values(returnedHeaders)), "Retry-After", rateLimitHeader, ratePolicyHeader),
+		MaxAge:         int(preflightAge.Seconds()),
+	}).Handler(next)
+}
+
+// allowed reports whether a request's Origin header is acceptable. Clients other than browsers send
+// none, and are always allowed.
+func (o *origins) allowed(origin, host string) bool {
+	if origin == "" {
+		return true
+	}
+	if slices.Contains(o.pages, "*") || slices.ContainsFunc(o.pages, func(a string) bool { return strings.EqualFold(a, origin) }) {
+		return true
+	}
+	u, err := url.Parse(origin)
+	return err == nil && u.Host != "" && strings.EqualFold(u.Host, host)
+}
+
+// allowedHosts returns the host names in Hosts, HTTPAddr and AllowedOrigins.
+func (c Config) allowedHosts() []string {
+	names := slices.Clone(c.Hosts)
+	if host, _, err := net.SplitHostPort(c.HTTPAddr); err == nil && host != "" {
+		names = append(names, host)
+	}
+	for _, o := range c.AllowedOrigins {
+		if u, err := url.Parse(o); err == nil {
+			names = append(names, u.Hostname())
+		}
+	}
+	return names
+}
+
+// misdirected protects an unauthenticated loopback server from DNS rebinding by rejecting unknown
+// Host headers; see weborigin.Local. It also checks requests without an Origin, because browsers
+// omit that header from a same-origin GET.
+func (o *origins) misdirected(r *http.Request) *status.Status {
+	if !o.local || weborigin.Local(r.Host, o.hosts...) || slices.Contains(o.pages, "*") {
+		return nil
+	}
+	o.warnUnknownHost.Do(func() {
+		o.logger.Warn("rejected a request for a non-local host; if it comes through a proxy, add its origin to the allowed origins", "host", r.Host)
+	})
+	return newStatus(codes.PermissionDenied, errreason.Origin, nil,
+		"host %q is not allowed: an edge on loopback without authentication accepts only local names; add its origin to the allowed origins", r.Host)
+}
+
+// requireLocalHost applies misdirected to plain HTTP requests. checkUpgrade does so for WebSockets.
+func (o *origins) requireLocalHost(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if st := o.misdirected(r); st != nil {
+			writeStatus(w, http.StatusMisdirectedRequest, st)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}

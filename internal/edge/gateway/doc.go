@@ -1,0 +1,24 @@
+// Package gateway handles the requests of an edge.Server. It calls the methods of gRPC services for
+// clients that use gRPC, HTTP/JSON or WebSockets.
+//
+// A request passes through these stages:
+//
+//	gRPC ─► gRPC server ───────────────────────────► address, trace, log, identity, role, slot, deadline ─┐
+//	HTTP ─► address, log, identity, slot, body ─► route ─────────────────────┐                            ├─► options, interceptors ─► method
+//	WebSocket, batch ─► slot, size ─► envelope ─► log ─► method by its name ─┴─► trace, role ─────────────┘
+//
+// The stages are gRPC interceptors, listed in calls.intercept. HTTP requests are routed by the
+// methods' google.api.http options and call them in process. A Gateway starts and drains these
+// components:
+//
+//	httpHandler  HTTP routing, limits and JSON
+//	sockets      WebSocket connections
+//	calls        methods and their interceptors, envelopes, batches
+//	identity     authentication and authorization
+//	origins      CORS and Host checks
+//
+// The tests of package edge cover most of this package, through a real server.
+//
+// The package must not depend on how transactions are run, where instances are stored, or which
+// services it serves.
+package gateway

@@ -1,0 +1,197 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// maxRequestID is the maximum length of a request ID, in bytes.
+const maxRequestID = 128
+
+// origin describes the connection on which envelopes arrive. An envelope cannot override the
+// client's identity.
+type origin struct {
+	protocol string // for the access log
+	codec    frame.Codec
+	header   metadata.MD
+	peer     net.Addr // if nil, the peer is already in the context
+}
+
+// httpOrigin returns the origin shared by all envelopes that r carries.
+func httpOrigin(protocol string, codec frame.Codec, r *http.Request) origin {
+	o := origin{protocol: protocol, codec: codec, header: metadataOf(r.Header, false)}
+	if addr, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
+		o.peer = net.TCPAddrFromAddrPort(addr)
+	}
+	return o
+}
+
+// metadataOf converts the forwarded headers to gRPC metadata. Per-request headers, such as
+// Idempotency-Key, are included only if all is set.
+func metadataOf(h http.Header, all bool) metadata.MD {
+	md := metadata.MD{}
+	if auth := h.Values("Authorization"); len(auth) > 0 {
+		md.Set("authorization", auth...)
+	}
+	for name, key := range forwardedHeaders {
+		if v := h.Values(name); len(v) > 0 && (all || !perRequestKeys[key]) {
+			md.Set(key, v...)
+		}
+	}
+	return md
+}
+
+// dispatch runs the request in an envelope and always returns a response. The caller must hold a
+// request slot.
+func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (answer *edgev1.Answer) {
+	ctx = c.access.begin(ctx)
+	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
+	defer func() {
+		if p := recover(); p != nil { // from encoding; an interceptor recovers the method's panics
+			answer = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
+		}
+		traceID := ""
+		if call != nil {
+			answer.Headers = call.envelopeHeaders()
+			traceID = traceIDIn(answer.GetHeaders()[txnctx.HeaderTraceparent])
+		}
+		entryOf(ctx).setBytes(proto.Size(answer))
+		c.access.call(ctx, o.protocol, name, status.FromProto(answer.GetError()), start, traceID)
+	}()
+	if o.peer != nil {
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
+	}
+	m, md, timeout, st := c.checkEnvelope(o, e)
+	if st != nil {
+		return failed(e.GetRequestId(), st)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	call = newLocalStream(ctx, o, md, m, func(v any) error { return decodeBody(o.codec, m, e.GetBody(), v) })
+	if err := m.inProcess(m.impl, call); err != nil {
+		return failed(e.GetRequestId(), status.Convert(err))
+	}
+	if pending := call.pending(); pending != nil {
+		return &edgev1.Answer{RequestId: e.GetRequestId(), Outcome: &edgev1.Answer_Pending{Pending: pending}}
+	}
+	body, err := encodeBody(o.codec, call.answer)
+	if err != nil {
+		c.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", name, "error", err)
+		return failed(e.GetRequestId(), newStatus(codes.Internal, "", nil, "internal error"))
+	}
+	return &edgev1.Answer{RequestId: e.GetRequestId(), Outcome: &edgev1.Answer_Body{Body: body}}
+}
+
+func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.MD, time.Duration, *status.Status) {
+	m, st := c.methods.find(e.GetMethod())
+	if st == nil {
+		st = checkRequestID(e.GetRequestId())
+	}
+	if st == nil && e.GetAccepted() { // conn.announcing has cleared the flag wherever it is valid
+		st = newStatus(codes.InvalidArgument, "", nil, "accepted is valid only for a WebSocket request outside a batch")
+	}
+	if st != nil {
+		return nil, nil, 0, st
+	}
+	md, st := headersOf(o, e)
+	if st != nil {
+		return nil, nil, 0, st
+	}
+	timeout, st := timeoutOf(e.GetTimeout(), c.cfg.DefaultTimeout)
+	return m, md, timeout, st
+}
+
+// decodeBody decodes the request body of an envelope into v.
+func decodeBody(codec frame.Codec, m *method, body []byte, v any) error {
+	in, ok := v.(proto.Message)
+	switch {
+	case !ok:
+		return errNoMessage
+	case codec == frame.Proto:
+		if err := proto.Unmarshal(body, in); err != nil {
+			return explain(mem.BufferSlice{mem.SliceBuffer(body)}, in, err).Err()
+		}
+		return nil
+	case len(bytes.TrimSpace(body)) == 0:
+		return nil // an empty message
+	}
+	if err := unmarshalJSON(body, in); err != nil {
+		return newStatus(codes.InvalidArgument, "", nil, "%s", err).Err()
+	}
+	m.mask.Fill(in, body)
+	return nil
+}
+
+func checkRequestID(id string) *status.Status {
+	if len(id) > maxRequestID {
+		return newStatus(codes.InvalidArgument, "", nil, "request_id is longer than %d bytes", maxRequestID)
+	}
+	return nil
+}
+
+// headersOf returns a request's metadata: the connection's metadata plus the envelope's headers.
+func headersOf(o origin, e *edgev1.Envelope) (metadata.MD, *status.Status) {
+	md := o.header.Copy()
+	if md == nil {
+		md = metadata.MD{}
+	}
+	for name, value := range e.GetHeaders() {
+		key, ok := forwardedHeaders[http.CanonicalHeaderKey(name)]
+		switch {
+		case !ok:
+			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q cannot be set by an envelope", name)
+		case key == IdempotencyKey:
+			return nil, newStatus(codes.InvalidArgument, "", nil, "the header %q is not allowed in an envelope; use the field idempotency_key", name)
+		case !printable(value):
+			return nil, notPrintable(name)
+		}
+		md.Set(key, value)
+	}
+	if key := e.GetIdempotencyKey(); key != "" {
+		md.Set(IdempotencyKey, key)
+	}
+	return md, nil
+}
+
+func printable(value string) bool {
+	return !strings.ContainsFunc(value, func(r rune) bool { return r < ' ' || r > '~' })
+}
+
+func notPrintable(name string) *status.Status {
+	return newStatus(codes.InvalidArgument, "", nil, "the header %q is not printable ASCII", name)
+}
+
+func timeoutOf(d *durationpb.Duration, missing time.Duration) (time.Duration, *status.Status) {
+	if d == nil {
+		return missing, nil
+	}
+	if err := d.CheckValid(); err != nil || d.AsDuration() <= 0 {
+		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout is not valid; it must be greater than 0")
+	}
+	if d.AsDuration() > maxTimeout {
+		return 0, newStatus(codes.InvalidArgument, "", nil, "timeout %v is longer than the maximum of %v", d.AsDuration(), maxTimeout)
+	}
+	return d.AsDuration(), nil
+}
+
+func failed(id string, st *status.Status) *edgev1.Answer {
+	st = complete(st)
+	return &edgev1.Answer{RequestId: id, Outcome: &edgev1.Answer_Error{Error: st.Proto()}}
+}

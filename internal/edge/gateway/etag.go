@@ -1,0 +1,196 @@
+package gateway
+
+import (
+	"context"
+	"hash/fnv"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// Conditional requests use these names as gRPC metadata keys, envelope headers and HTTP headers.
+// Package edge documents the exported ones.
+const (
+	ETagKey        = "etag"
+	IfMatchKey     = "if-match"
+	IfNoneMatchKey = "if-none-match"
+)
+
+// tags is a parsed If-Match or If-None-Match header.
+type tags struct {
+	any  bool // the header is "*"
+	list []string
+}
+
+// makeTag returns an entity tag: the version in quotes, such as "3". For a read it appends a hash
+// of the response, as in "3-5a0c…", because the response may include other data that changes while
+// the instance's version stays the same.
+func makeTag(version uint64, read bool, answer proto.Message) (string, error) {
+	text := strconv.FormatUint(version, 10)
+	if read {
+		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(answer)
+		if err != nil {
+			return "", err
+		}
+		h := fnv.New64a()
+		_, _ = h.Write(raw)
+		text += "-" + strconv.FormatUint(h.Sum64(), 16)
+	}
+	return `"` + text + `"`, nil
+}
+
+// versionIn returns the version in a tag created by makeTag. It rejects weak tags, because If-Match
+// uses strong comparison.
+func versionIn(tag string) (uint64, bool) {
+	text, quoted := strings.CutPrefix(tag, `"`)
+	if !quoted {
+		return 0, false
+	}
+	text, _, _ = strings.Cut(strings.TrimSuffix(text, `"`), "-")
+	v, err := strconv.ParseUint(text, 10, 64)
+	return v, err == nil && v > 0
+}
+
+// parseTags parses an If-Match or If-None-Match header. It returns nil if the header is absent.
+func parseTags(name string, values []string) (*tags, error) {
+	if len(values) == 0 {
+		return nil, nil //nolint:nilnil // no header
+	}
+	text := strings.TrimSpace(strings.Join(values, ","))
+	if text == "*" {
+		return &tags{any: true}, nil
+	}
+	out := &tags{}
+	for rest := text; ; {
+		rest = strings.TrimLeft(rest, " \t,")
+		if rest == "" {
+			break
+		}
+		weak, opaque := "", rest
+		if w, ok := strings.CutPrefix(rest, "W/"); ok {
+			weak, opaque = "W/", w
+		}
+		if !strings.HasPrefix(opaque, `"`) {
+			return nil, badTags(name, text)
+		}
+		end := strings.IndexByte(opaque[1:], '"') + 2
+		if end < 2 || strings.Trim(opaque[end:], " \t") != "" && !strings.HasPrefix(strings.TrimLeft(opaque[end:], " \t"), ",") {
+			return nil, badTags(name, text)
+		}
+		out.list = append(out.list, weak+opaque[:end])
+		rest = opaque[end:]
+	}
+	switch n := len(out.list); {
+	case n == 0:
+		return nil, badTags(name, text)
+	case n > txnplan.MaxPreconditionVersions:
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s has %d tags; at most %d are allowed", name, n, txnplan.MaxPreconditionVersions)
+	}
+	return out, nil
+}
+
+func badTags(name, text string) error {
+	return txn.Errorf(errcode.InvalidArgument, `%s %q is not valid; use * or a comma-separated list of quoted tags, like "3"`, name, text)
+}
+
+// versions returns the versions in the tags, skipping tags that makeTag cannot have created.
+func (t *tags) versions() (out []uint64) {
+	for _, tag := range t.list {
+		if v, ok := versionIn(tag); ok {
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+// names reports whether tag matches, using the weak comparison of If-None-Match.
+func (t *tags) names(tag string) bool {
+	return t.any || slices.ContainsFunc(t.list, func(one string) bool { return strings.TrimPrefix(one, "W/") == tag })
+}
+
+// condition converts the request's conditional headers to a precondition on the transaction's
+// subject. It returns nil if there is none.
+func (o *requestOptions) condition(read bool) (*txn.Precondition, error) {
+	p := &txn.Precondition{}
+	switch {
+	case o.ifMatch == nil:
+	case o.ifMatch.any:
+		p.Exists = true
+	default:
+		if p.Versions = o.ifMatch.versions(); len(p.Versions) == 0 {
+			return nil, txn.Errorf(errcode.FailedPrecondition, "If-Match %s can never match: this edge's tags look like \"3\" and are never weak; nothing was done",
+				strings.Join(o.ifMatch.list, ", ")).With(errdetail.Precondition, IfMatchKey)
+		}
+	}
+	switch {
+	case o.ifNoneMatch == nil || read: // for a read, tag checks If-None-Match against the response
+	case o.ifNoneMatch.any:
+		p.Absent = true
+	default:
+		p.OtherThan = o.ifNoneMatch.versions()
+	}
+	if len(p.GetVersions()) == 0 && len(p.GetOtherThan()) == 0 && !p.GetExists() && !p.GetAbsent() {
+		return nil, nil //nolint:nilnil // no precondition
+	}
+	return p, nil
+}
+
+// require adds the request's precondition to b. It does so for each transaction of the request up
+// to and including the first one that may write.
+func (o *requestOptions) require(b *txn.Builder) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	read := b.ReadOnly()
+	if o.ifMatch == nil && o.ifNoneMatch == nil || o.preconditionAdded {
+		return nil
+	}
+	p, err := o.condition(read)
+	if err != nil {
+		return err
+	}
+	if p != nil {
+		b.Require(p)
+	}
+	o.preconditionAdded = !read
+	return nil
+}
+
+// remember records the version of the transaction's subject for the ETag.
+func (o *requestOptions) remember(b *txn.Builder, r *txn.Result) {
+	if v := r.SubjectVersion(b); v > 0 {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.version, o.read = v, b.ReadOnly()
+	}
+}
+
+// tag sets the ETag header. It returns a "not modified" error if a read matches If-None-Match.
+func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.version == 0 {
+		return nil
+	}
+	tag, err := makeTag(o.version, o.read, answer)
+	if err != nil {
+		return err
+	}
+	setHeader(ctx, ETagKey, tag)
+	if o.read && o.ifNoneMatch != nil && o.ifNoneMatch.names(tag) {
+		return newStatus(codes.FailedPrecondition, errreason.NotModified, map[string]string{ETagKey: tag},
+			"not modified: the response matches the tag %s", tag).Err()
+	}
+	return nil
+}
+
+// cachePolicy lets clients cache a response that has an ETag, but makes them revalidate it.
+const cachePolicy = "private, no-cache"

@@ -1,0 +1,321 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/health"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/reflection"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// Gateway serves services over gRPC, HTTP and WebSockets. Its methods are safe for concurrent use.
+type Gateway struct {
+	calls   *calls
+	web     *httpHandler
+	sockets *sockets
+	grpc    *grpc.Server
+	health  *health.Server
+	// builtin limits the health and reflection streams. They need no credentials, so they have a
+	// separate pool, of the same size as the pool for watches.
+	builtin *watches
+
+	draining chan struct{} // closed when built-in streams and WebSockets must finish
+
+	mu       sync.Mutex
+	names    []string // service names, for health checks
+	serving  bool
+	stopping bool
+}
+
+// New returns a gateway for the given services. It starts goroutines, so the caller must call Close.
+func New(cfg Config, services ...Service) (_ *Gateway, err error) {
+	c := &calls{
+		cfg: cfg, methods: methodTable{}, errorMapper: errorMapper{cfg.Logger}, limit: newLimiter(newCallers(cfg.Clock, cfg.Callers), cfg.MaxInFlight), telemetry: newTelemetry(cfg),
+	}
+	c.identity = &identity{Authenticator: cfg.Authenticator, methods: c.methods, errorMapper: c.errorMapper}
+	c.watches = newWatches(cfg, c.limit.callers, c.limit, c.errorMapper)
+	if c.proxies, err = parseProxies(cfg.TrustedProxies); err != nil {
+		return nil, err
+	}
+	if c.access, err = newAccessLog(cfg.AccessLog, cfg.Logger); err != nil {
+		return nil, err
+	}
+	document, err := describe(cfg, services)
+	if err != nil {
+		return nil, err
+	}
+	s := &Gateway{
+		calls: c, builtin: newWatches(cfg, newCallers(cfg.Clock, nil), c.limit, c.errorMapper), health: health.NewServer(),
+		draining: make(chan struct{}), serving: true,
+	}
+	s.sockets = &sockets{
+		calls: c, draining: s.draining,
+		pool: &pool{what: "WebSockets", max: cfg.WebSocket.MaxConnections, full: retriable(newStatus(codes.ResourceExhausted, errreason.Overloaded, nil,
+			"%d WebSockets are open at this edge, its limit; try again later, or another edge", cfg.WebSocket.MaxConnections))},
+		origins: &origins{pages: cfg.AllowedOrigins, hosts: cfg.allowedHosts(), logger: cfg.Logger},
+	}
+	s.grpc = newGRPC(cfg, s.endWithServer, c.methods)
+	defer func() {
+		if err != nil {
+			s.Close()
+		}
+	}()
+	if err = s.register(services); err != nil {
+		return nil, err
+	}
+	if s.web, err = newHTTPHandler(c, s.sockets, services, document, s.Serving); err != nil {
+		return nil, err
+	}
+	s.SetServing(true)
+	return s, nil
+}
+
+// register adds the services and the built-in services to the gRPC server.
+func (s *Gateway) register(list []Service) error {
+	services, builtin := &registrar{methods: s.calls.methods}, &registrar{methods: methodTable{}}
+	for i, service := range list {
+		if service.Register == nil {
+			return fmt.Errorf("service %d has no Register", i)
+		}
+		service.Register(services)
+	}
+	edgev1.RegisterBatchServiceServer(services, batchService{calls: s.calls})
+	healthv1.RegisterHealthServer(builtin, s.health)
+	for _, m := range services.methods {
+		s.calls.intercept(m)
+	}
+	for _, m := range builtin.methods { // health checks need no credentials or slot
+		m.overGRPC = m.stream
+		if m.unary != nil {
+			m.overGRPC = s.calls.unary(m)
+		}
+	}
+	for _, r := range []*registrar{services, builtin} {
+		if err := errors.Join(r.errs...); err != nil {
+			return err
+		}
+		r.serve(s.grpc, s.calls.cfg.DefaultTimeout)
+	}
+	for _, desc := range services.services {
+		s.names = append(s.names, desc.ServiceName)
+	}
+	reflection.Register(s.grpc)
+	return nil
+}
+
+// maxHeaderBytes limits the size of a request's headers over HTTP and gRPC.
+const maxHeaderBytes = 64 << 10
+
+// streamWorkers is the number of long-lived goroutines that handle gRPC requests.
+const streamWorkers = 64
+
+// maxStreams returns the limit on concurrent calls per gRPC connection; clients queue further
+// calls. It bounds the resources that a connection can hold before the other limits apply. It must
+// exceed those limits: on reaching it, gRPC stops reading the connection until a method returns,
+// which may be never if the method ignores its context.
+func (c Config) maxStreams() uint32 {
+	return uint32(min(c.MaxInFlight+2*c.MaxWatchesPerConnection+1, math.MaxInt32)) //nolint:gosec // not negative
+}
+
+func newGRPC(cfg Config, outer grpc.StreamServerInterceptor, methods methodTable) *grpc.Server {
+	options := append(slices.Clone(cfg.GRPCOptions),
+		grpc.MaxConcurrentStreams(cfg.maxStreams()),
+		grpc.ForceServerCodecV2(newCodec()),
+		// Long-lived goroutines avoid growing a new stack for each request. When all are busy, gRPC
+		// starts a new goroutine.
+		grpc.NumStreamWorkers(streamWorkers),
+		grpc.MaxRecvMsgSize(cfg.MaxRequestBytes),
+		grpc.MaxSendMsgSize(math.MaxInt32),
+		// A connection that never completes its handshake delays the drain by this long.
+		grpc.ConnectionTimeout(min(5*time.Second, cfg.DrainTimeout/2)),
+		grpc.MaxHeaderListSize(maxHeaderBytes),
+		grpc.ChainStreamInterceptor(outer),
+		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+			name, _ := grpc.MethodFromServerStream(stream)
+			return methods.unknown(name).Err()
+		}),
+	)
+	if cfg.TLS != nil {
+		options = append(options, grpc.Creds(credentials.NewTLS(cfg.TLS)))
+	}
+	return grpc.NewServer(options...)
+}
+
+// ServeHTTP implements http.Handler.
+func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.web.ServeHTTP(w, r) }
+
+// Serve serves both listeners until ctx ends or one of them fails, and then drains. It closes the
+// listeners. It returns an error if a listener failed or requests were aborted. Serve may be called
+// only once.
+func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.Listener) error {
+	// Requests outlive ctx. They are canceled only when the drain times out.
+	work, cut := context.WithCancel(context.WithoutCancel(ctx))
+	defer cut()
+	s.sockets.work = work
+	at, ok := httpListener.Addr().(*net.TCPAddr)
+	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.Authenticator == nil
+	web := &http.Server{
+		Handler:           s,
+		ReadHeaderTimeout: 10 * time.Second,
+		// These timeouts also cover requests that are rejected before their body is read, because
+		// net/http still drains the body. httpHandler.bounded overrides them.
+		ReadTimeout:    s.calls.cfg.DefaultTimeout,
+		WriteTimeout:   s.calls.cfg.DefaultTimeout + writeGrace,
+		MaxHeaderBytes: maxHeaderBytes,
+		BaseContext:    func(net.Listener) context.Context { return work },
+		ErrorLog:       slog.NewLogLogger(s.calls.cfg.Logger.Handler(), slog.LevelDebug),
+	}
+	if s.calls.cfg.ConfigureHTTP != nil {
+		s.calls.cfg.ConfigureHTTP(web)
+	}
+	// The group's context ends when one of the servers fails.
+	group, failure := errgroup.WithContext(context.WithoutCancel(ctx))
+	group.Go(func() error {
+		if err := s.grpc.Serve(grpcListener); !errors.Is(err, grpc.ErrServerStopped) { // the drain may start before Serve does
+			return err
+		}
+		return nil
+	})
+	group.Go(func() error {
+		if err := s.serveWeb(web, httpListener); !errors.Is(err, http.ErrServerClosed) {
+			return err
+		}
+		return nil
+	})
+
+	delay := s.calls.cfg.DrainDelay
+	select {
+	case <-ctx.Done():
+	case <-failure.Done():
+		delay = 0
+	}
+	drained := s.drain(web, delay, cut)
+	return errors.Join(group.Wait(), drained)
+}
+
+// serveWeb serves HTTP on l, with TLS if it is configured.
+func (s *Gateway) serveWeb(web *http.Server, l net.Listener) error {
+	if s.calls.cfg.TLS == nil {
+		return web.Serve(l)
+	}
+	web.TLSConfig = s.calls.cfg.TLS.Clone()
+	return web.ServeTLS(l, "", "")
+}
+
+// Close stops the gRPC server and releases its goroutines. It is idempotent.
+func (s *Gateway) Close() {
+	s.grpc.Stop()
+}
+
+// drain stops the HTTP and gRPC servers. It calls cut to cancel the requests that remain after
+// DrainTimeout.
+func (s *Gateway) drain(web *http.Server, delay time.Duration, cut context.CancelFunc) error {
+	s.mu.Lock()
+	s.serving, s.stopping = false, true
+	s.health.Shutdown()
+	s.mu.Unlock()
+	if delay > 0 {
+		time.Sleep(delay) // requests are still served
+	}
+	s.sockets.close()
+	s.calls.watches.end()
+	close(s.draining)
+	timeout := time.NewTimer(s.calls.cfg.DrainTimeout)
+	defer timeout.Stop()
+	end, giveUp := context.WithCancel(context.Background())
+	defer giveUp()
+	var stopping sync.WaitGroup
+	finished := make(chan struct{})
+	stopping.Go(func() { _ = web.Shutdown(end) })
+	stopping.Go(s.grpc.GracefulStop)
+	stopping.Go(s.sockets.wait)
+	go func() {
+		defer close(finished)
+		stopping.Wait()
+	}()
+	var cutOff error
+	select {
+	case <-finished:
+	case <-timeout.C:
+		if n := s.calls.limit.count(); n > 0 { // otherwise only idle connections remain
+			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n, s.calls.cfg.DrainTimeout)
+		}
+		cut()
+		giveUp()
+		cutOff = errors.Join(cutOff, web.Close())
+		s.grpc.Stop() // unblocks GracefulStop, unless a handler ignores its context
+		select {
+		case <-finished:
+		case <-time.After(grace): // a handler is stuck; it is reported below
+		}
+	}
+	// Give the canceled requests time to return.
+	last, cancel := context.WithTimeout(context.Background(), grace)
+	defer cancel()
+	if stuck := s.calls.limit.wait(last); stuck > 0 {
+		return errors.Join(cutOff, fmt.Errorf("%d requests are still running after their context was canceled", stuck))
+	}
+	return cutOff
+}
+
+// SetServing sets the status reported by the gRPC health service and /readyz. A new server is
+// serving. SetServing has no effect once the server is draining.
+func (s *Gateway) SetServing(serving bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopping {
+		return
+	}
+	s.serving = serving
+	state := healthv1.HealthCheckResponse_NOT_SERVING
+	if serving {
+		state = healthv1.HealthCheckResponse_SERVING
+	}
+	for _, name := range append([]string{""}, s.names...) {
+		s.health.SetServingStatus(name, state)
+	}
+}
+
+// Serving reports whether the health status is serving.
+func (s *Gateway) Serving() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.serving
+}
+
+// Status is a snapshot of the load. See edge.Status.
+type Status struct {
+	InFlight   int
+	WebSockets int
+	Watches    int
+	Shed       uint64
+	Limited    map[string]uint64
+}
+
+// Status returns the server's current load.
+func (s *Gateway) Status() Status {
+	inFlight, l := s.calls.limit.count(), s.calls.limit
+	l.callers.mu.Lock()
+	defer l.callers.mu.Unlock()
+	return Status{
+		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Watches: s.calls.watches.pool.taken,
+		Shed: l.pool.shed, Limited: maps.Clone(l.callers.refused),
+	}
+}

@@ -1,0 +1,97 @@
+package gateway
+
+import (
+	"sync"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	healthv1 "google.golang.org/grpc/health/grpc_health_v1"
+	reflectionv1 "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	reflectionv1alpha "google.golang.org/grpc/reflection/grpc_reflection_v1alpha"
+)
+
+// isBuiltin reports whether method is a health or reflection stream.
+func isBuiltin(method string) bool {
+	return method == healthv1.Health_Watch_FullMethodName ||
+		method == reflectionv1.ServerReflection_ServerReflectionInfo_FullMethodName ||
+		method == reflectionv1alpha.ServerReflection_ServerReflectionInfo_FullMethodName
+}
+
+// endWithServer ends health and reflection streams when the server drains; a client could otherwise
+// keep them open indefinitely. Application streams are allowed to finish.
+func (s *Gateway) endWithServer(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if !isBuiltin(info.FullMethod) {
+		return next(srv, stream)
+	}
+	from := connectionOf(stream.Context())
+	own, st := s.builtin.enter(stream.Context(), from)
+	if st != nil {
+		return st.Err()
+	}
+	watch := &builtinStream{ServerStream: stream}
+	done := make(chan error, 1)
+	s.calls.limit.begin()
+	go func() {
+		defer s.calls.limit.end()
+		defer s.builtin.leave(own, from)
+		done <- next(srv, watch)
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-s.draining:
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-watch.notServing():
+		// Returning ends the stream, and with it the handler.
+		return newStatus(codes.Unavailable, "", nil, "the edge is stopping").Err()
+	}
+}
+
+// builtinStream tracks whether the last status sent on a health watch was SERVING.
+type builtinStream struct {
+	grpc.ServerStream
+
+	mu      sync.Mutex
+	serving bool
+	waiting chan struct{} // closed when serving becomes false; nil if there is no waiter
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *builtinStream) SendMsg(m any) error {
+	r, ok := m.(*healthv1.HealthCheckResponse)
+	serving := r.GetStatus() == healthv1.HealthCheckResponse_SERVING
+	if ok && serving {
+		// The client may receive the status before SendMsg returns.
+		s.mu.Lock()
+		s.serving = true
+		s.mu.Unlock()
+	}
+	err := s.ServerStream.SendMsg(m)
+	if ok {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.serving = err == nil && serving
+		if !s.serving && s.waiting != nil {
+			close(s.waiting)
+			s.waiting = nil
+		}
+	}
+	return err
+}
+
+// notServing returns a channel that is closed once the last status sent is not SERVING. Call it at
+// most once, after the health server has been shut down.
+func (s *builtinStream) notServing() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	done := make(chan struct{})
+	if s.serving {
+		s.waiting = done
+	} else {
+		close(done)
+	}
+	return done
+}

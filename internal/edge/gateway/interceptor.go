@@ -1,0 +1,145 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// maxTimeout is the maximum timeout that a client may request.
+const maxTimeout = 24 * time.Hour
+
+// calls runs the services' methods for all protocols.
+type calls struct {
+	cfg         Config
+	methods     methodTable
+	errorMapper errorMapper
+	identity    *identity
+	limit       *limiter
+	watches     *watches
+	proxies     proxies
+	telemetry   telemetry
+	access      *accessLog
+}
+
+// intercept builds the interceptor chains of a method, outermost first. Even unary methods use
+// stream interceptors, because these run before the request is read. Interceptors that need the
+// request run after them; see unary.
+//
+// The in-process chain is shorter, because the HTTP layer has already authenticated the client,
+// taken a slot and set a deadline, and it writes the access log itself.
+func (c *calls) intercept(m *method) {
+	inProcess := []grpc.StreamServerInterceptor{c.telemetry.intercept, c.errorMapper.recover, c.identity.authorize, c.limit.intercept}
+	overGRPC := []grpc.StreamServerInterceptor{
+		c.proxies.intercept, c.telemetry.intercept, c.access.intercept, c.errorMapper.recover, c.identity.authenticate, c.identity.authorize, c.limit.interceptClient, c.deadline,
+	}
+	if m.lasting {
+		inProcess = []grpc.StreamServerInterceptor{c.errorMapper.recover, c.identity.authorize, c.watches.intercept}
+		overGRPC = []grpc.StreamServerInterceptor{c.proxies.intercept, c.access.intercept, c.errorMapper.recover, c.identity.authenticate, c.identity.authorize, c.watches.intercept}
+	}
+	end := m.stream
+	switch {
+	case m.internal:
+		end = func(any, grpc.ServerStream) error { return m.internalError().Err() }
+	case m.unary != nil:
+		end = c.unary(m)
+	default:
+		end = chain(c.cfg.StreamInterceptors, m.info, end)
+	}
+	m.inProcess, m.overGRPC = chain(inProcess, m.info, end), chain(overGRPC, m.info, end)
+}
+
+func chain(list []grpc.StreamServerInterceptor, info *grpc.StreamServerInfo, end grpc.StreamHandler) grpc.StreamHandler {
+	for _, i := range slices.Backward(list) {
+		next := end
+		end = func(srv any, stream grpc.ServerStream) error { return i(srv, stream, info, next) }
+	}
+	return end
+}
+
+// unary adapts a unary method to a stream handler, and wraps it in the interceptors that need the
+// decoded request.
+func (c *calls) unary(m *method) grpc.StreamHandler {
+	list := append([]grpc.UnaryServerInterceptor{c.requestOptions}, c.cfg.Interceptors...)
+	if m.name == edgev1.BatchService_Batch_FullMethodName {
+		list = nil // each item is intercepted, but not the batch itself
+	}
+	return func(srv any, stream grpc.ServerStream) error {
+		ctx := stream.Context()
+		out, err := m.unary(srv, ctx, stream.RecvMsg, chainUnary(list))
+		if err != nil {
+			return err
+		}
+		answer, ok := out.(proto.Message)
+		if !ok || !answer.ProtoReflect().IsValid() {
+			return errors.New("the method returned neither a response nor an error")
+		}
+		if e := entryOf(ctx); e != nil {
+			e.setBytes(proto.Size(answer))
+		}
+		return stream.SendMsg(out)
+	}
+}
+
+// chainUnary combines interceptors into one. It returns nil for an empty list.
+func chainUnary(list []grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+	if len(list) == 0 {
+		return nil
+	}
+	return func(ctx context.Context, in any, info *grpc.UnaryServerInfo, end grpc.UnaryHandler) (any, error) {
+		for _, i := range slices.Backward(list) {
+			next := end
+			end = func(ctx context.Context, in any) (any, error) { return i(ctx, in, info, next) }
+		}
+		return end(ctx, in)
+	}
+}
+
+// recover is the interceptor that converts panics and errors to statuses that are safe to send to a
+// client.
+func (f errorMapper) recover(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+	ctx := stream.Context()
+	defer func() {
+		if p := recover(); p != nil {
+			err = f.panicked(ctx, info.FullMethod, p).Err()
+		}
+	}()
+	if err = next(srv, stream); err != nil {
+		return f.clientStatus(ctx, info.FullMethod, err).Err()
+	}
+	return nil
+}
+
+func (f errorMapper) panicked(ctx context.Context, what string, p any) *status.Status {
+	id := txn.NewID().String()
+	f.logger.ErrorContext(ctx, "panic", "method", what, errdetail.ErrorID, id, "panic", p, "stack", string(debug.Stack()))
+	return newStatus(codes.Internal, "", map[string]string{errdetail.ErrorID: id}, "internal error")
+}
+
+// deadline sets the timeout of a unary gRPC request. The method times out slightly before the
+// client does, so that the client still receives the error with the transaction ID.
+func (c *calls) deadline(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	if info.IsClientStream || info.IsServerStream {
+		return next(srv, stream)
+	}
+	timeout := c.cfg.DefaultTimeout
+	if at, ok := stream.Context().Deadline(); ok {
+		left := time.Until(at)
+		timeout = min(left-min(left/20, 50*time.Millisecond), maxTimeout)
+	}
+	ctx, cancel := context.WithTimeout(stream.Context(), timeout)
+	defer cancel()
+	setContext(stream, ctx)
+	return next(srv, stream)
+}

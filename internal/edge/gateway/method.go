@@ -1,0 +1,221 @@
+package gateway
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+	"google.golang.org/protobuf/types/dynamicpb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// method is a method of a registered service, with the options from its .proto file.
+type method struct {
+	name          string // /package.Service/Method
+	impl          any
+	unary         grpc.MethodHandler // nil for a streaming method
+	stream        grpc.StreamHandler
+	info          *grpc.StreamServerInfo
+	input, output protoreflect.MessageType
+	role          auth.Role // minimum role of a caller
+	internal      bool      // clients may not call it
+	readOnly      bool      // it has no side effects
+	lasting       bool      // it is a watch: a stream with no deadline
+	rules         []*httprule.Rule
+	paths         []*regexp.Regexp // path pattern of each rule
+	mask          *httprule.Mask
+
+	// overGRPC calls the method through the interceptors for gRPC; see calls.intercept.
+	overGRPC grpc.StreamHandler
+	// inProcess does the same for HTTP requests and envelopes.
+	inProcess grpc.StreamHandler
+}
+
+// methodTable maps full method names to methods. It does not change after New returns.
+type methodTable map[string]*method
+
+// registrar collects the methods that services register.
+type registrar struct {
+	methods  methodTable
+	services []*grpc.ServiceDesc
+	impls    []any
+	errs     []error
+}
+
+// RegisterService implements grpc.ServiceRegistrar.
+func (r *registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(desc.ServiceName))
+	service, ok := d.(protoreflect.ServiceDescriptor)
+	if err != nil || !ok { // without the descriptor, we cannot tell which methods are internal
+		r.errs = append(r.errs, fmt.Errorf("service %s: its .proto file is not known to this program: %w", desc.ServiceName, err))
+		return
+	}
+	if slices.ContainsFunc(r.services, func(s *grpc.ServiceDesc) bool { return s.ServiceName == desc.ServiceName }) {
+		r.errs = append(r.errs, fmt.Errorf("service %s is registered twice", desc.ServiceName)) // gRPC would exit the process
+		return
+	}
+	r.services, r.impls = append(r.services, desc), append(r.impls, impl)
+	add := func(name string, unary grpc.MethodHandler, stream grpc.StreamHandler) {
+		described := service.Methods().ByName(protoreflect.Name(name))
+		if described == nil {
+			r.errs = append(r.errs, fmt.Errorf("service %s: its .proto file has no method %s", desc.ServiceName, name))
+			return
+		}
+		m, err := newMethod(described)
+		r.errs = append(r.errs, err)
+		m.impl, m.unary, m.stream = impl, unary, stream
+		r.methods[m.name] = m
+	}
+	for _, m := range desc.Methods {
+		add(m.MethodName, m.Handler, nil)
+	}
+	for _, m := range desc.Streams {
+		add(m.StreamName, nil, m.Handler)
+	}
+}
+
+// serve registers the methods with a gRPC server. It registers unary methods as streams too, so
+// that limits apply before the request is read.
+func (r *registrar) serve(server *grpc.Server, receiveTimeout time.Duration) {
+	for i, desc := range r.services {
+		streams := *desc
+		streams.Methods, streams.Streams = nil, nil
+		for _, m := range r.methods {
+			if !strings.HasPrefix(m.name, "/"+desc.ServiceName+"/") {
+				continue
+			}
+			streams.Streams = append(streams.Streams, grpc.StreamDesc{
+				StreamName: m.name[len(desc.ServiceName)+2:], ServerStreams: m.info.IsServerStream, ClientStreams: m.info.IsClientStream,
+				Handler: func(srv any, stream grpc.ServerStream) error {
+					call := &remoteStream{ServerStream: stream, ctx: stream.Context()}
+					if !m.info.IsClientStream { // a client stream may be silent for any length of time
+						call.receiveTimeout = receiveTimeout
+					}
+					return m.overGRPC(srv, call)
+				},
+			})
+		}
+		server.RegisterService(&streams, r.impls[i])
+	}
+}
+
+func newMethod(d protoreflect.MethodDescriptor) (*method, error) {
+	options := optionsOf(d)
+	m := &method{
+		name: "/" + string(d.Parent().FullName()) + "/" + string(d.Name()), role: roleOf(d),
+		internal: options.GetInternal(), readOnly: httprule.IsReadOnly(d), lasting: options.GetLasting(),
+		input: messageType(d.Input()), output: messageType(d.Output()), rules: httprule.All(d), mask: httprule.MaskOf(d),
+	}
+	m.info = &grpc.StreamServerInfo{FullMethod: m.name, IsClientStream: d.IsStreamingClient(), IsServerStream: d.IsStreamingServer()}
+	for _, r := range m.rules {
+		m.paths = append(m.paths, r.Pattern())
+	}
+	if m.lasting && (!d.IsStreamingServer() || d.IsStreamingClient()) {
+		return m, errors.New(m.name[1:] + " is marked lasting but is not a server-streaming method")
+	}
+	return m, nil
+}
+
+func messageType(d protoreflect.MessageDescriptor) protoreflect.MessageType {
+	if t, err := protoregistry.GlobalTypes.FindMessageByName(d.FullName()); err == nil {
+		return t
+	}
+	return dynamicpb.NewMessageType(d)
+}
+
+func optionsOf(m protoreflect.MethodDescriptor) *edgev1.MethodOptions {
+	options, _ := proto.GetExtension(m.Options(), edgev1.E_Method).(*edgev1.MethodOptions)
+	return options
+}
+
+func roleOf(m protoreflect.MethodDescriptor) auth.Role {
+	switch optionsOf(m).GetRole() {
+	case edgev1.Role_ROLE_VIEWER:
+		return auth.Viewer
+	case edgev1.Role_ROLE_SUBMITTER:
+		return auth.Submitter
+	case edgev1.Role_ROLE_OPERATOR:
+		return auth.Operator
+	case edgev1.Role_ROLE_ADMIN:
+		return auth.Admin
+	case edgev1.Role_ROLE_UNSPECIFIED:
+		if httprule.IsReadOnly(m) {
+			return auth.Viewer
+		}
+		return auth.Submitter
+	default:
+		return auth.Admin // a role added in a later version
+	}
+}
+
+// find returns the unary method that an envelope names.
+func (t methodTable) find(name string) (*method, *status.Status) {
+	name = "/" + strings.TrimPrefix(name, "/")
+	if name == edgev1.BatchService_Batch_FullMethodName {
+		return nil, newStatus(codes.InvalidArgument, "", nil, "a batch cannot be sent in an envelope; batches do not nest, and a WebSocket has a batch frame")
+	}
+	m := t[name]
+	switch {
+	case m == nil:
+		return nil, t.unknown(name)
+	case m.unary == nil && m.internal:
+		return nil, m.internalError()
+	case m.unary == nil:
+		return nil, newStatus(codes.Unimplemented, "", nil, "%s is a stream, which an envelope cannot carry; call it on gRPC", name[1:])
+	}
+	return m, nil
+}
+
+// unknown returns the error for a method that is not registered.
+func (t methodTable) unknown(name string) *status.Status {
+	name = strings.TrimPrefix(name, "/")
+	const longest = 200 // longer names are not plausible typos
+	switch {
+	case name == "":
+		return newStatus(codes.InvalidArgument, "", nil, "the method name is missing")
+	case len(name) > longest:
+		return newStatus(codes.Unimplemented, "", nil, "unknown method (the name is %d bytes long)", len(name))
+	}
+	var names []string
+	for _, n := range slices.Sorted(maps.Keys(t)) {
+		if !t[n].internal {
+			names = append(names, n[1:])
+		}
+	}
+	return newStatus(codes.Unimplemented, "", nil, "%q is not a method of this edge%s", name, suggest.Hint(name, names))
+}
+
+// verbs returns the HTTP methods that are served at an escaped path.
+func (t methodTable) verbs(path string) (out []string) {
+	for _, m := range t {
+		for i, r := range m.rules {
+			if !m.internal && m.paths[i].MatchString(path) {
+				out = append(out, r.Verb)
+			}
+		}
+	}
+	if slices.Contains(out, "GET") {
+		out = append(out, "HEAD")
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+func (m *method) internalError() *status.Status {
+	return newStatus(codes.PermissionDenied, errreason.Internal, nil, "%s is internal to the platform; clients cannot call it", m.name[1:])
+}

@@ -1,0 +1,220 @@
+package gateway
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"net"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// These names are used both as gRPC metadata keys and as HTTP headers.
+// Package edge documents the exported ones.
+const (
+	IdempotencyKey = "idempotency-key"
+	TxnIDKey       = "rkcy-txn-id"
+	ReplayedKey    = "idempotent-replayed"
+	ExplainKey     = "rkcy-explain"
+)
+
+// Runner wraps a txn.Runner for use in request handlers. It applies the request's If-Match,
+// If-None-Match and Prefer headers to each transaction, and reports transaction IDs and instance
+// versions in the response headers.
+type Runner struct{ txn.Runner }
+
+// Unwrap returns the underlying runner.
+func (r Runner) Unwrap() txn.Runner { return r.Runner }
+
+// Run implements txn.Runner.
+func (r Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
+	o, _ := ctx.Value(requestOptionsKey{}).(*requestOptions)
+	if o != nil {
+		if err := o.require(b); err != nil {
+			return nil, err
+		}
+	}
+	result, err := r.run(ctx, o, b)
+	if err != nil {
+		return nil, err
+	}
+	id := result.ID.String()
+	entryOf(ctx).setTransaction(id)
+	md := metadata.Pairs(TxnIDKey, id)
+	if result.Repeated {
+		md.Set(ReplayedKey, "true")
+	}
+	_ = grpc.SetHeader(ctx, md) // fails only outside a request
+	if o != nil {
+		o.remember(b, result)
+	}
+	return result, nil
+}
+
+func (r Runner) run(ctx context.Context, o *requestOptions, b *txn.Builder) (*txn.Result, error) {
+	if async, ok := r.Runner.(asyncRunner); ok && o.isAsync(ctx, b) {
+		return o.runAsync(ctx, async, b)
+	}
+	return r.Runner.Run(ctx, b)
+}
+
+// requestOptions holds a request's conditional and Prefer headers, and the state needed to respond
+// to them.
+type requestOptions struct {
+	ifMatch, ifNoneMatch *tags // If-Match and If-None-Match; nil if absent
+	async                bool
+	hasWait              bool
+	wait                 time.Duration
+
+	mu                sync.Mutex
+	preconditionAdded bool   // the precondition was added to a transaction that may write
+	version           uint64 // version of the last transaction's subject; 0 if unknown
+	read              bool   // that transaction was read-only
+	asyncID           txn.ID // transaction that continues asynchronously, if any
+}
+
+type requestOptionsKey struct{}
+
+// requestOptions is the interceptor that parses the request's options from its metadata and sets
+// the matching response headers.
+func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	m := c.methods[info.FullMethod]
+	ctx, err := withIdempotency(ctx, m, in)
+	if err != nil {
+		return nil, err
+	}
+	o, err := readRequestOptions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if o.hasWait && !o.async {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, o.wait)
+		defer cancel()
+	}
+	ctx = txnctx.WithRequest(ctx, info.FullMethod[strings.LastIndexByte(info.FullMethod, '/')+1:], callerOf(ctx))
+	out, err := next(context.WithValue(ctx, requestOptionsKey{}, o), in)
+	err = txnclient.ExplainedBy(ctx, err)
+	// The handler may have replaced errAccepted with another error, so ask o instead of checking
+	// err.
+	if o.reportApplied(ctx) && err != nil {
+		return m.output.New().Interface(), nil //nolint:nilerr // the error only signals an asynchronous transaction
+	}
+	if err != nil {
+		return nil, err
+	}
+	if answer, ok := out.(proto.Message); ok && answer.ProtoReflect().IsValid() {
+		err = o.tag(ctx, answer)
+	}
+	return out, err
+}
+
+// callerOf returns the caller's principal ID or, if there is none, its IP address.
+func callerOf(ctx context.Context) string {
+	if p, ok := auth.PrincipalFrom(ctx); ok && p.ID() != "" {
+		return p.ID()
+	}
+	from, ok := peer.FromContext(ctx)
+	if !ok || from.Addr == nil {
+		return ""
+	}
+	host, _, err := net.SplitHostPort(from.Addr.String())
+	if err != nil {
+		return ""
+	}
+	return host
+}
+
+func readRequestOptions(ctx context.Context) (o *requestOptions, err error) {
+	o = &requestOptions{}
+	if o.ifMatch, err = parseTags("If-Match", metadata.ValueFromIncomingContext(ctx, IfMatchKey)); err != nil {
+		return nil, err
+	}
+	if o.ifNoneMatch, err = parseTags("If-None-Match", metadata.ValueFromIncomingContext(ctx, IfNoneMatchKey)); err != nil {
+		return nil, err
+	}
+	if prefer := metadata.ValueFromIncomingContext(ctx, PreferKey); len(prefer) > 0 {
+		err = o.parsePrefer(prefer)
+	}
+	return o, err
+}
+
+// setHeader sets a response header. It does nothing outside a request.
+func setHeader(ctx context.Context, key, value string) {
+	_ = grpc.SetHeader(ctx, metadata.Pairs(key, value))
+}
+
+// withIdempotency applies the request's idempotency key and explain flag to ctx.
+func withIdempotency(ctx context.Context, m *method, in any) (context.Context, error) {
+	if on := metadata.ValueFromIncomingContext(ctx, ExplainKey); len(on) == 1 && on[0] == "true" {
+		ctx = txn.WithExplain(ctx)
+	}
+	keys := metadata.ValueFromIncomingContext(ctx, IdempotencyKey)
+	switch {
+	case len(keys) == 0:
+		return ctx, nil
+	case len(keys) > 1:
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s is given %d times", IdempotencyKey, len(keys))
+	case m.readOnly: // only validate the key: a retried read returns current data
+		_, err := txn.WithIdempotency(ctx, keys[0], nil)
+		return ctx, err
+	}
+	fingerprint, err := fingerprintOf(ctx, m.name, in)
+	if err != nil {
+		return nil, err
+	}
+	return txn.WithIdempotency(ctx, keyOfPrincipal(ctx, keys[0]), fingerprint)
+}
+
+// fingerprintOf hashes a request's method, conditional headers and body, to detect an idempotency
+// key that is reused for a different request.
+func fingerprintOf(ctx context.Context, method string, in any) ([]byte, error) {
+	h := sha256.New()
+	h.Write([]byte(method))
+	h.Write([]byte{0})
+	for _, key := range []string{IfMatchKey, IfNoneMatchKey} {
+		for _, v := range metadata.ValueFromIncomingContext(ctx, key) {
+			h.Write([]byte(key + v + "\x00"))
+		}
+	}
+	if m, ok := in.(proto.Message); ok {
+		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+		if err != nil {
+			return nil, err
+		}
+		h.Write(raw)
+	}
+	return h.Sum(nil), nil
+}
+
+// keyOfPrincipal scopes an idempotency key to the caller. A caller that uses the same key as
+// another can then neither read the other's result nor suppress its request.
+func keyOfPrincipal(ctx context.Context, key string) string {
+	p, ok := auth.PrincipalFrom(ctx)
+	if !ok || key == "" || len(key) > txnplan.MaxIdempotencyKeyBytes || !utf8.ValidString(key) {
+		return key // no principal, or an invalid key that is rejected later
+	}
+	id := p.ID()
+	// The length prefix keeps the encoding unambiguous if the ID contains a colon.
+	own := strconv.Itoa(len(id)) + ":" + id + ":" + key
+	if len(own) > txnplan.MaxIdempotencyKeyBytes {
+		sum := sha256.Sum256([]byte(own))
+		return "sha256:" + hex.EncodeToString(sum[:])
+	}
+	return own
+}

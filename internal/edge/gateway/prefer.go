@@ -1,0 +1,131 @@
+package gateway
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// Preferences (RFC 7240) use these names as gRPC metadata keys, envelope headers and HTTP headers.
+// Package edge documents the exported ones.
+const (
+	PreferKey = "prefer"
+	// preferenceAppliedKey is a response header that lists the preferences that were honored.
+	preferenceAppliedKey = "preference-applied"
+	LocationKey          = "location"
+)
+
+// transactionPath, followed by a transaction ID, is the path at which any edge serves that
+// transaction's result.
+const transactionPath = "/v1/txns/"
+
+// parsePrefer parses a Prefer header. It ignores unknown preferences, as RFC 7240 requires.
+func (o *requestOptions) parsePrefer(values []string) error {
+	for _, one := range strings.Split(strings.Join(values, ","), ",") {
+		one, _, _ = strings.Cut(one, ";")
+		name, value, _ := strings.Cut(one, "=")
+		switch strings.ToLower(strings.TrimSpace(name)) {
+		case respondAsync:
+			o.async = true
+		case "wait":
+			if o.hasWait {
+				continue // only the first occurrence applies
+			}
+			value = strings.Trim(strings.TrimSpace(value), `"`)
+			n, err := strconv.ParseUint(value, 10, 31)
+			if err != nil || n == 0 && !o.async {
+				return txn.Errorf(errcode.InvalidArgument, "%s: wait=%s is not valid; it must be a positive whole number of seconds", PreferKey, value)
+			}
+			o.hasWait, o.wait = true, min(time.Duration(n)*time.Second, maxTimeout)
+		}
+	}
+	return nil
+}
+
+// asyncRunner is a runner that can return before a transaction finishes.
+type asyncRunner interface {
+	// RunFor is like Run, but returns a nil result if the transaction has not finished after wait.
+	RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error)
+}
+
+// Synchronous returns a context in which "Prefer: respond-async" is ignored.
+func Synchronous(ctx context.Context) context.Context {
+	return context.WithValue(ctx, synchronousInContext{}, true)
+}
+
+type synchronousInContext struct{}
+
+// isAsync reports whether b should run asynchronously.
+func (o *requestOptions) isAsync(ctx context.Context, b *txn.Builder) bool {
+	sync, _ := ctx.Value(synchronousInContext{}).(bool)
+	return o != nil && o.async && !sync && !b.ReadOnly() && !txnctx.Explaining(ctx)
+}
+
+// runAsync submits a transaction and waits for at most o.wait. If the transaction is still running
+// then, this call and all later calls for the request return errAccepted.
+func (o *requestOptions) runAsync(ctx context.Context, r asyncRunner, b *txn.Builder) (*txn.Result, error) {
+	o.mu.Lock()
+	left := o.asyncID
+	o.mu.Unlock()
+	if left != (txn.ID{}) {
+		return nil, errAccepted(left)
+	}
+	result, id, err := r.RunFor(ctx, b, o.wait)
+	if result != nil || err != nil {
+		return result, err
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.asyncID = id
+	return nil, errAccepted(id)
+}
+
+func errAccepted(id txn.ID) error {
+	return txn.Errorf(errcode.Aborted, "transaction %v was accepted and continues asynchronously", id).With(errdetail.TxnID, id.String())
+}
+
+// reportApplied sets the Preference-Applied header. If a transaction continues asynchronously, it
+// also sets its ID and location, and returns true.
+func (o *requestOptions) reportApplied(ctx context.Context) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var names []string
+	left := o.asyncID != (txn.ID{})
+	if left {
+		names = append(names, respondAsync)
+	}
+	if o.hasWait {
+		names = append(names, "wait="+strconv.FormatInt(int64(o.wait/time.Second), 10))
+	}
+	if len(names) > 0 {
+		setHeader(ctx, preferenceAppliedKey, strings.Join(names, ", "))
+	}
+	if left {
+		entryOf(ctx).setTransaction(o.asyncID.String())
+		setHeader(ctx, TxnIDKey, o.asyncID.String())
+		setHeader(ctx, LocationKey, transactionPath+o.asyncID.String())
+	}
+	return left
+}
+
+// pendingIn returns a Pending message if the response metadata describes an asynchronous
+// transaction, and nil otherwise. gRPC clients receive only the metadata, with an empty response
+// message.
+func pendingIn(md metadata.MD) *edgev1.Pending {
+	applied, location, id := md.Get(preferenceAppliedKey), md.Get(LocationKey), md.Get(TxnIDKey)
+	if len(applied) == 0 || len(location) == 0 || len(id) == 0 || !strings.HasPrefix(applied[0], respondAsync) {
+		return nil
+	}
+	return &edgev1.Pending{TxnId: id[len(id)-1], Location: location[0]} // the earlier transactions have finished
+}
+
+const respondAsync = "respond-async"

@@ -1,0 +1,95 @@
+package gateway
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+)
+
+// forwardedFor is the header to which each proxy appends the address of its client.
+const forwardedFor = "x-forwarded-for"
+
+// proxies holds the address ranges of the trusted proxies.
+type proxies []netip.Prefix
+
+func parseProxies(list []string) (out proxies, err error) {
+	for _, text := range list {
+		p, err := netip.ParsePrefix(text)
+		if err != nil {
+			var a netip.Addr
+			if a, err = netip.ParseAddr(text); err != nil {
+				return nil, fmt.Errorf("TrustedProxies: %q is not an IP address or a range like 10.0.0.0/8", text)
+			}
+			p = netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen())
+		}
+		out = append(out, p)
+	}
+	return out, nil
+}
+
+func (p proxies) trust(a netip.Addr) bool {
+	return slices.ContainsFunc(p, func(n netip.Prefix) bool { return n.Contains(a) })
+}
+
+// client returns the client's address, given the peer address and the X-Forwarded-For values. It
+// follows the header from right to left until it reaches an untrusted address. The port is always
+// the peer's.
+func (p proxies) client(remote string, hops []string) string {
+	if len(p) == 0 {
+		return remote
+	}
+	at, err := netip.ParseAddrPort(remote)
+	if err != nil || !p.trust(at.Addr().Unmap()) {
+		return remote
+	}
+	client := at.Addr().Unmap()
+	for _, text := range slices.Backward(strings.Split(strings.Join(hops, ","), ",")) {
+		// Trusted proxies write valid addresses, so an invalid entry came from a client.
+		next, ok := addrOf(strings.TrimSpace(text))
+		if !ok {
+			break
+		}
+		if client = next; !p.trust(client) {
+			break
+		}
+	}
+	return netip.AddrPortFrom(client, at.Port()).String()
+}
+
+func addrOf(text string) (netip.Addr, bool) {
+	if a, err := netip.ParseAddr(text); err == nil {
+		return a.Unmap(), true
+	}
+	at, err := netip.ParseAddrPort(text)
+	return at.Addr().Unmap(), err == nil
+}
+
+// address sets r.RemoteAddr to the client's address.
+func (p proxies) address(r *http.Request) {
+	r.RemoteAddr = p.client(r.RemoteAddr, r.Header.Values(forwardedFor))
+	// Do not pass on a header that the client may have forged.
+	r.Header.Del(forwardedFor)
+}
+
+// intercept replaces the peer address of a gRPC call with the client's address.
+func (p proxies) intercept(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	ctx := stream.Context()
+	hops := metadata.ValueFromIncomingContext(ctx, forwardedFor)
+	from, ok := peer.FromContext(ctx)
+	if !ok || len(hops) == 0 {
+		return next(srv, stream)
+	}
+	if addr, err := netip.ParseAddrPort(p.client(from.Addr.String(), hops)); err == nil {
+		client := *from
+		client.Addr = net.TCPAddrFromAddrPort(addr)
+		setContext(stream, peer.NewContext(ctx, &client))
+	}
+	return next(srv, stream)
+}

@@ -1,0 +1,275 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/internal/edge/httprule"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
+
+// forwardedHeaders maps the request headers that are passed to services to their metadata keys.
+// Authorization is always passed as well.
+var forwardedHeaders = map[string]string{
+	"Idempotency-Key": IdempotencyKey,
+	"Traceparent":     "traceparent",
+	"Tracestate":      "tracestate",
+	"X-Request-Id":    "x-request-id",
+	"If-Match":        IfMatchKey,
+	"If-None-Match":   IfNoneMatchKey,
+	"Prefer":          PreferKey,
+}
+
+// perRequestKeys holds the forwarded keys that apply to a single request. Envelopes do not inherit them
+// from their batch or WebSocket.
+var perRequestKeys = map[string]bool{IdempotencyKey: true, IfMatchKey: true, IfNoneMatchKey: true, PreferKey: true}
+
+// returnedHeaders maps the response metadata keys that are passed to HTTP clients to their header names.
+var returnedHeaders = map[string]string{
+	TxnIDKey:    "Rkcy-Txn-Id",
+	ReplayedKey: "Idempotent-Replayed",
+	// The version of the instance that the request addressed.
+	ETagKey: "Etag",
+	// Set in response to a Prefer header.
+	preferenceAppliedKey: "Preference-Applied",
+	LocationKey:          "Location",
+	// The trace that the request belongs to.
+	"traceparent": "Traceparent",
+}
+
+// httpHandler serves HTTP.
+type httpHandler struct {
+	*calls
+	sockets *sockets
+	serving func() bool
+	openapi func() []byte // nil if no service has an OpenAPI document
+	mux     *runtime.ServeMux
+	api     http.Handler // serves all paths except health, OpenAPI and WebSocket
+}
+
+// newHTTPHandler returns the HTTP handler. All methods must already be registered.
+func newHTTPHandler(c *calls, s *sockets, services []Service, document func() []byte, serving func() bool) (*httpHandler, error) {
+	g := &httpHandler{calls: c, sockets: s, serving: serving, openapi: document}
+	var err error
+	if g.mux, err = g.newMux(); err != nil {
+		return nil, err
+	}
+	if g.api, err = withPages(services, s.origins.crossOrigin(c.identity.authenticating(http.HandlerFunc(g.serveAPI)))); err != nil {
+		return nil, err
+	}
+	g.api = s.origins.requireLocalHost(g.api)
+	if c.cfg.Wrap != nil {
+		g.api = c.cfg.Wrap(g.api)
+	}
+	return g, nil
+}
+
+// newMux builds a router from the methods' google.api.http options.
+func (g *httpHandler) newMux() (*runtime.ServeMux, error) {
+	mux := runtime.NewServeMux(
+		runtime.WithErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, _ *http.Request, err error) {
+			fail(w, newStatus(codes.InvalidArgument, "", nil, "%s", err)) // the path is malformed
+		}),
+		runtime.WithRoutingErrorHandler(func(_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int) {
+			g.bounded(w, r, func(received) { g.noRoute(w, r, code) })
+		}),
+		// IDs may contain any character. Only an unescaped slash separates path segments.
+		runtime.WithUnescapingMode(runtime.UnescapingModeAllExceptReserved),
+		// A form POST must not be treated as a GET.
+		runtime.WithDisablePathLengthFallback(),
+		runtime.WithDisableHTTPMethodOverride(),
+	)
+	type route struct {
+		verb string
+		m    *method
+		rule *httprule.Rule
+	}
+	routes := map[string]route{}
+	var errs []error
+	for _, m := range g.methods {
+		for _, r := range m.rules {
+			verbs := []string{r.Verb}
+			if r.Verb == http.MethodGet {
+				verbs = append(verbs, http.MethodHead)
+			}
+			for _, verb := range verbs {
+				if m.info.IsClientStream {
+					continue // HTTP routes do not support client streaming
+				}
+				order := r.Order() + verb
+				if have, ok := routes[order]; ok {
+					errs = append(errs, fmt.Errorf("%s %s is served by %s and by %s", verb, r.Path, have.m.name[1:], m.name[1:]))
+				}
+				routes[order] = route{verb, m, r}
+			}
+		}
+	}
+	// The router tries the most recently added route first.
+	for _, order := range slices.Backward(slices.Sorted(maps.Keys(routes))) {
+		r := routes[order]
+		if err := mux.HandlePath(r.verb, r.rule.Path, g.route(r.m, r.rule)); err != nil {
+			errs = append(errs, fmt.Errorf("%s: path %q: %w", r.m.name[1:], r.rule.Path, err))
+		}
+	}
+	return mux, errors.Join(errs...)
+}
+
+// route returns the handler for one HTTP rule of a method.
+func (g *httpHandler) route(m *method, rule *httprule.Rule) runtime.HandlerFunc {
+	read := func(r *http.Request, path map[string]string, body []byte) func(any) error {
+		return func(v any) error {
+			in, ok := v.(proto.Message)
+			if !ok {
+				return errNoMessage
+			}
+			return rule.Read(in, httprule.Received{URL: r.URL, Path: path, Body: body, Unmarshal: unmarshalJSON}, m.mask)
+		}
+	}
+	return func(w http.ResponseWriter, r *http.Request, path map[string]string) {
+		switch {
+		case m.lasting:
+			g.serveWatch(w, r, m, read(r, path, nil))
+		case m.info.IsServerStream:
+			g.bounded(w, r, func(in received) {
+				ctx, cancel := context.WithTimeout(r.Context(), in.timeout)
+				defer cancel()
+				g.serveLines(ctx, w, r, m, read(r, path, in.body))
+			})
+		default:
+			g.bounded(w, r, func(in received) { g.serveMethod(w, r, m, rule, in.timeout, read(r, path, in.body)) })
+		}
+	}
+}
+
+// serveMethod calls a unary method and writes its response. If the method ignores its deadline,
+// serveMethod gives up after the grace period.
+func (g *httpHandler) serveMethod(w http.ResponseWriter, r *http.Request, m *method, rule *httprule.Rule, timeout time.Duration, decode func(any) error) {
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
+	defer cancel()
+	o := httpOrigin("http", frame.JSON, r)
+	call := newLocalStream(ctx, o, metadataOf(r.Header, true), m, decode)
+	done := make(chan error, 1)
+	go func() { done <- m.inProcess(m.impl, call) }()
+	var err error
+	select {
+	case err = <-done:
+	case <-ctx.Done():
+		select {
+		case err = <-done:
+		case <-time.After(grace):
+			fail(w, StatusOf(ctx.Err()))
+			return
+		}
+	}
+	for name, values := range call.responseHeaders() {
+		w.Header()[name] = values
+	}
+	safe := r.Method == http.MethodGet || r.Method == http.MethodHead
+	switch st := status.Convert(err); {
+	case err != nil && safe && reasonOf(st) == errreason.NotModified:
+		w.Header().Set("Cache-Control", cachePolicy)
+		w.WriteHeader(http.StatusNotModified)
+		return
+	case err != nil:
+		fail(w, st)
+		return
+	}
+	code, answer := http.StatusOK, call.answer
+	if pending := call.pending(); pending != nil {
+		code, answer = http.StatusAccepted, pending
+	}
+	body, err := marshalJSON(answer)
+	if err == nil && code == http.StatusOK {
+		body, err = rule.AnswerBody(body)
+	}
+	if err != nil {
+		g.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", m.name, "error", err)
+		fail(w, newStatus(codes.Internal, "", nil, "internal error"))
+		return
+	}
+	if w.Header().Get("Etag") != "" {
+		w.Header().Set("Cache-Control", cachePolicy)
+	}
+	writeBody(w, code, "application/json", body)
+}
+
+func writeBody(w http.ResponseWriter, code int, contentType string, body []byte) {
+	w.Header().Set("Content-Type", contentType)
+	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
+	w.WriteHeader(code)
+	_, _ = w.Write(body) //nolint:gosec // JSON or protobuf, with a matching Content-Type
+}
+
+func (g *httpHandler) noRoute(w http.ResponseWriter, r *http.Request, code int) {
+	path := r.URL.EscapedPath()
+	verbs := g.methods.verbs(path)
+	switch {
+	case code == http.StatusBadRequest:
+		fail(w, newStatus(codes.InvalidArgument, "", nil, "%q is not a valid path", r.URL.Path))
+	case code == http.StatusMethodNotAllowed && len(verbs) > 0:
+		notAllowed(w, r, verbs)
+	default: // includes an empty path variable, which grpc-gateway treats as a match
+		hint := "see /openapi.json for the available paths"
+		if g.cfg.RESTDisabled {
+			hint = "REST is disabled, use the WebSocket at " + SocketPath
+		} else if without := strings.TrimRight(path, "/"); without != path && len(g.methods.verbs(without)) > 0 {
+			hint = "try " + without + " without the trailing slash"
+		}
+		fail(w, newStatus(codes.NotFound, "", nil, "nothing is served at %q; %s", r.URL.Path, hint))
+	}
+}
+
+func notAllowed(w http.ResponseWriter, r *http.Request, allowed []string) {
+	list := strings.Join(allowed, ", ")
+	w.Header().Set("Allow", list)
+	writeStatus(w, http.StatusMethodNotAllowed,
+		newStatus(codes.Unimplemented, "", nil, "%s is not served at %q; allowed methods: %s", r.Method, r.URL.Path, list))
+}
+
+// fail writes st as an HTTP error response.
+func fail(w http.ResponseWriter, st *status.Status) {
+	st = complete(st)
+	if st.Code() == codes.OK { // cannot happen; an error must not look like success
+		st = newStatus(codes.Internal, "", nil, "internal error")
+	}
+	if rec := recorderOf(w); rec != nil {
+		rec.entry.setTransaction(txnIDIn(st))
+	}
+	if after := retryAfter(st); after > 0 {
+		w.Header().Set("Retry-After", strconv.Itoa(after))
+	}
+	writeStatus(w, httpCode(st), st)
+}
+
+// writeStatus writes a google.rpc.Status as JSON. It ignores write errors, which mean that the
+// client has disconnected.
+func writeStatus(w http.ResponseWriter, code int, st *status.Status) {
+	body, err := protojson.Marshal(st.Proto())
+	var tidied bytes.Buffer
+	if err != nil || json.Compact(&tidied, body) != nil {
+		tidied.Reset()
+		fmt.Fprintf(&tidied, `{"code":%d,"message":"internal error"}`, codes.Internal)
+		code = http.StatusInternalServerError
+	}
+	if code == http.StatusUnauthorized {
+		w.Header().Set("WWW-Authenticate", "Bearer")
+	}
+	tidied.WriteByte('\n')
+	writeBody(w, code, "application/json", tidied.Bytes())
+}

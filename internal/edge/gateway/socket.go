@@ -1,0 +1,183 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/coder/websocket"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/frame"
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
+
+// SocketPath is the HTTP path of the WebSocket endpoint.
+const SocketPath = "/v1/ws"
+
+// sockets serves WebSockets and tracks them for the drain, because http.Server does not track
+// hijacked connections.
+type sockets struct {
+	*calls
+	pool     *pool
+	origins  *origins
+	draining <-chan struct{}
+	// work is canceled when the drain times out. Serve sets it before serving.
+	work context.Context //nolint:containedctx // connections outlive their requests
+
+	mu     sync.Mutex
+	open   int
+	closed bool
+	none   chan struct{} // closed when open drops to 0; nil if there is no waiter
+}
+
+// enter admits a connection, unless a limit is reached or the server is stopping.
+func (c *sockets) enter(name string) (*caller, *status.Status) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, stopping()
+	}
+	own, st := c.limit.callers.enter(c.pool, name)
+	if st == nil {
+		c.open++
+	}
+	return own, st
+}
+
+func (c *sockets) leave(own *caller) {
+	c.limit.callers.leave(c.pool, own)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open--; c.open == 0 && c.none != nil {
+		close(c.none)
+		c.none = nil
+	}
+}
+
+// close rejects all new connections.
+func (c *sockets) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.closed = true
+}
+
+// wait blocks until all connections are closed. It must not be called concurrently.
+func (c *sockets) wait() {
+	c.mu.Lock()
+	if c.open == 0 {
+		c.mu.Unlock()
+		return
+	}
+	none := make(chan struct{})
+	c.none = none
+	c.mu.Unlock()
+	<-none
+}
+
+func stopping() *status.Status {
+	return retriable(newStatus(codes.Unavailable, "", nil, "the edge is stopping; nothing was done, try another one"))
+}
+
+// ServeHTTP upgrades a request to a WebSocket, which it serves in a new goroutine.
+func (c *sockets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet {
+		notAllowed(w, r, []string{http.MethodGet})
+		return
+	}
+	codec, code, st := c.checkUpgrade(r)
+	if st != nil {
+		if code == http.StatusUpgradeRequired {
+			w.Header().Set("Upgrade", "websocket")
+			w.Header().Set("Connection", "Upgrade")
+		}
+		writeStatus(w, code, st)
+		return
+	}
+	if r, st = c.identity.authenticated(r); st != nil {
+		fail(w, st)
+		return
+	}
+	who := accountOf(r.Context(), r.RemoteAddr)
+	own, st := c.enter(who)
+	if st != nil {
+		fail(w, st)
+		return
+	}
+	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+		Subprotocols:       []string{codec.String()},
+		InsecureSkipVerify: true, // checkUpgrade has verified the origin
+		CompressionMode:    websocket.CompressionDisabled,
+	})
+	if err != nil {
+		c.leave(own)
+		return // Accept has written the error response
+	}
+	client := newConn(c, ws, httpOrigin("websocket", codec, r), who)
+	client.credentialsValid = c.identity.credentialsValid(r)
+	go c.serve(context.WithoutCancel(r.Context()), client, own)
+}
+
+// serve serves a WebSocket until it closes. It runs in a separate goroutine so that net/http can
+// release the upgrade request, which would otherwise account for most of an idle connection's
+// memory.
+func (c *sockets) serve(ctx context.Context, client *conn, own *caller) {
+	defer c.leave(own)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.work, cancel)()
+	defer func() {
+		if p := recover(); p != nil {
+			_ = c.errorMapper.panicked(ctx, SocketPath, p)
+			_ = client.ws.CloseNow()
+		}
+	}()
+	client.serve(ctx)
+}
+
+// checkUpgrade validates a WebSocket handshake before anything is allocated for it. It returns the
+// negotiated codec, or the HTTP code and status with which to reject it.
+func (c *sockets) checkUpgrade(r *http.Request) (frame.Codec, int, *status.Status) {
+	if !slices.ContainsFunc(headerTokens(r.Header, "Upgrade"), func(t string) bool { return strings.EqualFold(t, "websocket") }) ||
+		r.ProtoMajor != 1 {
+		return 0, http.StatusUpgradeRequired, newStatus(codes.InvalidArgument, "", nil, "%s requires a WebSocket upgrade over HTTP/1.1", SocketPath)
+	}
+	if st := c.origins.misdirected(r); st != nil {
+		return 0, http.StatusMisdirectedRequest, st
+	}
+	if o := r.Header.Get("Origin"); !c.origins.allowed(o, r.Host) {
+		return 0, http.StatusForbidden, newStatus(codes.PermissionDenied, errreason.Origin, nil, "pages from %q may not connect to this edge", o)
+	}
+	offered := slices.DeleteFunc(headerTokens(r.Header, "Sec-WebSocket-Protocol"), func(p string) bool { return strings.HasPrefix(p, bearerProtocol) })
+	for _, p := range offered {
+		if codec, ok := frame.Of(p); ok {
+			return codec, 0, nil
+		}
+	}
+	return 0, http.StatusBadRequest, newStatus(codes.InvalidArgument, "", nil,
+		"none of the subprotocols %q is supported; use %s or %s", offered, frame.SubprotocolJSON, frame.SubprotocolProto)
+}
+
+func headerTokens(h http.Header, name string) (out []string) {
+	for _, line := range h.Values(name) {
+		for t := range strings.SplitSeq(line, ",") {
+			if t = strings.TrimSpace(t); t != "" {
+				out = append(out, t)
+			}
+		}
+	}
+	return out
+}
+
+// closing is the close code and reason of a connection.
+type closing struct {
+	code   websocket.StatusCode
+	reason string
+}
+
+// Error implements error.
+func (c *closing) Error() string { return fmt.Sprintf("%d: %s", c.code, c.reason) }

@@ -1,0 +1,271 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"strings"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/protoadapt"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+// retryDelay is the delay that the server suggests to clients before a retry.
+const retryDelay = time.Second
+
+// GRPCCode converts a platform error code to a gRPC code. Unknown codes become Internal.
+func GRPCCode(c errcode.Code) codes.Code {
+	switch c {
+	case errcode.InvalidArgument:
+		return codes.InvalidArgument
+	case errcode.NotFound:
+		return codes.NotFound
+	case errcode.AlreadyExists:
+		return codes.AlreadyExists
+	case errcode.FailedPrecondition:
+		return codes.FailedPrecondition
+	case errcode.ResourceExhausted:
+		return codes.ResourceExhausted
+	case errcode.Unavailable:
+		return codes.Unavailable
+	case errcode.Unimplemented:
+		return codes.Unimplemented
+	case errcode.DeadlineExceeded:
+		return codes.DeadlineExceeded
+	case errcode.Internal:
+		return codes.Internal
+	case errcode.DataLoss:
+		return codes.DataLoss
+	case errcode.Aborted:
+		return codes.Aborted
+	case errcode.Cancelled:
+		return codes.Canceled
+	case errcode.PermissionDenied:
+		return codes.PermissionDenied
+	case errcode.Unauthenticated:
+		return codes.Unauthenticated
+	default:
+		return codes.Internal
+	}
+}
+
+// TxnCode converts a gRPC code to a platform error code. It returns 0 for OK.
+func TxnCode(c codes.Code) errcode.Code {
+	switch c {
+	case codes.OK:
+		return 0
+	case codes.InvalidArgument, codes.OutOfRange:
+		return errcode.InvalidArgument
+	case codes.NotFound:
+		return errcode.NotFound
+	case codes.AlreadyExists:
+		return errcode.AlreadyExists
+	case codes.FailedPrecondition:
+		return errcode.FailedPrecondition
+	case codes.ResourceExhausted:
+		return errcode.ResourceExhausted
+	case codes.Unavailable:
+		return errcode.Unavailable
+	case codes.Unimplemented:
+		return errcode.Unimplemented
+	case codes.DeadlineExceeded:
+		return errcode.DeadlineExceeded
+	case codes.DataLoss:
+		return errcode.DataLoss
+	case codes.Aborted:
+		return errcode.Aborted
+	case codes.Canceled:
+		return errcode.Cancelled
+	case codes.PermissionDenied:
+		return errcode.PermissionDenied
+	case codes.Unauthenticated:
+		return errcode.Unauthenticated
+	case codes.Internal, codes.Unknown:
+		return errcode.Internal
+	default:
+		return errcode.Internal
+	}
+}
+
+// httpCode returns the HTTP status code for s, which is never 2xx or 3xx.
+func httpCode(s *status.Status) int {
+	switch reasonOf(s) {
+	case errreason.TooLarge:
+		return http.StatusRequestEntityTooLarge
+	case errreason.Precondition, errreason.NotModified:
+		return http.StatusPreconditionFailed
+	}
+	switch s.Code() {
+	case codes.InvalidArgument, codes.OutOfRange, codes.FailedPrecondition:
+		return http.StatusBadRequest
+	case codes.Unauthenticated:
+		return http.StatusUnauthorized
+	case codes.PermissionDenied:
+		return http.StatusForbidden
+	case codes.NotFound:
+		return http.StatusNotFound
+	case codes.AlreadyExists, codes.Aborted:
+		return http.StatusConflict
+	case codes.ResourceExhausted:
+		return http.StatusTooManyRequests
+	case codes.Canceled:
+		return 499 // "client closed request", as proxies log it
+	case codes.Unimplemented:
+		return http.StatusNotImplemented
+	case codes.Unavailable:
+		return http.StatusServiceUnavailable
+	case codes.DeadlineExceeded:
+		return http.StatusGatewayTimeout
+	case codes.OK, codes.Unknown, codes.Internal, codes.DataLoss:
+		return http.StatusInternalServerError
+	default:
+		return http.StatusInternalServerError
+	}
+}
+
+// StatusOf converts an error from a service to a gRPC status. It recognizes a txn.Error, a gRPC
+// status or a context error anywhere in the chain. Any other error becomes Internal, and its text
+// is omitted because it may be sensitive.
+func StatusOf(err error) *status.Status {
+	if err == nil {
+		return status.New(codes.OK, "")
+	}
+	if _, ok := errors.AsType[*txn.Error](err); ok {
+		e := txn.AsError(err)
+		reason := errcode.Name(e.Code)
+		switch {
+		case e.Details[errdetail.Plan] != "":
+			reason = errreason.Explained
+		case e.Details[errdetail.Precondition] != "":
+			reason = errreason.Precondition
+		}
+		s := newStatus(GRPCCode(e.Code), reason, e.Details, "%s", e.Message)
+		if canRetry(e) {
+			return retriable(s)
+		}
+		return s
+	}
+	if s, ok := errors.AsType[grpcStatus](err); ok && s.GRPCStatus().Code() != codes.OK {
+		return complete(s.GRPCStatus())
+	}
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return newStatus(codes.DeadlineExceeded, "", nil, "the deadline passed")
+	case errors.Is(err, context.Canceled):
+		return newStatus(codes.Canceled, "", nil, "the caller stopped waiting")
+	}
+	return newStatus(codes.Internal, "", nil, "internal error")
+}
+
+// canRetry reports whether a retry is safe and may succeed.
+func canRetry(e *txn.Error) bool {
+	if errdetail.KeptEffects(e.Details) {
+		return false
+	}
+	switch e.Code {
+	case errcode.Unavailable:
+		return e.Details[errdetail.Outcome] != errdetail.OutcomeUnknown
+	case errcode.ResourceExhausted:
+		return e.Details[errdetail.LimitBytes] == "" // an oversized request would fail again
+	default:
+		return false
+	}
+}
+
+// errorMapper converts errors to statuses that are safe to send to clients, and logs the details.
+type errorMapper struct{ logger *slog.Logger }
+
+// clientStatus returns the status that a client receives for err. Details that are withheld from the
+// client are logged under an error ID, which the status includes.
+func (f errorMapper) clientStatus(ctx context.Context, method string, err error) *status.Status {
+	st, id := StatusOf(err), ""
+	_, ours := errors.AsType[*txn.Error](err)
+	if _, other := errors.AsType[grpcStatus](err); ours || !other && st.Code() == codes.Internal {
+		var public *txn.Error
+		if public, id = txn.Withhold(err); id != "" {
+			st = StatusOf(public)
+		}
+	}
+	if id != "" || st.Code() == codes.Internal {
+		f.logger.ErrorContext(ctx, "request failed", "method", method, errdetail.ErrorID, id, "error", err)
+	}
+	return st
+}
+
+type grpcStatus interface {
+	error
+	GRPCStatus() *status.Status
+}
+
+// newStatus returns a status with an ErrorInfo. An empty reason defaults to the code's
+// name.
+func newStatus(c codes.Code, reason string, details map[string]string, format string, args ...any) *status.Status {
+	if reason == "" {
+		reason = errcode.Name(TxnCode(c))
+	}
+	info := &errdetails.ErrorInfo{Reason: reason, Domain: errreason.Domain, Metadata: validText(details)}
+	return withDetail(status.New(c, strings.ToValidUTF8(fmt.Sprintf(format, args...), "\uFFFD")), info)
+}
+
+// complete adds an ErrorInfo to an error status that lacks one.
+func complete(s *status.Status) *status.Status {
+	if s.Code() == codes.OK || reasonOf(s) != "" {
+		return s
+	}
+	p := s.Proto()
+	p.Message = strings.ToValidUTF8(tidy(p.GetMessage()), "\uFFFD")
+	return withDetail(status.FromProto(p), &errdetails.ErrorInfo{Reason: errcode.Name(TxnCode(s.Code())), Domain: errreason.Domain})
+}
+
+func validText(details map[string]string) map[string]string {
+	out := maps.Clone(details)
+	for k, v := range out {
+		out[k] = strings.ToValidUTF8(v, "\uFFFD")
+	}
+	return out
+}
+
+func withDetail(s *status.Status, detail protoadapt.MessageV1) *status.Status {
+	if with, err := s.WithDetails(detail); err == nil {
+		return with
+	}
+	return s
+}
+
+func retriable(s *status.Status) *status.Status { return retriableIn(retryDelay, s) }
+
+func retriableIn(wait time.Duration, s *status.Status) *status.Status {
+	return withDetail(s, &errdetails.RetryInfo{RetryDelay: durationpb.New(wait)})
+}
+
+// reasonOf returns the reason in the ErrorInfo of s, or "".
+func reasonOf(s *status.Status) string {
+	for _, d := range s.Details() {
+		if info, ok := d.(*errdetails.ErrorInfo); ok {
+			return info.GetReason()
+		}
+	}
+	return ""
+}
+
+// retryAfter returns the retry delay of s in whole seconds, or 0 if s has none.
+func retryAfter(s *status.Status) int {
+	for _, d := range s.Details() {
+		if info, ok := d.(*errdetails.RetryInfo); ok {
+			return max(1, int((info.GetRetryDelay().AsDuration()+time.Second-1)/time.Second)) // rounded up
+		}
+	}
+	return 0
+}

@@ -1,0 +1,175 @@
+package gateway
+
+import (
+	"context"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+)
+
+// setContext replaces the context of a call. Only the edge's own interceptors may use it, because
+// it requires one of this package's stream types.
+func setContext(stream grpc.ServerStream, ctx context.Context) {
+	if s, ok := stream.(interface{ setContext(context.Context) }); ok {
+		s.setContext(ctx)
+	}
+}
+
+// remoteStream is a call that arrived over gRPC.
+type remoteStream struct {
+	grpc.ServerStream
+	ctx context.Context //nolint:containedctx // returned by Context
+	// receiveTimeout limits the wait for the request message; 0 means no limit. gRPC calls the
+	// handler as soon as the headers arrive, and would otherwise wait indefinitely.
+	receiveTimeout time.Duration
+}
+
+func (s *remoteStream) setContext(ctx context.Context) { s.ctx = ctx }
+
+// Context implements grpc.ServerStream.
+func (s *remoteStream) Context() context.Context { return s.ctx }
+
+// RecvMsg implements grpc.ServerStream.
+func (s *remoteStream) RecvMsg(v any) error {
+	r := &request{target: v}
+	if err := s.receive(r); err != nil {
+		return err
+	}
+	return r.decodeErr
+}
+
+func (s *remoteStream) receive(r *request) error {
+	// WriteStatus is not part of gRPC's public interface, but it is the only way to interrupt
+	// RecvMsg without a goroutine per request.
+	stream, ok := grpc.ServerTransportStreamFromContext(s.ctx).(interface{ WriteStatus(*status.Status) error })
+	if !ok || s.receiveTimeout == 0 {
+		return s.ServerStream.RecvMsg(r)
+	}
+	tooLate := newStatus(codes.InvalidArgument, "", nil, "the request did not arrive in time")
+	late := time.AfterFunc(s.receiveTimeout, func() { _ = stream.WriteStatus(tooLate) })
+	err := s.ServerStream.RecvMsg(r)
+	if !late.Stop() {
+		return tooLate.Err() // even if the message has arrived, the status was already sent
+	}
+	return err
+}
+
+// localStream is an in-process call for an HTTP request or an envelope. It is not safe for
+// concurrent use.
+type localStream struct {
+	*headerStream
+	ctx    context.Context //nolint:containedctx // returned by Context
+	decode func(any) error // decodes the request
+	read   bool
+	answer proto.Message
+}
+
+// newLocalStream returns an in-process call of m with the incoming metadata md.
+func newLocalStream(ctx context.Context, o origin, md metadata.MD, m *method, decode func(any) error) *localStream {
+	if o.peer != nil {
+		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
+	}
+	s := &localStream{headerStream: &headerStream{method: m.name}, decode: decode}
+	s.ctx = metadata.NewIncomingContext(grpc.NewContextWithServerTransportStream(ctx, s.headerStream), md)
+	return s
+}
+
+func (s *localStream) setContext(ctx context.Context) { s.ctx = ctx }
+
+// Context implements grpc.ServerStream.
+func (s *localStream) Context() context.Context { return s.ctx }
+
+// SetTrailer implements grpc.ServerStream.
+func (s *localStream) SetTrailer(metadata.MD) {}
+
+// RecvMsg implements grpc.ServerStream.
+func (s *localStream) RecvMsg(v any) error {
+	if s.read {
+		return io.EOF
+	}
+	s.read = true
+	return s.decode(v)
+}
+
+// SendMsg implements grpc.ServerStream.
+func (s *localStream) SendMsg(v any) error {
+	m, ok := v.(proto.Message)
+	if !ok {
+		return errNoMessage
+	}
+	s.answer = m
+	return nil
+}
+
+// headerStream collects the response headers that a method sets.
+type headerStream struct {
+	method string
+
+	mu     sync.Mutex
+	header metadata.MD
+}
+
+var _ grpc.ServerTransportStream = (*headerStream)(nil)
+
+// Method implements grpc.ServerTransportStream.
+func (h *headerStream) Method() string { return h.method }
+
+// SetHeader implements grpc.ServerTransportStream.
+func (h *headerStream) SetHeader(md metadata.MD) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.header = metadata.Join(h.header, md)
+	return nil
+}
+
+// SendHeader implements grpc.ServerTransportStream.
+func (h *headerStream) SendHeader(md metadata.MD) error { return h.SetHeader(md) }
+
+// SetTrailer implements grpc.ServerTransportStream.
+func (h *headerStream) SetTrailer(metadata.MD) error { return nil }
+
+// pending returns the Pending message if the call's transaction continues asynchronously, or nil.
+func (h *headerStream) pending() *edgev1.Pending {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return pendingIn(h.header)
+}
+
+// responseHeaders returns the response headers that are passed to clients, keyed by HTTP header name.
+func (h *headerStream) responseHeaders() map[string][]string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	out := map[string][]string{}
+	for key, name := range returnedHeaders {
+		if v := h.header.Get(key); len(v) > 0 {
+			if key != TxnIDKey { // a request may run several transactions
+				v = v[:1]
+			}
+			out[name] = v
+		}
+	}
+	return out
+}
+
+// envelopeHeaders returns the response headers for an envelope, with lowercase names and
+// comma-separated values.
+func (h *headerStream) envelopeHeaders() map[string]string {
+	var out map[string]string
+	for name, values := range h.responseHeaders() {
+		if out == nil {
+			out = map[string]string{}
+		}
+		out[strings.ToLower(name)] = strings.Join(values, ", ")
+	}
+	return out
+}

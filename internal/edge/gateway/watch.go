@@ -1,0 +1,159 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
+
+	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
+)
+
+var (
+	errReconnect = errors.New("the edge is stopping")
+	errSlow      = errors.New("the client does not read")
+)
+
+// watches limits the number of open watches, and ends them when the edge stops.
+type watches struct {
+	callers     *callers
+	pool        *pool
+	maxPerConn  int
+	slowReader  time.Duration
+	running     *limiter
+	errorMapper errorMapper
+	drain       context.Context //nolint:containedctx // canceled to end all watches
+	end         context.CancelFunc
+
+	mu     sync.Mutex
+	byConn map[string]int
+}
+
+func newWatches(cfg Config, c *callers, running *limiter, f errorMapper) *watches {
+	w := &watches{
+		callers: c, maxPerConn: cfg.MaxWatchesPerConnection, slowReader: cfg.SlowReader,
+		running: running, errorMapper: f, byConn: map[string]int{},
+		pool: &pool{what: "watches", max: cfg.MaxWatches, full: retriable(newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
+			"%d watches are open at this edge, its limit; try again later, or another edge", cfg.MaxWatches))},
+	}
+	w.drain, w.end = context.WithCancel(context.Background())
+	return w
+}
+
+// enter takes a slot for a watch. conn identifies the connection, or is empty if it is unknown.
+func (w *watches) enter(ctx context.Context, conn string) (*caller, *status.Status) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.drain.Err() != nil:
+		return nil, reconnect()
+	case conn != "" && w.byConn[conn] >= w.maxPerConn:
+		return nil, newStatus(codes.ResourceExhausted, errreason.TooManyWatches, nil,
+			"%d watches are open on this connection, the limit; end one of them first", w.maxPerConn)
+	}
+	own, st := w.callers.enter(w.pool, accountOf(ctx, conn))
+	if st == nil && conn != "" {
+		w.byConn[conn]++
+	}
+	return own, st
+}
+
+func (w *watches) leave(own *caller, conn string) {
+	w.callers.leave(w.pool, own)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if conn != "" {
+		if w.byConn[conn]--; w.byConn[conn] == 0 {
+			delete(w.byConn, conn)
+		}
+	}
+}
+
+func reconnect() *status.Status {
+	return retriable(newStatus(codes.Unavailable, errreason.Reconnect, nil,
+		"the edge is stopping; reconnect to any edge and resume from the position of the last event"))
+}
+
+// connectionOf returns the peer address of a call, which identifies its connection.
+func connectionOf(ctx context.Context) string {
+	if p, ok := peer.FromContext(ctx); ok {
+		return p.Addr.String()
+	}
+	return ""
+}
+
+// intercept applies the limits to a watch. It ends the watch if the client stops reading or the
+// edge stops.
+func (w *watches) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+	from := connectionOf(stream.Context())
+	own, st := w.enter(stream.Context(), from)
+	if st != nil {
+		return st.Err()
+	}
+	ctx, cancel := context.WithCancelCause(stream.Context())
+	defer cancel(nil)
+	defer context.AfterFunc(w.drain, func() { cancel(errReconnect) })()
+	setContext(stream, ctx)
+	timed := &timedStream{ServerStream: stream, sendTimeout: w.slowReader, slow: make(chan struct{})}
+	var err error
+	ended := make(chan struct{})
+	w.running.begin()
+	go func() {
+		defer w.running.end()
+		defer w.leave(own, from)
+		defer close(ended)
+		defer func() {
+			if p := recover(); p != nil {
+				err = w.errorMapper.panicked(ctx, info.FullMethod, p).Err()
+			}
+		}()
+		err = next(srv, timed)
+	}()
+	// Returning unblocks a send on a gRPC stream. For a local stream we must wait for the method,
+	// which ctx cancels, because our caller continues to use the writer.
+	_, remote := stream.(*remoteStream)
+	select {
+	case <-ended:
+	case <-timed.slow:
+		cancel(errSlow)
+		if !remote {
+			<-ended
+		}
+		return newStatus(codes.ResourceExhausted, errreason.SlowReader, nil,
+			"the client read nothing for %v; resume from the position of the last event and read faster", w.slowReader).Err()
+	case <-w.drain.Done():
+		last := make(<-chan time.Time)
+		if remote {
+			last = time.After(grace)
+		}
+		select {
+		case <-ended: // the method has sent its remaining events
+		case <-last:
+		}
+		return reconnect().Err()
+	}
+	if err != nil && errors.Is(context.Cause(ctx), errReconnect) {
+		return reconnect().Err() // the method saw the drain before we did
+	}
+	return err
+}
+
+// timedStream closes slow if a send blocks for longer than patience.
+type timedStream struct {
+	grpc.ServerStream
+	sendTimeout time.Duration
+	slow        chan struct{}
+	once        sync.Once
+}
+
+// SendMsg implements grpc.ServerStream.
+func (t *timedStream) SendMsg(m any) error {
+	timer := time.AfterFunc(t.sendTimeout, func() { t.once.Do(func() { close(t.slow) }) })
+	defer timer.Stop()
+	return t.ServerStream.SendMsg(m)
+}

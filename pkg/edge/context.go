@@ -1,0 +1,35 @@
+package edge
+
+import (
+	"context"
+	"net/netip"
+
+	"google.golang.org/grpc/peer"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+)
+
+// ClientAddr returns the address of the client that made the current request, and whether it is
+// known. This is the connection's peer address or, if the peer is in Config.TrustedProxies, the
+// address from X-Forwarded-For. Clients cannot spoof it.
+func ClientAddr(ctx context.Context) (netip.Addr, bool) {
+	p, ok := peer.FromContext(ctx)
+	if !ok {
+		return netip.Addr{}, false
+	}
+	at, err := netip.ParseAddrPort(p.Addr.String())
+	return at.Addr().Unmap(), err == nil
+}
+
+// WithBranch returns a context for a named branch of a request, whose writes are ordered
+// independently of other branches. Give each goroutine of a handler a separate branch, with a name
+// that is the same in every retry. WithBranch has no effect on a request without an idempotency
+// key.
+func WithBranch(ctx context.Context, name string) context.Context {
+	return txnctx.WithBranch(ctx, name)
+}
+
+// Synchronous returns a context in which "Prefer: respond-async" is ignored. Use it in a handler
+// that runs several writing transactions, which would otherwise stop after submitting the first.
+func Synchronous(ctx context.Context) context.Context { return gateway.Synchronous(ctx) }
