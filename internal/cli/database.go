@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -33,14 +33,14 @@ func newDatabase(app node.Application) *cobra.Command {
 
 func newMigrate(app node.Application) *cobra.Command {
 	return targetCommand(app, "migrate", "Bring the tables of every storage target up to date", false, func(ctx context.Context, t openedTarget) error {
-		applied, err := postgres.Migrate(ctx, t.dsn, app.Migrations, t.logger)
+		applied, err := pg.Migrate(ctx, t.dsn, app.Migrations, t.logger)
 		if err != nil {
 			return err
 		}
 		for _, name := range applied {
 			t.say("applied %s", name)
 		}
-		if err := t.CheckSchema(ctx); err != nil && !postgres.Unasked(err) {
+		if err := t.CheckSchema(ctx); err != nil && !pg.Unasked(err) {
 			return txn.Errorf(errcode.FailedPrecondition, "every migration has run, but something is missing; \"db draft\" writes the next one: %w", err)
 		}
 		t.say("up to date")
@@ -59,7 +59,7 @@ func newDatabaseResume(app node.Application) *cobra.Command {
 			return err
 		}
 		for _, p := range left {
-			t.say("refused still: %s", oneLine(postgres.Redact(p.String())))
+			t.say("refused still: %s", oneLine(pg.Redact(p.String())))
 		}
 		t.say("%s written", plural(max(0, len(before)-len(left)), "instance"))
 		if len(left) > 0 {
@@ -98,8 +98,8 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 	cmd := targetCommand(app, "status", "Tell whether the tables of every storage target are as they must be", true, func(ctx context.Context, t openedTarget) error {
 		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
 		if err != nil {
-			s.State, s.Error = tablesAway, postgres.Redact(err.Error())
-			if !postgres.Unasked(err) {
+			s.State, s.Error = tablesAway, pg.Redact(err.Error())
+			if !pg.Unasked(err) {
 				s.State = tablesDifferent
 				err = txn.Errorf(errcode.FailedPrecondition, "%w; make them so with \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
 			}
@@ -171,7 +171,7 @@ func (f *fileFlags) withDatabase(ctx context.Context, cmd *cobra.Command, app no
 
 // openedTarget is a storage target that a command does something with.
 type openedTarget struct {
-	*postgres.Target
+	*pg.Target
 	name, dsn string
 	logger    *slog.Logger
 	out       io.Writer
@@ -227,8 +227,8 @@ func targetCommand(app node.Application, use, short string, every bool, do func(
 }
 
 // openTarget is for commands that end where a target cannot be used.
-func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger) (*postgres.Target, error) {
-	target, err := postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: app.Mappings(), Logger: logger})
+func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger) (*pg.Target, error) {
+	target, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: app.Mappings(), Logger: logger})
 	if err != nil {
 		return nil, usagef("storage target %s: %w", t.GetName(), err)
 	}
@@ -238,7 +238,7 @@ func openTarget(app node.Application, t *platformv1.Target, logger *slog.Logger)
 // newGrants returns the command that tells, or gives, the rights of the roles of a
 // database.
 func newGrants(app node.Application) *cobra.Command {
-	var roles postgres.Roles
+	var roles pg.Roles
 	var apply bool
 	cmd := targetCommand(app, "grants", "Tell what the roles of a database need, and grant it", false, func(ctx context.Context, t openedTarget) error {
 		r := roles
@@ -253,9 +253,9 @@ func newGrants(app node.Application) *cobra.Command {
 		if r.Storage == r.Read || r.Storage == r.Migration || r.Read == r.Migration {
 			return usagef("--migration-role, --storage-role and --read-role are three roles, and two of them are the same")
 		}
-		grants := postgres.Grants(app.Mappings(), r)
+		grants := pg.Grants(app.Mappings(), r)
 		if apply {
-			if err := postgres.Grant(ctx, t.dsn, grants); err != nil && !postgres.Unasked(err) {
+			if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.Unasked(err) {
 				return fmt.Errorf("%w; grants are given by the role that owns the tables, after \"db migrate\"", err)
 			} else if err != nil {
 				return err
@@ -265,7 +265,7 @@ func newGrants(app node.Application) *cobra.Command {
 		}
 		out := t.out
 		_, _ = terminal.Fprintf(out, "-- %s, once, by who owns the schema; the roles are made with CREATE ROLE … LOGIN:\n", t.name)
-		for _, g := range postgres.GrantsOnSchema(r) {
+		for _, g := range pg.GrantsOnSchema(r) {
 			_, _ = terminal.Fprintf(out, "%s;\n", g)
 		}
 		_, _ = terminal.Fprintf(out, "-- after each \"db migrate\", by %s (--apply does that):\n", r.Migration)

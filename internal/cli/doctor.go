@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -55,7 +55,7 @@ type doctor struct {
 }
 
 func (d *doctor) add(check, result, remedy, format string, args ...any) {
-	d.findings = append(d.findings, finding{Check: check, Result: result, Text: postgres.Redact(fmt.Sprintf(format, args...)), Remedy: remedy})
+	d.findings = append(d.findings, finding{Check: check, Result: result, Text: pg.Redact(fmt.Sprintf(format, args...)), Remedy: remedy})
 }
 
 func newDoctor(app node.Application) *cobra.Command {
@@ -334,7 +334,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		d.add(check, checkSkipped, "", "no address is known")
 		return
 	}
-	db, err := postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: d.app.Mappings(), Logger: d.log.Logger})
+	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: d.app.Mappings(), Logger: d.log.Logger})
 	if err != nil {
 		d.add(check, checkFailed, "mend its dsn", "%v", err)
 		return
@@ -357,7 +357,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	case txn.CodeOf(err) == errcode.Unauthenticated:
 		d.add(check, checkFailed, "mend its address, or what it lets in", "%v", err)
 	case txn.CodeOf(err) == errcode.Unavailable:
-		d.add(check, checkFailed, "start it, or name another with --postgres, "+platformfile.EnvPostgresDSN+" or dsn of the file", "%s does not answer: %v", postgres.Redact(t.GetDsn()), err)
+		d.add(check, checkFailed, "start it, or name another with --postgres, "+platformfile.EnvPostgresDSN+" or dsn of the file", "%s does not answer: %v", pg.Redact(t.GetDsn()), err)
 	default:
 		d.add(check, checkFailed, d.app.Name+" db migrate", "%v", err)
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -246,7 +246,7 @@ func prepare(ctx context.Context, app node.Application, cfg platformfile.Config,
 		return fmt.Errorf("platform update: %w", err)
 	}
 	for _, t := range cfg.GetStorage().GetTargets() {
-		if _, err := postgres.Migrate(ctx, t.GetDsn(), app.Migrations, logger); err != nil {
+		if _, err := pg.Migrate(ctx, t.GetDsn(), app.Migrations, logger); err != nil {
 			return fmt.Errorf("migrate storage target %s: %w", t.GetName(), err)
 		}
 	}
@@ -334,7 +334,7 @@ func (s *served) announce(ctx context.Context, at Addresses) error {
 func readyLine(role string, at Addresses) string {
 	line := "ready"
 	for _, part := range [][2]string{
-		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", postgres.Redact(at.Postgres)}, {"metrics", at.Metrics}, {"portal", at.portalURL()},
+		{"role", role}, {"http", at.HTTP}, {"grpc", at.GRPC}, {"kafka", at.Kafka}, {"postgres", pg.Redact(at.Postgres)}, {"metrics", at.Metrics}, {"portal", at.portalURL()},
 	} {
 		if part[1] != "" {
 			line += " " + part[0] + "=" + part[1]

@@ -11,7 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 )
 
 // maxSQLRows is the number of rows shown for each statement.
@@ -37,7 +37,7 @@ instance in memory does not see the change and may overwrite it.`,
 				if err != nil {
 					return err
 				}
-				s, err := postgres.OpenSession(ctx, t.GetDsn(), write)
+				s, err := pg.OpenSession(ctx, t.GetDsn(), write)
 				if err != nil {
 					return err
 				}
@@ -52,7 +52,7 @@ instance in memory does not see the change and may overwrite it.`,
 }
 
 // runSQL runs statements and prints their results.
-func runSQL(ctx context.Context, s *postgres.Session, sql string, out io.Writer) error {
+func runSQL(ctx context.Context, s *pg.Session, sql string, out io.Writer) error {
 	answers, err := s.Ask(ctx, sql, maxSQLRows)
 	for _, a := range answers {
 		if err := printAnswer(out, a); err != nil {
@@ -62,7 +62,7 @@ func runSQL(ctx context.Context, s *postgres.Session, sql string, out io.Writer)
 	return err
 }
 
-func printAnswer(out io.Writer, a postgres.Answer) error {
+func printAnswer(out io.Writer, a pg.Answer) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	line := func(n int, value func(int) string) {
 		for i := range n {

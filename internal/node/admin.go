@@ -17,10 +17,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -36,14 +36,14 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 	for _, t := range platform.GetStorage().GetTargets() {
 		db := targets[t.GetName()]
 		d := admin.Database{
-			Target: t.GetName(), Primary: t == primary, Address: postgres.Redact(t.GetDsn()),
+			Target: t.GetName(), Primary: t == primary, Address: pg.Redact(t.GetDsn()),
 			Load: func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error) {
 				if db == nil {
 					return nil, errors.New("its address is not known here")
 				}
 				found, err := db.Load(ctx, concern, []string{key})
 				if err != nil {
-					return nil, errors.New(postgres.Redact(err.Error()))
+					return nil, errors.New(pg.Redact(err.Error()))
 				}
 				return found[key], nil
 			},
@@ -119,7 +119,7 @@ func ParkedText(target string, parked []storage.Parked) string {
 	}
 	var named []string
 	for _, p := range parked[:min(parkedShown, len(parked))] {
-		named = append(named, postgres.Redact(p.String()))
+		named = append(named, pg.Redact(p.String()))
 	}
 	if more := len(parked) - len(named); more > 0 {
 		named = append(named, fmt.Sprintf("and %d more", more))
@@ -143,7 +143,7 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 		}
 	}
 	if err != nil {
-		return problems, errors.New(postgres.Redact(err.Error()))
+		return problems, errors.New(pg.Redact(err.Error()))
 	}
 	return problems, nil
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -96,7 +96,7 @@ func newWorldOn(t *testing.T, log kafka.Config) *world {
 		_, err = update.Apply(t.Context(), "test")
 	}
 	if err == nil {
-		_, err = postgres.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
+		_, err = pg.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -15,9 +15,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -149,5 +149,5 @@ type Target interface {
 
 // openPostgres opens a database.
 func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
-	return postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName())})
+	return pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName())})
 }

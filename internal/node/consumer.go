@@ -9,12 +9,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // consumers makes those of the application that get changes of the node's Concerns.
-func (r *storageRole) consumers(names topology.Names) (out []*writer) {
+func (r *storageRole) consumers(names topology.Names) (out []*storageWorker) {
 	for _, own := range r.cfg.Application.consumers() {
 		for _, c := range r.cfg.usedConcerns() {
 			if name := c.Definition.Name; name == r.cfg.Application.concernOf(own) {
@@ -25,13 +25,13 @@ func (r *storageRole) consumers(names topology.Names) (out []*writer) {
 	return out
 }
 
-func (r *storageRole) newConsumer(names topology.Names, concern string, own Consumer) *writer {
+func (r *storageRole) newConsumer(names topology.Names, concern string, own Consumer) *storageWorker {
 	log := r.cfg.log()
 	published := func() (*rkcyv1.ConcernConfig, error) {
 		v, _, _ := r.moves.look()
 		return topology.ConcernOf(v.GetConfig(), concern)
 	}
-	return &writer{
+	return &storageWorker{
 		concern: concern, target: own.Name, presence: r.presence, moves: r.moves, toldInterval: r.toldInterval, stream: log,
 		open: func(topic string, _ uint32) (reader, error) {
 			c, err := published()
@@ -89,7 +89,7 @@ type consuming struct {
 func (c consuming) Run(ctx context.Context) error { return c.worker.Run(ctx) }
 
 // Status implements reader.
-func (c consuming) Status() (s storage.WriterStatus) {
+func (c consuming) Status() (s writer.Status) {
 	s.Changes, s.Failing, s.Oldest = c.worker.Status()
 	s.Stopped = s.Failing
 	return s

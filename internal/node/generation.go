@@ -19,7 +19,7 @@ const drainedInterval = 200 * time.Millisecond
 // writeGenerations writes one generation of the Concern's changes after the other: a later
 // one begins when the target has all of the one before, so that the rows of an
 // instance keep their order.
-func (w *writer) writeGenerations(ctx context.Context) error {
+func (w *storageWorker) writeGenerations(ctx context.Context) error {
 	for ctx.Err() == nil {
 		v, _, _ := w.moves.look()
 		c, err := topology.ConcernOf(v.GetConfig(), w.concern)
@@ -59,7 +59,7 @@ const (
 // not know it: topics are removed by that. A process that died may not have told it, and
 // brokers forget it when nobody has subscribed to a topic for a week. A writer of the
 // generation begins with telling it.
-func (w *writer) tellAgain(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig) error {
+func (w *storageWorker) tellAgain(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig) error {
 	for _, r := range w.untold(ctx, names, c, c.GetRetired()) {
 		now, stop := context.WithTimeout(ctx, tellTimeout)
 		err := w.writeGeneration(now, names.Of(w.concern, topology.KindStorage, r.GetGeneration()), r.GetGeneration(), func(ctx context.Context, _ uint32) {
@@ -80,7 +80,7 @@ func (w *writer) tellAgain(ctx context.Context, names topology.Names, c *rkcyv1.
 
 // untold returns the former generations, of those that the target has passed, of which the
 // brokers do not know that. Of brokers that do not answer there are none: it is not urgent.
-func (w *writer) untold(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig, passed []*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
+func (w *storageWorker) untold(ctx context.Context, names topology.Names, c *rkcyv1.ConcernConfig, passed []*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
 	if len(passed) == 0 {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (w *writer) untold(ctx context.Context, names topology.Names, c *rkcyv1.Con
 
 // writeGeneration runs the writer of one generation until the last function returns, which
 // does so at the latest when its context ends.
-func (w *writer) writeGeneration(ctx context.Context, topic string, generation uint32, until func(context.Context, uint32)) error {
+func (w *storageWorker) writeGeneration(ctx context.Context, topic string, generation uint32, until func(context.Context, uint32)) error {
 	now, err := w.open(topic, generation)
 	if err != nil {
 		return err
@@ -126,7 +126,7 @@ func (w *writer) writeGeneration(ctx context.Context, topic string, generation u
 
 // untilPassed returns when a generation is a former one and the target has passed it, when
 // the brokers have forgotten that of another one, or when ctx ends.
-func (w *writer) untilPassed(ctx context.Context, generation uint32) {
+func (w *storageWorker) untilPassed(ctx context.Context, generation uint32) {
 	look := time.NewTicker(w.toldInterval)
 	defer look.Stop()
 	for ctx.Err() == nil {

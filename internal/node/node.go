@@ -18,9 +18,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -341,7 +341,7 @@ func (n *Node) ProcessorStatus() (status processor.Status, ok bool) {
 // itself.
 type WriterStatus struct {
 	Concern, Target string
-	storage.WriterStatus
+	writer.Status
 }
 
 // StorageStatus returns the status of each storage worker of the node, by target
@@ -354,7 +354,7 @@ func (n *Node) StorageStatus() []WriterStatus {
 	for _, w := range writers {
 		s := WriterStatus{Concern: w.concern, Target: w.target}
 		if now := w.now.Load(); now != nil {
-			s.WriterStatus = (*now).Status()
+			s.Status = (*now).Status()
 		}
 		out = append(out, s)
 	}

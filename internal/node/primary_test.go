@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -24,7 +24,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	dsn := w.cfg.GetStorage().GetTargets()[1].GetDsn()
-	if _, err := postgres.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	_, stop, err := w.startConfig(t, node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Targets: []string{"main"}})
@@ -46,7 +46,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	w.cfg.Storage.Targets[0].Role, w.cfg.Storage.Targets[1].Role = new("secondary"), new("primary")
 	lacks := func() []string {
 		t.Helper()
-		target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: application().Mappings()})
+		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: application().Mappings()})
 		if err != nil {
 			t.Fatal(err)
 		}

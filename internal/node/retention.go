@@ -6,7 +6,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
 // retentionBehind is what a new owner of a partition reads before the watermark.
@@ -18,15 +17,15 @@ const retentionBehind = 10_000
 func (c *chores) trim(ctx context.Context, now time.Time) {
 	names := c.router.Names()
 	for _, k := range c.router.Config().GetConcerns() {
-		process := storage.Retention{Topic: names.ProcessTopic(k.GetName()), Groups: []string{names.ProcessGroup()}}
+		process := kafka.Retention{Topic: names.ProcessTopic(k.GetName()), Groups: []string{names.ProcessGroup()}}
 		c.apply(ctx, k.GetPartitions(), process, now, k.GetProcessRetentionMs())
-		changes := storage.Retention{Topic: names.StorageTopic(k.GetName()), Behind: retentionBehind}
+		changes := kafka.Retention{Topic: names.StorageTopic(k.GetName()), Behind: retentionBehind}
 		for _, t := range append(c.targets(), consumersOf(k)...) {
 			changes.Groups = append(changes.Groups, names.StorageGroup(k.GetName(), t))
 		}
 		c.apply(ctx, k.GetPartitions(), changes, now, k.GetStorageRetentionMs())
 	}
-	responses := storage.Retention{Topic: names.ResponseTopic(), Unread: c.cfg.history() == 0}
+	responses := kafka.Retention{Topic: names.ResponseTopic(), Unread: c.cfg.history() == 0}
 	if !responses.Unread {
 		responses.Groups = []string{names.HistoryGroup(c.cfg.Platform.Primary().GetName())}
 	}
@@ -96,7 +95,7 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 }
 
 // apply goes by a retention; one of 0 or less is for ever.
-func (c *chores) apply(ctx context.Context, partitions int32, r storage.Retention, now time.Time, ms int64) {
+func (c *chores) apply(ctx context.Context, partitions int32, r kafka.Retention, now time.Time, ms int64) {
 	if ms <= 0 || ctx.Err() != nil {
 		return
 	}

@@ -26,7 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -99,7 +99,7 @@ func TestRetention(t *testing.T) {
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),
 	})
 	for i, target := range w.cfg.GetStorage().GetTargets() {
-		if _, err := postgres.Migrate(t.Context(), target.GetDsn(), db.Migrations(), nil); err != nil && i > 0 {
+		if _, err := pg.Migrate(t.Context(), target.GetDsn(), db.Migrations(), nil); err != nil && i > 0 {
 			t.Fatal(err)
 		}
 	}
@@ -299,7 +299,7 @@ func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	t.Helper()
 	targets := map[string]node.Target{}
 	for _, target := range w.cfg.GetStorage().GetTargets() {
-		open, err := postgres.Open(postgres.Config{DSN: target.GetDsn(), Mappings: application().Mappings()})
+		open, err := pg.Open(pg.Config{DSN: target.GetDsn(), Mappings: application().Mappings()})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,8 +10,8 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -56,7 +56,7 @@ func (m *stallMonitor) run(ctx context.Context) error {
 func (m *stallMonitor) collect(now time.Time) []*rkcyv1.Stall {
 	stalls := append(m.processorStalls(), m.readerStalls(m.node.StorageStatus(), now)...)
 	for _, s := range stalls {
-		s.Cause = strings.ToValidUTF8(postgres.Redact(s.GetCause()), "\uFFFD")
+		s.Cause = strings.ToValidUTF8(pg.Redact(s.GetCause()), "\uFFFD")
 	}
 	if unmoved := m.unmoved.Load(); unmoved != nil {
 		stalls = append(stalls, *unmoved...)

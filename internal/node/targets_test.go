@@ -13,7 +13,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -65,7 +65,7 @@ func TestTwoTargets(t *testing.T) {
 	// The order in the file means nothing.
 	for _, name := range []string{"copy", "main"} {
 		dsn[name] = servers[name].NewDatabase(t)
-		if _, err := postgres.Migrate(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
+		if _, err := pg.Migrate(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
 			t.Fatal(err)
 		}
 		role := "secondary"

@@ -8,18 +8,18 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // reader works on the storage topic of one generation.
 type reader interface {
 	Run(ctx context.Context) error
-	Status() storage.WriterStatus
+	Status() writer.Status
 }
 
-// writer is the storage worker of one Concern and one target, or a consumer, whose name is target.
-type writer struct {
+// storageWorker is the storage worker of one Concern and one target, or a consumer, whose name is target.
+type storageWorker struct {
 	concern, target string
 	open            func(topic string, generation uint32) (reader, error)
 	// passed reports whether the target has all of a former generation.
@@ -41,29 +41,29 @@ type storageRole struct {
 	toldInterval time.Duration
 
 	mu      sync.Mutex
-	writers []*writer
+	writers []*storageWorker
 }
 
 // addWriters makes the writers of the node's targets, in the order of the
 // platform file.
 func (r *storageRole) addWriters(router *topology.Router) {
 	names := router.Names()
-	var writers []*writer
+	var writers []*storageWorker
 	for _, t := range r.cfg.writtenTargets() {
 		for _, c := range r.cfg.usedConcerns() {
 			name := c.Definition.Name
 			target := r.targets[t.GetName()]
-			cfg := storage.WriterConfig{
+			cfg := writer.Config{
 				Stream: r.cfg.log(), Group: names.StorageGroup(name, t.GetName()), Concern: name,
 				Target: target, SessionTimeout: r.cfg.SessionTimeout,
 				Logger: r.cfg.Logger.With("target", t.GetName()), TargetName: t.GetName(),
 				TracerProvider: r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
 			}
-			writers = append(writers, &writer{
+			writers = append(writers, &storageWorker{
 				concern: name, target: t.GetName(), presence: r.presence, moves: r.moves, toldInterval: r.toldInterval, stream: cfg.Stream,
 				open: func(topic string, generation uint32) (reader, error) {
 					cfg.Topic, cfg.Generation = topic, generation
-					return storage.NewWriter(cfg)
+					return writer.New(cfg)
 				},
 				passed: func(ctx context.Context, r *rkcyv1.RetiredGeneration) (bool, error) {
 					return hasPassed(ctx, target, name, r)
@@ -78,7 +78,7 @@ func (r *storageRole) addWriters(router *topology.Router) {
 }
 
 // run writes until ctx ends, but not while the target is paused.
-func (w *writer) run(ctx context.Context) error {
+func (w *storageWorker) run(ctx context.Context) error {
 	select {
 	case <-w.presence.announced: // so that it is known what is paused
 	case <-ctx.Done():
@@ -101,7 +101,7 @@ func (w *writer) run(ctx context.Context) error {
 }
 
 // write writes until ctx ends or the target is paused.
-func (w *writer) write(ctx context.Context) error {
+func (w *storageWorker) write(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {

@@ -6,8 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 )
 
 func TestMappingFaults(t *testing.T) {

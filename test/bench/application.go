@@ -17,9 +17,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -91,7 +91,7 @@ func (c nodeConfig) prepare(ctx context.Context, logger *slog.Logger) error {
 	if _, err := update.Apply(ctx, "bench"); err != nil {
 		return err
 	}
-	if _, err := postgres.Migrate(ctx, c.DSN, db.Migrations(), logger); err != nil {
+	if _, err := pg.Migrate(ctx, c.DSN, db.Migrations(), logger); err != nil {
 		return fmt.Errorf("tables: %w", err)
 	}
 	return nil

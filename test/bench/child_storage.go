@@ -9,8 +9,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
 type storageConfig struct {
@@ -32,13 +33,13 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	p := cfg.Node.platform()
 	names := p.Names()
-	target, err := postgres.Open(postgres.Config{DSN: cfg.Node.DSN, Mappings: application().Mappings(), Logger: logger})
+	target, err := pg.Open(pg.Config{DSN: cfg.Node.DSN, Mappings: application().Mappings(), Logger: logger})
 	if err != nil {
 		return err
 	}
 	defer target.Close()
 	timed := &timedTarget{Target: target}
-	w, err := storage.NewWriter(storage.WriterConfig{
+	w, err := writer.New(writer.Config{
 		Stream: node.Stream(p, "bench", logger), Group: names.StorageGroup(concernName, targetName), Concern: concernName,
 		Generation: names.Generation(concernName), Topic: names.StorageTopic(concernName), Target: timed, Logger: logger,
 	})

@@ -10,19 +10,19 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // BenchmarkList reads a page of 50 players, and does the same by hand. docs/performance.md has the ratio.
 func BenchmarkList(b *testing.B) {
 	dsn := platformtest.Database(b)
-	if _, err := postgres.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pg.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {
 		b.Fatal(err)
 	}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{rpgv1.PlayerMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{rpgv1.PlayerMapping()}})
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -103,7 +103,7 @@ func (s site) prepare(ctx context.Context) error {
 	if _, err := update.Apply(ctx, "chaos"); err != nil {
 		return err
 	}
-	_, err = postgres.Migrate(ctx, s.DSN, application().Migrations, logger)
+	_, err = pg.Migrate(ctx, s.DSN, application().Migrations, logger)
 	return err
 }
 

@@ -33,9 +33,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -99,7 +99,7 @@ func newWorld(t testing.TB) *world {
 		published, err = update.Apply(t.Context(), "test")
 	}
 	if err == nil {
-		_, err = postgres.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
+		_, err = pg.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
 	}
 	var producer *kafka.Producer
 	if err == nil {

@@ -22,8 +22,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/examples/shop/partner"
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
 // game is "rpg run --embedded", or another example, and a shell beside it.
@@ -120,7 +120,7 @@ func shopDatabase(t *testing.T) (dsn string) {
 	if err := db.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil { // as "db migrate"
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil { // as "db migrate"
 		t.Fatal(err)
 	}
 	return dsn

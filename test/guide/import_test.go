@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/shop"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
@@ -207,7 +208,7 @@ func TestImportedShop(t *testing.T) {
 		}
 	}
 
-	draft, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{shop.StockMapping(), shop.WalletMapping()}})
+	draft, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{shop.StockMapping(), shop.WalletMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,7 +227,7 @@ func TestImportedShop(t *testing.T) {
 	}})
 	everybody()
 	cutOver.Lock()
-	if err := postgres.Grant(t.Context(), dsn, postgres.Guards([]storage.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil { // rkcy guard
+	if err := pg.Grant(t.Context(), dsn, pg.Guards([]storage.Mapping{shop.StockMapping(), shop.WalletMapping()}, "")); err != nil { // rkcy guard
 		t.Error(err)
 	}
 	runner = p
@@ -275,7 +276,7 @@ func TestImportedShop(t *testing.T) {
 	if have := ask("SELECT string_agg(DISTINCT shelf, ' ') FROM shop.stock"); have != "b2" {
 		t.Errorf("the column of others has %s", have)
 	}
-	if err := postgres.Eject(t.Context(), dsn, nil); err != nil {
+	if err := pg.Eject(t.Context(), dsn, nil); err != nil {
 		t.Fatal(err)
 	}
 	if after := ask(shape); after != before {

@@ -20,8 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -54,7 +54,7 @@ func platformOf(t *testing.T) txn.Runner {
 		_, err = update.Apply(t.Context(), "test")
 	}
 	if err == nil {
-		_, err = postgres.Migrate(t.Context(), cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
+		_, err = pg.Migrate(t.Context(), cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
 	}
 	var n *node.Node
 	if err == nil {

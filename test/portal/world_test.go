@@ -30,10 +30,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -104,7 +104,7 @@ func newWorld(t *testing.T, authenticated bool) *world {
 		_, err = update.Apply(t.Context(), "anna@ops")
 	}
 	if err == nil {
-		_, err = postgres.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
+		_, err = pg.Migrate(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn(), db.Migrations(), nil)
 	}
 	if err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ type call struct {
 }
 
 // inMemory are packages whose tests work in memory, and fast with the race detector.
-var inMemory = []string{"pkg/txn", "internal/protocol/txnplan", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
+var inMemory = []string{"pkg/txn", "internal/protocol/txnplan", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
 
 // platformPackages are what a node is made of, besides pkg/ and the edge.
 var platformPackages = []string{
@@ -69,12 +69,12 @@ var lessGC = []string{"GOGC=400"}
 // all is everything, in parts of some minutes. Continuous integration runs one of
 // them each time.
 var all = []slice{
-	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/kafka/...")},
+	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/..."}, platformPackages), flags: []string{"-race"}}}},
+	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages), flags: []string{"-race"}}}},
 	{"kafka-core", "what uses a broker, on Apache Kafka", []call{{
-		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/..."},
+		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
 		choice:   []string{"-skip", "^TestSimulation"}, flags: []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{

@@ -9,8 +9,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 )
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
@@ -18,14 +18,14 @@ func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 // The migrations create the tables that the mappings need.
 func TestMigrationsFitMappings(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := postgres.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	app := platform.Application{Name: "rpg", Concerns: []platform.Concern{
 		{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: rpgv1.PlayerMapping()},
 		{Definition: rpgv1.NewCharacter(logic.Character{}), Mapping: store.CharacterMapping()},
 	}}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: app.Mappings()})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: app.Mappings()})
 	if err != nil {
 		t.Fatal(err)
 	}

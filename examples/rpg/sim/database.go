@@ -20,7 +20,7 @@ import (
 // database is a database that is read directly, with SQL.
 type database struct {
 	name   string
-	target *postgres.Target
+	target *postgres.Database
 }
 
 // openAll connects to every database.

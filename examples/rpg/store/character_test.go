@@ -13,16 +13,16 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-func target(t *testing.T, dsn string) *postgres.Target {
+func target(t *testing.T, dsn string) *pg.Target {
 	t.Helper()
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{store.CharacterMapping()}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{store.CharacterMapping()}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +38,7 @@ func hero(items ...string) *rpgv1.Character {
 	return c
 }
 
-func read(t *testing.T, target *postgres.Target, id string) *rpgv1.Character {
+func read(t *testing.T, target *pg.Target, id string) *rpgv1.Character {
 	t.Helper()
 	got, err := target.Load(t.Context(), rpgv1.CharacterConcern, []string{id})
 	if err != nil {
@@ -74,7 +74,7 @@ func rows(t *testing.T, dsn string) (out []string) {
 // A character's items are stored in character_item and loaded in the same order.
 func TestItems(t *testing.T) {
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := postgres.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, db.Migrations(), nil); err != nil {
 		t.Fatal(err)
 	}
 	target := target(t, dsn)

@@ -9,9 +9,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/client"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -29,7 +29,7 @@ func TestDefaultsAgree(t *testing.T) {
 		"max_in_flight":            {int(file.GetEdge().GetMaxInFlight()), server.MaxInFlight},
 		"default_timeout":          {quantity.Duration(file.GetEdge().GetDefaultTimeout()), server.DefaultTimeout, txnclient.Config{}.WithDefaults().DefaultTimeout, client.Config{}.WithDefaults().Timeout},
 		"session timeout":          {node.Config{}.WithDefaults().SessionTimeout, processor.SessionTimeout},
-		"load timeout":             {processor.LoadTimeout, postgres.Config{}.WithDefaults().LoadTimeout},
+		"load timeout":             {processor.LoadTimeout, pg.Config{}.WithDefaults().LoadTimeout},
 		"HTTP address":             {file.GetEdge().GetHttp(), defaults.HTTPAddr},
 		"address of the edge":      {file.GetEdge().GetGrpc(), edgecmd.DefaultAddr, defaults.GRPCAddr},
 	} {

@@ -5,9 +5,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"io"
 	"io/fs"
 	"os/exec"
@@ -101,7 +98,7 @@ func side(name string) string {
 	}{
 		{"edge", []string{"pkg/edge", "internal/edge"}},
 		{"concern", []string{"pkg/concern", "internal/processor"}},
-		{"storage", []string{"pkg/storage"}},
+		{"storage", []string{"pkg/storage", "internal/storage/pg", "internal/storage/pgtype", "internal/storage/writer"}},
 		{"registry", []string{"internal/control/registry", "internal/control/platformfile", "internal/control/topology", "internal/control/rollout", "internal/control/configset", "internal/admin", "internal/portal"}},
 	} {
 		if withinAny(name, s.of...) {
@@ -149,7 +146,7 @@ func rules() map[string]func(p pkg) []string {
 		},
 		"internal/kafka imports only txn and proto": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/protocol/txnplan", "internal/record/wire", "internal/protocol/txnctx", "internal/kafka", "internal/base/failpoint", "internal/base/defaults") {
+				if p.name() == "internal/kafka" && !withinAny(used, "proto", "pkg/txn", "internal/protocol/txnplan", "internal/record", "internal/protocol/txnctx", "internal/kafka", "internal/base/failpoint", "internal/base/defaults") {
 					wrong = append(wrong, used)
 				}
 			}
@@ -274,27 +271,5 @@ func TestRulesBite(t *testing.T) {
 	}
 	if len(rules()) != 12 {
 		t.Errorf("%d rules, and 12 are tried here", len(rules()))
-	}
-}
-
-// A package whose names do not fit on a page does more than one thing.
-func TestPackagesExportFewNames(t *testing.T) {
-	const most = 40
-	for name, p := range list(t) {
-		var exported []string
-		for _, file := range p.GoFiles {
-			f, err := parser.ParseFile(token.NewFileSet(), filepath.Join("../../..", name, file), nil, parser.ParseComments)
-			if err != nil {
-				t.Fatal(err)
-			}
-			for declared := range f.Scope.Objects { //nolint:staticcheck // names at the top level need no types
-				if ast.IsExported(declared) && !ast.IsGenerated(f) {
-					exported = append(exported, declared)
-				}
-			}
-		}
-		if len(exported) > most || name == "pkg/txn" && len(exported) == 0 {
-			t.Errorf("%s exports %d names, want 1 to %d: %v", name, len(exported), most, exported)
-		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/pluginpb"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -128,7 +128,7 @@ func (c *collector) message(m *protogen.Message) *concernModel {
 	c.tableName(concern)
 	c.fields(concern)
 	c.lists(concern, options.GetList())
-	if err := column.CheckConstraints(m.Desc); err != nil {
+	if err := pgtype.CheckConstraints(m.Desc); err != nil {
 		c.errorf(m.Desc, "option (rkcy.v1.concern).check: %s", err)
 	}
 	return concern
@@ -145,7 +145,7 @@ func (c *collector) lists(concern *concernModel, lists []string) {
 		}
 	}
 	for _, text := range lists {
-		order, err := column.OrderOf(concern.message.Desc, text, key)
+		order, err := pgtype.OrderOf(concern.message.Desc, text, key)
 		for _, o := range order {
 			if err == nil && !kept[o.In] {
 				err = fmt.Errorf("%s has no column", o.Name)
@@ -155,7 +155,7 @@ func (c *collector) lists(concern *concernModel, lists []string) {
 			c.errorf(concern.message.Desc, "option (rkcy.v1.concern).list: %s", err)
 			continue
 		}
-		concern.indexes = append(concern.indexes, column.Index(order))
+		concern.indexes = append(concern.indexes, pgtype.Index(order))
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/descriptorpb"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,14 +35,14 @@ func (c *collector) fields(concern *concernModel) {
 			concern.columns = append(concern.columns, col)
 			continue
 		}
-		if err := column.CheckDescribed(f.Desc); err != nil {
+		if err := pgtype.CheckDescribed(f.Desc); err != nil {
 			c.errorf(f.Desc, "option (rkcy.v1.field).column: %s", err)
 			continue
 		}
 		if len(options.GetColumn()) > 1 && !concern.existing {
 			c.errorf(f.Desc, "only an existing table can have a multi-column key; use one column, or set existing in option (rkcy.v1.concern)")
 		}
-		for _, col.described = range column.Described(f.Desc) {
+		for _, col.described = range pgtype.Described(f.Desc) {
 			concern.columns = append(concern.columns, col)
 		}
 	}

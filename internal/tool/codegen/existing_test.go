@@ -11,11 +11,11 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/existing"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/concern/concerntest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -57,11 +57,11 @@ func TestExistingTables(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), before); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	mappings := []storage.Mapping{existing.OrderMapping(), existing.SeatMapping(), existing.PriceMapping()}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: mappings})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
 	if err != nil {
 		t.Fatal(err)
 	}

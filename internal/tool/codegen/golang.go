@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/compiler/protogen"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
 const module = "github.com/rocketcycle/rocketcycle/"
@@ -380,6 +380,6 @@ func (p *goPrinter) mapping() {
 
 // typeConstants maps column types to the names of their constants in package column.
 var typeConstants = map[string]string{
-	column.Text: "Text", column.Smallint: "Smallint", column.Timestamp: "Timestamp", column.TimestampTZ: "TimestampTZ", column.Boolean: "Boolean", column.Integer: "Integer", column.Bigint: "Bigint",
-	column.Real: "Real", column.Double: "Double", column.Bytea: "Bytea", column.JSONB: "JSONB",
+	pgtype.Text: "Text", pgtype.Smallint: "Smallint", pgtype.Timestamp: "Timestamp", pgtype.TimestampTZ: "TimestampTZ", pgtype.Boolean: "Boolean", pgtype.Integer: "Integer", pgtype.Bigint: "Bigint",
+	pgtype.Real: "Real", pgtype.Double: "Double", pgtype.Bytea: "Bytea", pgtype.JSONB: "JSONB",
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/foreign/payload"
@@ -25,7 +26,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -183,7 +183,7 @@ func TestGeneratedSchemaMatchesMapping(t *testing.T) {
 			}
 		}
 		for _, m := range list {
-			want += postgres.Schema(m)
+			want += pg.Schema(m)
 		}
 		if have != want {
 			t.Errorf("%s: the generated schema is\n%s\nthat of the mappings\n%s", name, have, want)

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/compiler/protogen"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -81,13 +81,13 @@ func (c columnModel) typ() string {
 	if c.described != nil {
 		return c.described.GetType()
 	}
-	return column.Type(c.field.Desc)
+	return pgtype.Type(c.field.Desc)
 }
 
-func (c columnModel) textual() bool { return column.Textual(c.field.Desc) }
+func (c columnModel) textual() bool { return pgtype.Textual(c.field.Desc) }
 
 func (c columnModel) nullable() bool {
-	return column.Nullable(c.field.Desc) && !c.described.GetNotNull()
+	return pgtype.Nullable(c.field.Desc) && !c.described.GetNotNull()
 }
 
 type commandModel struct {
@@ -130,7 +130,7 @@ func (c *concernModel) goNames() map[string]string {
 	}
 }
 
-// fitted reports whether the Concern has check or column options, and so needs column.Fit.
+// fitted reports whether the Concern has check or column options, and so needs pgtype.Fit.
 func (c *concernModel) fitted() bool {
 	return len(concernOptions(c.message).GetCheck()) > 0 || slices.ContainsFunc(c.columns, func(col columnModel) bool { return col.described != nil })
 }

@@ -15,20 +15,20 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/random"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
 // tables creates the tables of all generated schemas in a fresh database.
-func tables(t *testing.T) *postgres.Target {
+func tables(t *testing.T) *pg.Target {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	conn, err := pgx.Connect(t.Context(), dsn)
@@ -47,7 +47,7 @@ func tables(t *testing.T) *postgres.Target {
 		}
 		all = append(all, mappings()[name]...)
 	}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: all})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: all})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -138,10 +138,10 @@ func TestQuotedKeywordsMatchPostgreSQL(t *testing.T) {
 	}
 	for _, word := range words {
 		m := storage.Mapping{Table: word}
-		if schema := postgres.Schema(m); schema[:len(`CREATE TABLE "`)+len(word)] != `CREATE TABLE "`+word {
-			t.Errorf("postgres.Schema does not quote %s", word)
+		if schema := pg.Schema(m); schema[:len(`CREATE TABLE "`)+len(word)] != `CREATE TABLE "`+word {
+			t.Errorf("pg.Schema does not quote %s", word)
 		}
-		if quoted := column.Quote(word); quoted != `"`+word+`"` {
+		if quoted := pgtype.Quote(word); quoted != `"`+word+`"` {
 			t.Errorf("package column does not quote %s", word)
 		}
 	}

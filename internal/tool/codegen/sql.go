@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/compiler/protogen"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
 // sqlColumn is a column of a table to create.
@@ -17,17 +17,17 @@ type sqlColumn struct {
 }
 
 // relatedColumn is added to the table of every Concern that has children.
-var relatedColumn = sqlColumn{name: "rkcy_related", typ: column.Bytea}
+var relatedColumn = sqlColumn{name: "rkcy_related", typ: pgtype.Bytea}
 
 // indexColumns are the columns of a table that reserves unique values.
 var indexColumns = []sqlColumn{
-	{name: "value", typ: column.Text, key: true},
-	{name: "owner", typ: column.Text, notNull: true},
+	{name: "value", typ: pgtype.Text, key: true},
+	{name: "owner", typ: pgtype.Text, notNull: true},
 }
 
 // platformColumns are added to every table. Package storage documents their contents.
 var platformColumns = []sqlColumn{
-	{name: "rkcy_version", typ: column.Bigint, notNull: true},
+	{name: "rkcy_version", typ: pgtype.Bigint, notNull: true},
 	{name: "rkcy_time", typ: "timestamptz", notNull: true},
 }
 
@@ -70,12 +70,12 @@ func createTable(table string, columns []sqlColumn, related bool, indexes ...str
 	}
 	name, typ := 0, 0
 	for _, c := range all {
-		name, typ = max(name, len(column.Quote(c.name))), max(typ, len(c.typ))
+		name, typ = max(name, len(pgtype.Quote(c.name))), max(typ, len(c.typ))
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "CREATE TABLE %s (\n", column.Quote(table))
+	fmt.Fprintf(&b, "CREATE TABLE %s (\n", pgtype.Quote(table))
 	for i, c := range all {
-		line := fmt.Sprintf("    %-*s %-*s", name, column.Quote(c.name), typ, c.typ)
+		line := fmt.Sprintf("    %-*s %-*s", name, pgtype.Quote(c.name), typ, c.typ)
 		switch {
 		case c.key:
 			line += " PRIMARY KEY"
@@ -91,11 +91,11 @@ func createTable(table string, columns []sqlColumn, related bool, indexes ...str
 	b.WriteString(");\n")
 	for _, c := range columns {
 		if c.index && !c.key {
-			fmt.Fprintf(&b, "CREATE INDEX ON %s USING %s;\n", column.Quote(table), indexOf(c))
+			fmt.Fprintf(&b, "CREATE INDEX ON %s USING %s;\n", pgtype.Quote(table), indexOf(c))
 		}
 	}
 	for _, index := range indexes {
-		fmt.Fprintf(&b, "CREATE INDEX ON %s (%s);\n", column.Quote(table), index)
+		fmt.Fprintf(&b, "CREATE INDEX ON %s (%s);\n", pgtype.Quote(table), index)
 	}
 	return b.String()
 }
@@ -105,11 +105,11 @@ func createTable(table string, columns []sqlColumn, related bool, indexes ...str
 // was acknowledged.
 func indexOf(c sqlColumn) string {
 	switch c.typ {
-	case column.Text, column.Bytea:
-		return "hash (" + column.Quote(c.name) + ")"
-	case column.JSONB:
-		return "gin (" + column.Quote(c.name) + " jsonb_path_ops)"
+	case pgtype.Text, pgtype.Bytea:
+		return "hash (" + pgtype.Quote(c.name) + ")"
+	case pgtype.JSONB:
+		return "gin (" + pgtype.Quote(c.name) + " jsonb_path_ops)"
 	default:
-		return "btree (" + column.Quote(c.name) + ")"
+		return "btree (" + pgtype.Quote(c.name) + ")"
 	}
 }

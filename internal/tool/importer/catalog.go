@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -115,7 +115,7 @@ ORDER BY t.number`
 // Read describes the named tables. Names use SQL syntax: orders, shop.orders, "Orders". If any
 // tables do not exist, the error lists them.
 func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
-	session, err := postgres.OpenSession(ctx, dsn, false)
+	session, err := pg.OpenSession(ctx, dsn, false)
 	if err != nil {
 		return nil, err
 	}
@@ -152,7 +152,7 @@ func Read(ctx context.Context, dsn string, names ...string) ([]Table, error) {
 
 // infinite sets Column.Infinite by scanning the table's timestamp columns. Infinite values do not
 // fit in a google.protobuf.Timestamp, so such columns need string fields.
-func infinite(ctx context.Context, session *postgres.Session, t *Table) error {
+func infinite(ctx context.Context, session *pg.Session, t *Table) error {
 	var finite []string
 	var at []int
 	for i, c := range t.Columns {
@@ -173,7 +173,7 @@ func infinite(ctx context.Context, session *postgres.Session, t *Table) error {
 	return nil
 }
 
-func ask(ctx context.Context, session *postgres.Session, sql string) ([][]*string, error) {
+func ask(ctx context.Context, session *pg.Session, sql string) ([][]*string, error) {
 	answers, err := session.Ask(ctx, sql, 10_000)
 	if err != nil {
 		return nil, err

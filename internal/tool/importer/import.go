@@ -13,16 +13,16 @@ import (
 
 	"golang.org/x/mod/modfile"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures an import.
 type Config struct {
-	// DSN is the database connection string, as in postgres.Config.
+	// DSN is the database connection string, as in pg.Config.
 	DSN string
 	// Dir is the project directory, which contains go.mod.
 	Dir string
@@ -33,10 +33,10 @@ type Config struct {
 	// Tables lists the tables to import, in SQL syntax. If it is empty, Run writes no file.
 	Tables []string
 	Choices
-	// StorageRole is the database role passed to postgres.Guards.
+	// StorageRole is the database role passed to pg.Guards.
 	StorageRole string
 	// Verify makes Run check that every row survives a round trip through its mapping. See
-	// postgres.Target.Verify.
+	// pg.Target.Verify.
 	Verify bool
 }
 
@@ -104,7 +104,7 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 	for _, c := range concerns {
 		mappings = append(mappings, c.Mapping)
 	}
-	target, err := postgres.Open(postgres.Config{DSN: c.DSN, Mappings: mappings})
+	target, err := pg.Open(pg.Config{DSN: c.DSN, Mappings: mappings})
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 }
 
 // Guard makes the database reject writes by other programs to the imported columns. See
-// postgres.Guards.
+// pg.Guards.
 func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
 	if err != nil {
@@ -146,7 +146,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 			mappings = append(mappings, storage.UniqueMapping(values, &storage.Values{Of: m.Mapping}))
 		}
 	}
-	if err := postgres.Grant(ctx, c.DSN, postgres.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
+	if err := pg.Grant(ctx, c.DSN, pg.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return Refused{err}
 	} else if err != nil {
 		return err
@@ -155,7 +155,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	return err
 }
 
-// Eject drops the platform's tables (see postgres.Eject), including the tables that reserve the
+// Eject drops the platform's tables (see pg.Eject), including the tables that reserve the
 // unique values of imported tables.
 func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
 	concerns, err := Load(ctx, filepath.Join(c.Dir, c.Protos), filepath.Join(c.Dir, c.Protos, c.Out))
@@ -166,7 +166,7 @@ func (c Config) Eject(ctx context.Context, stdout io.Writer) error {
 	for _, c := range concerns {
 		values, kept = append(values, c.Values...), append(kept, c.Mapping.Table)
 	}
-	if err := postgres.Eject(ctx, c.DSN, values); txn.CodeOf(err) == errcode.FailedPrecondition {
+	if err := pg.Eject(ctx, c.DSN, values); txn.CodeOf(err) == errcode.FailedPrecondition {
 		return Refused{err}
 	} else if err != nil {
 		return err

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
@@ -58,7 +58,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 	if _, err := conn.Exec(t.Context(), ddl); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	r := rand.New(rand.NewPCG(1, 1))
@@ -124,7 +124,7 @@ CREATE TABLE rows (LIKE it INCLUDING INDEXES);`
 		}
 		mapping := concerns[0].Mapping
 		mapping.Table = "rows"
-		target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{mapping}})
+		target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{mapping}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func TestImport(t *testing.T) {
 	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "the platform has no tables here") {
 		t.Errorf("eject without a platform: %v", err)
 	}
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	tables := func() (n int) {

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -78,7 +78,7 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 	}
 	for i := range desc.Fields().Len() {
 		fd := desc.Fields().Get(i)
-		if err := column.CheckDescribed(fd); err != nil {
+		if err := pgtype.CheckDescribed(fd); err != nil {
 			return Mapped{}, fmt.Errorf("field %s: %w", fd.FullName(), err)
 		}
 		field, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
@@ -89,21 +89,21 @@ func mappingOf(desc protoreflect.MessageDescriptor, options *rkcyv1.ConcernOptio
 			values = append(values, name+"_"+string(fd.Name()))
 		}
 		numbers = append(numbers, fd.Number())
-		described := column.Described(fd)
+		described := pgtype.Described(fd)
 		if described == nil {
-			described = []*rkcyv1.Column{{Name: string(fd.Name()), Type: column.Type(fd)}}
+			described = []*rkcyv1.Column{{Name: string(fd.Name()), Type: pgtype.Type(fd)}}
 		}
 		for _, c := range described {
 			m.Columns = append(m.Columns, storage.Column{
-				Name: c.GetName(), Type: c.GetType(), Text: column.Textual(fd), Key: field.GetKey(), NotNull: !field.GetKey() && (!column.Nullable(fd) || c.GetNotNull()),
+				Name: c.GetName(), Type: c.GetType(), Text: pgtype.Textual(fd), Key: field.GetKey(), NotNull: !field.GetKey() && (!pgtype.Nullable(fd) || c.GetNotNull()),
 				ReadOnly: c.GetReadOnly(),
 			})
 		}
 	}
-	if err := column.CheckConstraints(desc); err != nil {
+	if err := pgtype.CheckConstraints(desc); err != nil {
 		return Mapped{}, fmt.Errorf("message %s: %w", desc.FullName(), err)
 	}
-	codec := column.NewCodec(newMessage, numbers...)
+	codec := pgtype.NewCodec(newMessage, numbers...)
 	m.Encode, m.Decode = codec.Encode, codec.Decode
-	return Mapped{Mapping: m, Fit: column.Fit(newMessage()), Values: values}, m.Validate()
+	return Mapped{Mapping: m, Fit: pgtype.Fit(newMessage()), Values: values}, m.Validate()
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
 // Message is the protobuf message derived from a table.
@@ -58,9 +58,9 @@ func (f Field) stored() []Described {
 	if len(f.Columns) > 0 {
 		return f.Columns
 	}
-	typ := column.Text // the default for a key
+	typ := pgtype.Text // the default for a key
 	for t, kind := range kinds {
-		if kind == f.Kind && t != column.Smallint {
+		if kind == f.Kind && t != pgtype.Smallint {
 			typ = t
 		}
 	}
@@ -192,7 +192,7 @@ func (m *Message) keyField(key []string) {
 	f := Field{Kind: "string", Key: true}
 	for _, name := range key {
 		c := m.Table.column(name)
-		if _, err := column.FormOf(c.Type, c.Labels); err != nil || c.Type == "public.citext" || strings.HasPrefix(c.Type, "json") || strings.HasSuffix(c.Type, "[]") {
+		if _, err := pgtype.FormOf(c.Type, c.Labels); err != nil || c.Type == "public.citext" || strings.HasPrefix(c.Type, "json") || strings.HasSuffix(c.Type, "[]") {
 			m.refuse("column %s of its key is of type %s, whose values have no unique text form", name, c.Type)
 			return
 		}
@@ -211,7 +211,7 @@ func (m *Message) keyField(key []string) {
 		f.Name = unused(f.Name, m.names, "_")
 		m.note("its key is %s, with / between the values (txn.JoinKey); a row whose key changes becomes a different instance", strings.Join(key, ", "))
 	}
-	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == column.Text {
+	if len(key) == 1 && f.Name == key[0] && f.Columns[0].Type == pgtype.Text {
 		f.Columns = nil
 	}
 	m.Fields = append(m.Fields, f)
@@ -221,8 +221,8 @@ func (m *Message) fieldName(name string) string { return unused(snake(name), m.n
 
 // kinds maps the column types of the default mapping, and smallint, to protobuf field types.
 var kinds = map[string]string{
-	column.Boolean: "bool", column.Smallint: "int32", column.Integer: "int32", column.Bigint: "int64", column.Real: "float", column.Double: "double",
-	column.Bytea: "bytes", column.Text: "string",
+	pgtype.Boolean: "bool", pgtype.Smallint: "int32", pgtype.Integer: "int32", pgtype.Bigint: "int64", pgtype.Real: "float", pgtype.Double: "double",
+	pgtype.Bytea: "bytes", pgtype.Text: "string",
 }
 
 // field adds a field for column c, or returns the reason why the column cannot be mapped. If the
@@ -234,7 +234,7 @@ func (m *Message) field(c Column, readOnly bool, unfilled *[]string) (why string
 	d := Described{Name: c.Name, Type: c.Type, Labels: c.Labels, ReadOnly: readOnly}
 	f := Field{Kind: kinds[c.Type], Optional: !c.NotNull}
 	if f.Kind == "" {
-		form, err := column.FormOf(c.Type, c.Labels)
+		form, err := pgtype.FormOf(c.Type, c.Labels)
 		if err != nil {
 			return fmt.Sprintf("type %s is not supported", c.Type)
 		}
@@ -258,7 +258,7 @@ func (m *Message) field(c Column, readOnly bool, unfilled *[]string) (why string
 		*unfilled = append(*unfilled, c.Name)
 	}
 	f.Name = m.fieldName(c.Name)
-	if f.Name != c.Name || kinds[c.Type] == "" || c.Type == column.Smallint || readOnly {
+	if f.Name != c.Name || kinds[c.Type] == "" || c.Type == pgtype.Smallint || readOnly {
 		f.Columns = []Described{d}
 	}
 	m.Fields = append(m.Fields, f)
@@ -319,8 +319,8 @@ func (m *Message) constraints(choices Choices) {
 		}
 	}
 	for _, c := range m.Table.Checks {
-		err := column.ParseCheck(c.Expr, types)
-		if err == nil && column.ParseCheck(c.Expr, own) != nil && column.ParseCheck(c.Expr, others) != nil {
+		err := pgtype.ParseCheck(c.Expr, types)
+		if err == nil && pgtype.ParseCheck(c.Expr, own) != nil && pgtype.ParseCheck(c.Expr, others) != nil {
 			err = errors.New("the platform and other programs may each change one of its columns at the same time")
 		}
 		switch {
@@ -350,12 +350,12 @@ func (m *Message) unique(u Unique, types map[string]string, accepted bool) {
 	for _, name := range u.Columns {
 		if typ, ok := types[name]; name == "" {
 			why = "it is on an expression"
-		} else if !ok || typ == column.JSONB || strings.HasSuffix(typ, "[]") {
+		} else if !ok || typ == pgtype.JSONB || strings.HasSuffix(typ, "[]") {
 			why = "the platform cannot compare " + name + ", or does not own it"
 		}
 	}
 	if u.Where != "" && why == "" {
-		if err := column.ParseCheck(u.Where, types); err != nil {
+		if err := pgtype.ParseCheck(u.Where, types); err != nil {
 			why = "WHERE " + u.Where + ": " + err.Error()
 		}
 	}

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -56,12 +56,12 @@ func TestSharedTables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: []storage.Mapping{concerns[0].Mapping, concerns[1].Mapping}})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{concerns[0].Mapping, concerns[1].Mapping}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer target.Close()
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := target.CheckSchema(t.Context()); err == nil || !strings.Contains(err.Error(), "table venue has no trigger rkcy_changed") {
@@ -163,7 +163,7 @@ func TestSharedTables(t *testing.T) {
 	}
 	execute("DELETE FROM seat")
 
-	if err := column.Keep(concerns[1].Mapping.New())(nil, concerns[1].Mapping.New()); err == nil || !strings.Contains(err.Error(), "only other programs insert and delete rows of Venue") {
+	if err := pgtype.Keep(concerns[1].Mapping.New())(nil, concerns[1].Mapping.New()); err == nil || !strings.Contains(err.Error(), "only other programs insert and delete rows of Venue") {
 		t.Errorf("a deletion: %v", err)
 	}
 }

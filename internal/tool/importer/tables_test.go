@@ -18,9 +18,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/column"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -261,7 +261,7 @@ func TestRealTables(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "SET timezone TO 'UTC';\n"+ddl.String()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	r := rand.New(rand.NewPCG(7, 7))
@@ -298,7 +298,7 @@ func TestRealTables(t *testing.T) {
 	for i, c := range concerns {
 		mappings[i] = c.Mapping
 	}
-	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: mappings, LoadTimeout: time.Minute})
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings, LoadTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -321,7 +321,7 @@ func TestRealTables(t *testing.T) {
 
 // change copies the non-key values of one row to another, and checks that both read back as
 // written.
-func change(t *testing.T, conn *pgx.Conn, target *postgres.Target, c Mapped, m Message) {
+func change(t *testing.T, conn *pgx.Conn, target *pg.Target, c Mapped, m Message) {
 	t.Helper()
 	name := c.Mapping.Concern
 	from, to := rowsOf(t, conn, c)
@@ -385,7 +385,7 @@ func rowsOf(t *testing.T, conn *pgx.Conn, c Mapped) (one, other string) {
 	var parts []string
 	for _, k := range c.Mapping.KeyColumns() {
 		part := quote(k.Name) + "::text"
-		if k.Type == column.TimestampTZ {
+		if k.Type == pgtype.TimestampTZ {
 			part = fmt.Sprintf("replace(to_json(%s) #>> '{}', '+00:00', 'Z')", quote(k.Name))
 		}
 		parts = append(parts, part)

@@ -16,8 +16,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -32,7 +32,7 @@ var ended = flag.Int("history.ended", 100_000, "how many transactions have ended
 func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 	t.Helper()
 	dsn := devpostgres.Test(t).NewDatabase(t)
-	if _, err := postgres.Migrate(t.Context(), dsn, nil, nil); err != nil {
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	pool, err := pgxpool.New(t.Context(), dsn)

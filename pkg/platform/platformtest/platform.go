@@ -22,9 +22,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
-	"github.com/rocketcycle/rocketcycle/pkg/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
@@ -133,7 +133,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	}
 	p.platform = p.cfg.Application.Complete(cfg)
 	if p.cfg.DSN != "" {
-		if _, err := postgres.Migrate(ctx, p.cfg.DSN, p.cfg.Application.Migrations, nil); err != nil {
+		if _, err := pg.Migrate(ctx, p.cfg.DSN, p.cfg.Application.Migrations, nil); err != nil {
 			return fmt.Errorf("tables: %w", err)
 		}
 	}
@@ -224,7 +224,7 @@ func (p *Platform) openTarget(t *platformv1.Target) (node.Target, error) {
 	if p.memory != nil {
 		return outage{memory{p.memory}, &p.unavailable}, nil
 	}
-	db, err := postgres.Open(postgres.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), Logger: p.logger})
+	db, err := pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: p.cfg.Application.Mappings(), Logger: p.logger})
 	if err != nil {
 		return nil, err
 	}

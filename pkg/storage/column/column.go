@@ -1,171 +1,70 @@
 package column
 
 import (
-	"bytes"
-	"errors"
-	"fmt"
-	"math"
-	"strconv"
-	"strings"
-	"unicode/utf8"
+	"time"
 
-	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
 )
 
-// PostgreSQL column types.
+// PostgreSQL column types, for storage.Column.Type.
 const (
-	Text        = "text"
-	Boolean     = "boolean"
-	Smallint    = "smallint"
-	Integer     = "integer"
-	Bigint      = "bigint"
-	Real        = "real"
-	Double      = "double precision"
-	Bytea       = "bytea"
-	JSONB       = "jsonb"
-	Timestamp   = "timestamp without time zone"
-	TimestampTZ = "timestamp with time zone"
+	Text        = pgtype.Text        // "text"
+	Boolean     = pgtype.Boolean     // "boolean"
+	Smallint    = pgtype.Smallint    // "smallint"
+	Integer     = pgtype.Integer     // "integer"
+	Bigint      = pgtype.Bigint      // "bigint"
+	Real        = pgtype.Real        // "real"
+	Double      = pgtype.Double      // "double precision"
+	Bytea       = pgtype.Bytea       // "bytea"
+	JSONB       = pgtype.JSONB       // "jsonb"
+	Timestamp   = pgtype.Timestamp   // "timestamp without time zone"
+	TimestampTZ = pgtype.TimestampTZ // "timestamp with time zone"
 )
 
-// Type returns the default column type for a field. It ignores column options; see Described.
-func Type(fd protoreflect.FieldDescriptor) string {
-	if fd.IsList() || fd.IsMap() {
-		return JSONB
-	}
-	switch fd.Kind() {
-	case protoreflect.StringKind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
-		return Text
-	case protoreflect.BoolKind:
-		return Boolean
-	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind, protoreflect.EnumKind:
-		return Integer
-	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind,
-		protoreflect.Uint32Kind, protoreflect.Fixed32Kind:
-		return Bigint
-	case protoreflect.FloatKind:
-		return Real
-	case protoreflect.DoubleKind:
-		return Double
-	case protoreflect.BytesKind:
-		return Bytea
-	case protoreflect.MessageKind, protoreflect.GroupKind:
-		return JSONB
-	}
-	panic("column: protobuf kind " + fd.Kind().String() + " is not known")
+// Codec converts between messages of one type and rows that hold selected fields. It is safe for
+// concurrent use.
+type Codec struct{ codec *pgtype.Codec }
+
+// NewCodec returns a codec for the fields with the given numbers, listed in column order. It panics
+// if a field has invalid column options or does not exist, which means that the calling code was
+// generated from a different version of the message.
+func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Codec {
+	return &Codec{pgtype.NewCodec(newMessage, numbers...)}
 }
 
-// Nullable reports whether the field's column uses NULL to mean "not set". Other columns always
-// have a value.
-func Nullable(fd protoreflect.FieldDescriptor) bool { return fd.HasPresence() }
+// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte (for
+// bytea and for the JSON text of jsonb), or nil for NULL. Byte slices may alias m. If PostgreSQL
+// cannot store a value, such as text that contains a NUL character or invalid UTF-8, the error
+// names the field.
+func (c *Codec) Encode(m proto.Message) ([]any, error) { return c.codec.Encode(m) }
 
-func encodeScalar(fd protoreflect.FieldDescriptor, v protoreflect.Value) (any, error) {
-	switch fd.Kind() {
-	case protoreflect.StringKind:
-		return v.String(), checkText(v.String())
-	case protoreflect.BoolKind:
-		return v.Bool(), nil
-	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
-		return int32(v.Int()), nil
-	case protoreflect.EnumKind:
-		return int32(v.Enum()), nil
-	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind:
-		return v.Int(), nil
-	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind:
-		return int64(v.Uint()), nil
-	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
-		return strconv.FormatUint(v.Uint(), 10), nil
-	case protoreflect.FloatKind:
-		return float32(v.Float()), nil
-	case protoreflect.DoubleKind:
-		return v.Float(), nil
-	case protoreflect.BytesKind:
-		if b := v.Bytes(); b != nil {
-			return b, nil
-		}
-		return []byte{}, nil // nil would be NULL
-	default:
-		return nil, fmt.Errorf("kind %s has no column type", fd.Kind())
-	}
-}
+// Decode is the inverse of Encode. If a value does not fit its field, the error names the column.
+func (c *Codec) Decode(row []any) (proto.Message, error) { return c.codec.Decode(row) }
 
-// checkText returns an error if a text column cannot store s.
-func checkText(s string) error {
-	switch {
-	case !utf8.ValidString(s):
-		return errors.New("the text is not valid UTF-8")
-	case strings.IndexByte(s, 0) >= 0:
-		return errors.New("the text contains a NUL character")
-	}
-	return nil
-}
+// Fit returns a function that normalizes an instance in place, so that it equals the instance that
+// would be read back from its row. The function also applies column defaults, using effective (the
+// transaction's time) for "now", and evaluates CHECK constraints. Its errors are of type
+// *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
+//
+// Fit panics if the message's options are invalid, which the generator checks.
+func Fit(of proto.Message) func(effective time.Time, m proto.Message) error { return pgtype.Fit(of) }
 
-func decodeScalar(fd protoreflect.FieldDescriptor, value any) (none protoreflect.Value, err error) {
-	switch fd.Kind() {
-	case protoreflect.StringKind:
-		if s, ok := value.(string); ok {
-			return protoreflect.ValueOfString(s), nil
-		}
-	case protoreflect.BoolKind:
-		if b, ok := value.(bool); ok {
-			return protoreflect.ValueOfBool(b), nil
-		}
-	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Sfixed32Kind:
-		n, err := asInt(value, math.MinInt32, math.MaxInt32)
-		return protoreflect.ValueOfInt32(int32(n)), err
-	case protoreflect.EnumKind:
-		n, err := asInt(value, math.MinInt32, math.MaxInt32)
-		return protoreflect.ValueOfEnum(protoreflect.EnumNumber(n)), err
-	case protoreflect.Int64Kind, protoreflect.Sint64Kind, protoreflect.Sfixed64Kind:
-		n, err := asInt(value, math.MinInt64, math.MaxInt64)
-		return protoreflect.ValueOfInt64(n), err
-	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind:
-		n, err := asInt(value, 0, math.MaxUint32)
-		return protoreflect.ValueOfUint32(uint32(n)), err
-	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
-		if s, ok := value.(string); ok {
-			n, err := strconv.ParseUint(s, 10, 64)
-			return protoreflect.ValueOfUint64(n), err
-		}
-	case protoreflect.FloatKind:
-		switch f := value.(type) {
-		case float32:
-			return protoreflect.ValueOfFloat32(f), nil
-		case float64:
-			return protoreflect.ValueOfFloat32(float32(f)), nil
-		}
-	case protoreflect.DoubleKind:
-		switch f := value.(type) {
-		case float64:
-			return protoreflect.ValueOfFloat64(f), nil
-		case float32:
-			return protoreflect.ValueOfFloat64(float64(f)), nil
-		}
-	case protoreflect.BytesKind:
-		if b, ok := value.([]byte); ok {
-			return protoreflect.ValueOfBytes(bytes.Clone(b)), nil
-		}
-	default:
-		return none, fmt.Errorf("kind %s has no column type", fd.Kind())
-	}
-	return none, fmt.Errorf("cannot convert %T to %s", value, fd.Kind())
-}
+// Keep returns a function that enforces read-only columns. The function resets each read-only field
+// of after to its value in before, and returns an error for the first field that differed. A nil
+// message means that the instance does not exist; if all columns are read-only, creating or
+// deleting an instance is also an error. Errors are of type *txn.Error, with
+// errcode.FailedPrecondition and, for a modified field, a detail that names it.
+func Keep(of proto.Message) func(after, before proto.Message) error { return pgtype.Keep(of) }
 
-// asInt converts an integer in the range [low, high] to int64. It accepts any width, because the
-// column may have been widened.
-func asInt(value any, low, high int64) (int64, error) {
-	var n int64
-	switch v := value.(type) {
-	case int16:
-		n = int64(v)
-	case int32:
-		n = int64(v)
-	case int64:
-		n = v
-	default:
-		return 0, fmt.Errorf("a %T is not an integer", value)
-	}
-	if n < low || n > high {
-		return 0, fmt.Errorf("%d is not between %d and %d", n, low, high)
-	}
-	return n, nil
-}
+// Unique returns a function that joins the columns of the message's ith UNIQUE constraint into one
+// string. The function returns "" if the constraint does not apply, because a column is NULL or the
+// WHERE condition is not met. Unique panics if the constraint is invalid.
+func Unique(of proto.Message, i int) func(proto.Message) string { return pgtype.Unique(of, i) }
+
+// Reference returns a function that joins the columns of the message's ith FOREIGN KEY constraint
+// into the key of the referenced instance. The function returns "" if a column is NULL. Reference
+// panics if the constraint is invalid.
+func Reference(of proto.Message, i int) func(proto.Message) string { return pgtype.Reference(of, i) }

@@ -35,6 +35,4 @@
 //
 // The option (rkcy.v1.field).column maps a field to a column of another type, whose values are
 // transferred as text. Fit converts these values to PostgreSQL's output format before commit.
-//
-// This package must not depend on Kafka or on a database driver.
 package column

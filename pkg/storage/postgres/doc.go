@@ -1,24 +1,13 @@
-// Package postgres implements the storage target for PostgreSQL 15 or newer. Processors also use it
-// to load instances on cache misses.
+// Package postgres gives an application read access to its PostgreSQL database. Only the platform
+// writes the tables of Concerns.
 //
-//	target, err := postgres.Open(postgres.Config{DSN: dsn, Mappings: mappings})
-//	defer target.Close()
-//	err = target.CheckSchema(ctx)   // verify the tables against the mappings
-//	writer, err := storage.NewWriter(storage.WriterConfig{Target: target, …})
+// A service runs its own SQL through the [Reader] of its runner:
 //
-// Each Concern has a table with the columns of its mapping and two more: the instance's version and
-// the time of its last change. Migrate creates the platform's tables and runs the application's
-// migrations. Schema returns the statements that create a mapping's tables, as a starting point for
-// a migration.
+//	err := postgres.ReaderOf(runner).Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
+//		return tx.QueryRow(ctx, "SELECT sum(balance)::bigint FROM account").Scan(&total)
+//	})
 //
-// Applying a batch of changes takes two round trips. The first is a pipeline that begins the
-// transaction, advances the applied offsets (watermarks) by compare-and-set, and upserts and
-// deletes each table's rows in bulk. The second is the commit. The offsets are updated first, so
-// that if two writers compete, the later one blocks there before locking any row, and is then
-// rejected.
-//
-// Loads go through a circuit breaker. While the database is unresponsive, one load every half
-// second probes it and all others fail immediately.
-//
-// This package must not depend on Kafka, processors or handlers.
+// [Choose] runs a transaction on the instances that a query selects, and a [Sequence] allocates keys
+// from a database sequence. A program that runs outside the platform, such as a checker, reads
+// instances through a [Database].
 package postgres

@@ -1,27 +1,23 @@
 package postgres_test
 
 import (
+	"context"
 	"fmt"
 
-	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// This example prints the table that a mapping needs.
-func ExampleSchema() {
-	fmt.Print(postgres.Schema(account.AccountMapping()))
-	// Output:
-	// CREATE TABLE account (
-	//     id           text        PRIMARY KEY,
-	//     balance      bigint      NOT NULL,
-	//     rkcy_version bigint      NOT NULL,
-	//     rkcy_time    timestamptz NOT NULL
-	// );
-}
-
-// This example hides the password in a DSN for logging.
-func ExampleRedact() {
-	fmt.Println(postgres.Redact("postgres://bank:secret@127.0.0.1:5432/bank"))
-	// Output:
-	// postgres://bank:***@127.0.0.1:5432/bank
+// This example sums a column as of one moment. Its runner has no database, so the read fails.
+func ExampleReaderOf() {
+	var runner txn.Runner // a service uses the runner that it was created with
+	ctx := context.Background()
+	var total int64
+	err := postgres.ReaderOf(runner).Read(ctx, storage.Snapshot, func(tx postgres.Tx) error {
+		return tx.QueryRow(ctx, "SELECT sum(balance)::bigint FROM account").Scan(&total)
+	})
+	fmt.Println(txn.CodeOf(err) == errcode.Unimplemented)
+	// Output: true
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -36,7 +37,7 @@ type Sequence struct {
 // OpenSequence returns a Sequence for the named database sequence. name uses SQL syntax. The first
 // values are reserved in the background.
 func OpenSequence(dsn, name string) (*Sequence, error) {
-	cfg, err := parse(dsn)
+	cfg, err := pg.ParseDSN(dsn)
 	if err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "postgres: sequence %s: %w", name, err)
 	}
@@ -98,7 +99,7 @@ func (s *Sequence) fill() {
 		defer s.mu.Unlock()
 		s.filling, s.failure = nil, nil
 		if err != nil {
-			s.failure = fmt.Errorf("postgres: sequence %s: %w", s.name, describe(err))
+			s.failure = fmt.Errorf("postgres: sequence %s: %w", s.name, pg.Describe(err))
 		}
 		s.free = append(s.free, more...)
 		close(filling)

@@ -1,0 +1,198 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// platformTables lists the tables created by the platform's migrations.
+var platformTables = []string{watermarkTable, parkedTable, instanceTable, changedTable, inboxTable, endedTable, idempotencyTable}
+
+// found describes a column that exists in the database.
+type found struct {
+	name, typ         string
+	notNull, unfilled bool // unfilled: no default, not generated
+}
+
+// readColumns lists the columns of the given tables. Types outside pg_catalog are always
+// schema-qualified, regardless of the search path.
+const readColumns = `SELECT t.name, a.attname, CASE y.typnamespace WHEN 'pg_catalog'::regnamespace THEN format_type(a.atttypid, a.atttypmod)
+        ELSE format('%I.%I', (SELECT nspname FROM pg_namespace WHERE oid = y.typnamespace), y.typname) END,
+    a.attnotnull, NOT a.atthasdef AND a.attidentity = '' AND a.attgenerated = ''
+FROM unnest($1::text[]) AS t(name)
+JOIN pg_attribute a ON a.attrelid = to_regclass(t.name)
+JOIN pg_type y ON y.oid = a.atttypid
+WHERE a.attnum > 0 AND NOT a.attisdropped
+ORDER BY t.name, a.attnum`
+
+// readUnique lists the columns, sorted by name, of each primary key and unique index.
+const readUnique = `SELECT t.name, array_agg(a.attname::text ORDER BY a.attname::text COLLATE "C")
+FROM unnest($1::text[]) AS t(name)
+JOIN pg_index i ON i.indrelid = to_regclass(t.name)
+JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = ANY((i.indkey::int2[])[0:i.indnkeyatts - 1])
+WHERE i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL AND i.indexprs IS NULL
+GROUP BY t.name, i.indexrelid`
+
+// CheckSchema checks that the database has the tables that the mappings need. The error lists every
+// difference, unless the database could not be queried (see Unasked).
+func (t *Target) CheckSchema(ctx context.Context) error {
+	have, unique, err := t.inspect(ctx)
+	if err != nil {
+		return schemaError(err)
+	}
+	var errs []error
+	for _, table := range platformTables {
+		if len(have[table]) == 0 {
+			errs = append(errs, fmt.Errorf("table %s is missing", table))
+		}
+	}
+	for _, m := range t.cfg.Mappings {
+		for _, w := range wanted(m) {
+			if len(have[w.table]) == 0 {
+				errs = append(errs, fmt.Errorf("table %s of %s is missing", w.table, m.Concern))
+				continue
+			}
+			errs = append(errs, w.differences(m.Concern, have[w.table], unique[w.table])...)
+		}
+	}
+	silent, err := t.unwatched(ctx)
+	if err != nil {
+		return schemaError(err)
+	}
+	for _, m := range silent {
+		errs = append(errs, fmt.Errorf("table %s has no trigger %s, which records changes by other programs", nameOf(m), changedTable))
+	}
+	if len(errs) > 0 {
+		return fmt.Errorf("postgres: the schema is not what the mappings need; %s\n%w", migrateHint, errors.Join(errs...))
+	}
+	return nil
+}
+
+// inspect returns the columns and unique indexes of the required tables that exist. Both maps are
+// keyed by quoted table name.
+func (t *Target) inspect(ctx context.Context) (have map[string][]found, unique map[string][][]string, err error) {
+	names := slices.Clone(platformTables)
+	for _, m := range t.cfg.Mappings {
+		names = append(names, nameOf(m))
+		for _, c := range m.Children {
+			names = append(names, pgtype.Quote(c.Table))
+		}
+	}
+	rows, err := t.pool.Query(ctx, readColumns, names)
+	if err != nil {
+		return nil, nil, err
+	}
+	have = map[string][]found{}
+	var table string
+	var c found
+	_, err = pgx.ForEachRow(rows, []any{&table, &c.name, &c.typ, &c.notNull, &c.unfilled}, func() error {
+		have[table] = append(have[table], c)
+		return nil
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	if rows, err = t.pool.Query(ctx, readUnique, names); err != nil {
+		return nil, nil, err
+	}
+	unique = map[string][][]string{}
+	var columns []string
+	_, err = pgx.ForEachRow(rows, []any{&table, &columns}, func() error {
+		unique[table] = append(unique[table], slices.Clone(columns))
+		return nil
+	})
+	return have, unique, err
+}
+
+// wantedTable is a table definition that a mapping requires.
+type wantedTable struct {
+	table   string // quoted for SQL
+	columns []storage.Column
+	primary []string // primary key columns, sorted by name
+}
+
+// wanted returns the tables of a mapping.
+func wanted(m storage.Mapping) []wantedTable {
+	columns := slices.Clone(m.Columns)
+	if !m.Existing {
+		columns = append(columns,
+			storage.Column{Name: storage.VersionColumn, Type: pgtype.Bigint, NotNull: true},
+			storage.Column{Name: storage.TimeColumn, Type: pgtype.TimestampTZ, NotNull: true})
+		if m.Related {
+			columns = append(columns, storage.Column{Name: storage.RelatedColumn, Type: pgtype.Bytea})
+		}
+	}
+	var key []string
+	for _, c := range m.KeyColumns() {
+		key = append(key, c.Name)
+	}
+	slices.Sort(key)
+	out := []wantedTable{{nameOf(m), columns, key}}
+	for _, c := range m.Children {
+		w := wantedTable{pgtype.Quote(c.Table), slices.Clone(c.Columns), []string{c.Columns[c.KeyIndex()].Name}}
+		if i := c.RowKeyIndex(); i >= 0 {
+			w.columns[i].NotNull = true
+			w.primary = append(w.primary, c.RowKey)
+			slices.Sort(w.primary)
+		}
+		out = append(out, w)
+	}
+	return out
+}
+
+func (w wantedTable) differences(concern string, have []found, unique [][]string) []error {
+	var errs []error
+	fault := func(format string, args ...any) {
+		errs = append(errs, fmt.Errorf("table %s: "+format, append([]any{w.table}, args...)...))
+	}
+	wanted := map[string]bool{}
+	complete := true
+	for _, c := range w.columns {
+		wanted[c.Name] = true
+		i := slices.IndexFunc(have, func(f found) bool { return f.name == c.Name })
+		if i < 0 {
+			fault("column %s %s is missing", c.Name, c.Type)
+			complete = complete && !slices.Contains(w.primary, c.Name)
+			continue
+		}
+		if !fits(c.Type, have[i].typ) {
+			fault("column %s is %s, want %s", c.Name, have[i].typ, c.Type)
+		}
+		if !c.Key && !c.NotNull && have[i].notNull {
+			fault("column %s is NOT NULL, but its field may be unset", c.Name)
+		}
+	}
+	if complete && !slices.ContainsFunc(unique, func(u []string) bool { return slices.Equal(u, w.primary) }) {
+		fault("column %s is not the primary key", strings.Join(w.primary, ", "))
+	}
+	for _, f := range have {
+		if !wanted[f.name] && f.notNull && f.unfilled {
+			fault("column %s is NOT NULL without a default, and the mapping of %s does not know it", f.name, concern)
+		}
+	}
+	return errs
+}
+
+// fits reports whether a column of type have can stand in for type want. Integer and float columns
+// may have been widened.
+func fits(want, have string) bool {
+	switch want {
+	case have:
+		return true
+	case pgtype.Integer:
+		return have == pgtype.Bigint
+	case pgtype.Real:
+		return have == pgtype.Double
+	case pgtype.Text:
+		return strings.HasPrefix(have, "character varying") && !strings.Contains(have, "(")
+	}
+	return false
+}

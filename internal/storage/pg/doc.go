@@ -1,0 +1,24 @@
+// Package pg implements the storage target for PostgreSQL 15 or newer. Processors also use it
+// to load instances on cache misses.
+//
+//	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
+//	defer target.Close()
+//	err = target.CheckSchema(ctx)   // verify the tables against the mappings
+//	w, err := writer.New(writer.Config{Target: target, …})
+//
+// Each Concern has a table with the columns of its mapping and two more: the instance's version and
+// the time of its last change. Migrate creates the platform's tables and runs the application's
+// migrations. Schema returns the statements that create a mapping's tables, as a starting point for
+// a migration.
+//
+// Applying a batch of changes takes two round trips. The first is a pipeline that begins the
+// transaction, advances the applied offsets (watermarks) by compare-and-set, and upserts and
+// deletes each table's rows in bulk. The second is the commit. The offsets are updated first, so
+// that if two writers compete, the later one blocks there before locking any row, and is then
+// rejected.
+//
+// Loads go through a circuit breaker. While the database is unresponsive, one load every half
+// second probes it and all others fail immediately.
+//
+// This package must not depend on Kafka, processors or handlers.
+package pg

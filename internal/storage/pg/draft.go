@@ -1,0 +1,215 @@
+package pg
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// byHand prefixes each line of a draft that needs manual attention. Migrate rejects a migration
+// that contains such a line.
+const byHand = "-- To be done by hand: "
+
+// Draft returns a migration that adds the tables, columns and indexes that the mappings need and
+// the database lacks, or "" if nothing is missing. New columns default to the stored form of an
+// unset field, both for existing rows and for rows that an older program continues to write.
+//
+// Ambiguous changes are left to the user, as marked lines that Migrate rejects: possible renames,
+// changed column types, and the value of a new child table column in existing rows.
+func (t *Target) Draft(ctx context.Context) (string, error) {
+	have, unique, err := t.inspect(ctx)
+	if err != nil {
+		return "", schemaError(err)
+	}
+	orphanTables, err := t.orphanTables(ctx)
+	if err != nil {
+		return "", schemaError(err)
+	}
+	var up, down strings.Builder
+	for _, m := range t.cfg.Mappings {
+		var empty []any // nil for existing tables, whose multi-column keys cannot be empty
+		if !m.Existing {
+			if empty, err = m.Encode(m.New()); err != nil {
+				return "", fmt.Errorf("postgres: mapping of %s: %w", m.Concern, err)
+			}
+			empty = append(empty, int64(1), now{}) // the platform's columns; versions start at 1
+		}
+		for i, w := range wanted(m) {
+			if len(have[w.table]) == 0 {
+				if i == 0 && len(orphanTables) > 0 {
+					fmt.Fprintf(&up, "%stable %s is new, or was renamed from %s, which no Concern uses now. If it is new, delete this line; if not, replace the following statement with\n--   ALTER TABLE … RENAME TO %s;\n",
+						byHand, w.table, strings.Join(orphanTables, " or "), w.table)
+				}
+				if i == 0 {
+					createTable(&up, w.table, w.spelled(), "")
+				} else {
+					createTable(&up, w.table, w.spelled(), m.Children[i-1].RowKey)
+				}
+				fmt.Fprintf(&down, "DROP TABLE %s;\n", w.table)
+				continue
+			}
+			if i > 0 {
+				empty = nil // an empty instance has no child row to take defaults from
+			}
+			w.draft(&up, &down, m.Concern, have[w.table], unique[w.table], empty)
+		}
+		indexes, err := t.missingIndexes(ctx, m, have[nameOf(m)])
+		if err != nil {
+			return "", schemaError(err)
+		}
+		for _, columns := range indexes {
+			up.WriteString(createIndex(nameOf(m), columns))
+		}
+	}
+	silent, err := t.unwatched(ctx)
+	if err != nil {
+		return "", schemaError(err)
+	}
+	for _, m := range silent {
+		up.WriteString(watch(m))
+		fmt.Fprintf(&down, "DROP TRIGGER %s ON %s;\n", changedTable, nameOf(m))
+	}
+	if up.Len() == 0 {
+		return "", nil
+	}
+	return "-- +goose Up\n" + up.String() + "\n-- +goose Down\n" + down.String(), nil
+}
+
+// readOrphanTables lists the tables that have the platform's version column.
+const readOrphanTables = `SELECT c.relname::text FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
+WHERE c.oid = to_regclass(quote_ident(c.relname)) AND c.relkind IN ('r', 'p') AND a.attname = $1 AND NOT a.attisdropped ORDER BY 1`
+
+// orphanTables returns the tables that once belonged to a Concern but are in no current mapping.
+func (t *Target) orphanTables(ctx context.Context) ([]string, error) {
+	rows, err := t.pool.Query(ctx, readOrphanTables, storage.VersionColumn)
+	if err != nil {
+		return nil, err
+	}
+	tables, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	return slices.DeleteFunc(tables, func(name string) bool {
+		return slices.ContainsFunc(t.cfg.Mappings, func(m storage.Mapping) bool { return m.Schema == "" && m.Table == name })
+	}), err
+}
+
+// spelled returns the columns with conventional short type names, such as timestamptz.
+func (w wantedTable) spelled() []storage.Column {
+	out := slices.Clone(w.columns)
+	for i := range out {
+		if out[i].Name == storage.TimeColumn {
+			out[i].Type = timestamp
+		}
+	}
+	return out
+}
+
+// draft writes the statements that add the missing columns of w. empty holds the column values of
+// an empty instance, if they are known.
+func (w wantedTable) draft(up, down *strings.Builder, concern string, have []found, unique [][]string, empty []any) {
+	table := w.table
+	// A column without a field may have been renamed. If it is kept instead, it needs a default,
+	// because inserts no longer supply a value.
+	have = slices.Clone(have)
+	var unused []found
+	filled := map[string]string{}
+	for i, f := range have {
+		if strings.HasPrefix(f.name, "rkcy_") || slices.ContainsFunc(w.columns, func(c storage.Column) bool { return c.Name == f.name }) {
+			continue
+		}
+		unused = append(unused, f)
+		if value := zeros[f.typ]; f.notNull && f.unfilled && value != "" {
+			filled[f.name] = fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT %s;", table, pgtype.Quote(f.name), value)
+			have[i].unfilled = false
+		}
+	}
+	for i, c := range w.spelled() {
+		if slices.ContainsFunc(have, func(f found) bool { return f.name == c.Name }) {
+			continue
+		}
+		have = append(have, found{name: c.Name, typ: w.columns[i].Type, notNull: c.NotNull})
+		name := pgtype.Quote(c.Name)
+		add, drop := fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s %s", table, name, c.Type), fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s;\n", table, name)
+		known := true
+		if c.NotNull {
+			value := "…"
+			if known = i < len(empty) && !c.Key && !c.Text; known {
+				value = literal(c.Type, empty[i])
+			}
+			add += " NOT NULL DEFAULT " + value
+		}
+		add += ";\n"
+		var renamed strings.Builder
+		for _, f := range unused {
+			if !alike(c.Type, f.typ) {
+				continue
+			}
+			fmt.Fprintf(&renamed, "--   ALTER TABLE %s RENAME COLUMN %s TO %s;\n", table, pgtype.Quote(f.name), name)
+			if fill, ok := filled[f.name]; ok {
+				add = strings.TrimSuffix(add, "\n") + " " + fill + "\n"
+				delete(filled, f.name)
+			}
+		}
+		switch {
+		case renamed.Len() > 0:
+			fmt.Fprintf(up, "%scolumn %s of table %s is new, or was renamed from a column that no longer has a field. Replace these lines with one of\n%s--   %s", byHand, c.Name, w.table, renamed.String(), add)
+			fmt.Fprintf(down, "%sreplace this line with the reverse step: rename column %s of table %s back, or drop it\n", byHand, c.Name, w.table)
+		case !known:
+			fmt.Fprintf(up, "%schoose a value for existing rows in column %s of table %s\n--   %s", byHand, c.Name, w.table, add)
+			down.WriteString(drop)
+		default:
+			up.WriteString(add)
+			down.WriteString(drop)
+		}
+		if c.Index {
+			fmt.Fprintf(up, "CREATE INDEX ON %s USING %s;\n", table, indexOf(c))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(filled)) {
+		up.WriteString(filled[name] + "\n")
+		fmt.Fprintf(down, "ALTER TABLE %s ALTER COLUMN %s DROP DEFAULT;\n", table, pgtype.Quote(name))
+	}
+	for _, rest := range w.differences(concern, have, unique) {
+		fmt.Fprintf(up, "%s%s\n", byHand, rest)
+	}
+}
+
+// alike reports whether a column of type have is similar enough to type want to be a rename
+// candidate.
+func alike(want, have string) bool {
+	number := func(typ string) bool {
+		return slices.Contains([]string{pgtype.Integer, pgtype.Bigint, pgtype.Real, pgtype.Double, "smallint"}, typ) || strings.HasPrefix(typ, "numeric")
+	}
+	return fits(want, have) || number(want) && number(have) || want == timestamp && strings.HasPrefix(have, "timestamp")
+}
+
+// zeros holds the default, by type, for a column whose field was removed.
+var zeros = map[string]string{
+	pgtype.Text: "''", pgtype.Boolean: "false", pgtype.Integer: "0", pgtype.Bigint: "0", pgtype.Real: "0", pgtype.Double: "0", pgtype.Bytea: `'\x'`,
+}
+
+// now is a placeholder for the time at which a migration runs.
+type now struct{}
+
+// literal formats a column value as an SQL literal.
+func literal(typ string, value any) string {
+	switch v := value.(type) {
+	case now:
+		return "now()"
+	case string:
+		return "'" + strings.ReplaceAll(v, "'", "''") + "'"
+	case []byte:
+		if typ == pgtype.JSONB {
+			return literal(typ, string(v))
+		}
+		return `'\x` + hex.EncodeToString(v) + "'"
+	default:
+		return fmt.Sprint(v)
+	}
+}

@@ -1,0 +1,240 @@
+package pg_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/fstest"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A draft for an empty database creates every table, and a draft for a new version of a Concern
+// keeps the data. Both satisfy the mappings and can be rolled back.
+func TestDraft(t *testing.T) {
+	before, parseBefore := hero(t, "string id = 1; string name = 2;")
+	after, parseAfter := hero(t, `string id = 1; string name = 2; int64 level = 3; optional string title = 4; repeated string skills = 5;
+		Place home = 6; bool on = 7; bytes raw = 8; map<string, string> user = 9; double ratio = 10; int32 end = 11; optional bytes some = 12;`)
+	after.Columns[2].Index, after.Indexes = true, []string{"name, (COALESCE(title, '')) DESC, id DESC"}
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	open := func(mappings ...storage.Mapping) *pg.Target {
+		t.Helper()
+		o, err := pg.Open(pg.Config{DSN: dsn, Mappings: mappings})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(o.Close)
+		return o
+	}
+	migrations := fstest.MapFS{}
+	draft := func(target *pg.Target) string {
+		t.Helper()
+		text, err := target.Draft(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return text
+	}
+	use := func(file, text string) {
+		t.Helper()
+		migrations[file] = &fstest.MapFile{Data: []byte(text)}
+		if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+			t.Fatalf("%v\n%s", err, text)
+		}
+	}
+	kind := storagetest.NewKind()
+	own := kind.OwnMapping(storagetest.Own, "own")
+	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	old := open(before, own)
+	use("00001_first.sql", draft(old))
+	if err := old.CheckSchema(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if text := draft(old); text != "" {
+		t.Errorf("nothing is missing, but: %s", text)
+	}
+	put := func(o *pg.Target, from int64, h proto.Message) {
+		t.Helper()
+		if err := o.Apply(t.Context(), []storage.Batch{{
+			Partition: storage.Partition{Concern: "hero", Generation: 1}, From: from, Next: from + 1, Changes: []*rkcyv1.Change{storagetest.Put(h, 1)},
+		}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	put(old, 0, parseBefore(`{"id":"h1","name":"Anna"}`))
+	next := open(after, own)
+	text := draft(next)
+	golden := filepath.Join("testdata", "draft.sql")
+	if want, err := os.ReadFile(golden); err != nil || string(want) != text {
+		t.Errorf("%v; the draft is\n%s", err, text)
+	}
+	use("00002_more.sql", text)
+	if err := next.CheckSchema(t.Context()); err != nil {
+		t.Error(err)
+	}
+	// Existing rows, and rows written by an older program, load with the new fields unset.
+	put(old, 1, parseBefore(`{"id":"h2","name":"Bert"}`))
+	for id, want := range map[string]proto.Message{"h1": parseAfter(`{"id":"h1","name":"Anna"}`), "h2": parseAfter(`{"id":"h2","name":"Bert"}`)} {
+		found, err := next.Load(t.Context(), "hero", []string{id})
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := after.New()
+		if err := proto.Unmarshal(found[id].GetValue(), got); err != nil || !proto.Equal(got, want) {
+			t.Errorf("%s is %v, %v; want %v", id, got, err, want)
+		}
+	}
+	// Ambiguous changes are left to the user.
+	conn, err := pgx.Connect(t.Context(), dsn)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(context.Background()) }()
+	if _, err := conn.Exec(t.Context(), "ALTER TABLE hero ALTER COLUMN level TYPE text"); err != nil {
+		t.Fatal(err)
+	}
+	if text := draft(next); !strings.Contains(text, "-- To be done by hand: table hero: column level is text, want bigint\n") || strings.Contains(text, "ALTER") {
+		t.Errorf("the draft is\n%s", text)
+	}
+}
+
+// A renamed column or table keeps its values: the draft does not recreate it, and is rejected until
+// the user has resolved it.
+func TestDraftFlagsPossibleRenames(t *testing.T) {
+	before, parseBefore := hero(t, "string id = 1; int32 coins = 2; string name = 3;")
+	after, parseAfter := hero(t, "string id = 1; int64 gold = 2; string name = 3; string title = 4;")
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
+	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(before))}}
+	migrate := func() error {
+		_, err := pg.Migrate(t.Context(), dsn, migrations, nil)
+		return err
+	}
+	if err := migrate(); err != nil {
+		t.Fatal(err)
+	}
+	if err := open(before).Apply(t.Context(), []storage.Batch{{
+		Partition: storage.Partition{Concern: "hero", Generation: 1}, Next: 1, Changes: []*rkcyv1.Change{storagetest.Put(parseBefore(`{"id":"h1","coins":50,"name":"Anna"}`), 3)},
+	}}); err != nil {
+		t.Fatal(err)
+	}
+	finish := func(m storage.Mapping, file string, replace ...string) {
+		t.Helper()
+		text, err := open(m).Draft(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		migrations[file] = &fstest.MapFile{Data: []byte(text)}
+		if err := migrate(); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), file+" is an unfinished draft") {
+			t.Fatalf("an unfinished draft gave %v:\n%s", err, text)
+		}
+		for i := 0; i < len(replace); i += 2 {
+			if strings.Count(text, replace[i]) != 1 {
+				t.Fatalf("%q is not in\n%s", replace[i], text)
+			}
+			text = strings.Replace(text, replace[i], replace[i+1], 1)
+		}
+		var lines []string
+		for l := range strings.Lines(text) {
+			if !strings.HasPrefix(l, "-- To be done by hand") {
+				lines = append(lines, l)
+			}
+		}
+		migrations[file] = &fstest.MapFile{Data: []byte(strings.Join(lines, ""))}
+		if err := migrate(); err != nil {
+			t.Fatalf("%v\n%s", err, lines)
+		}
+		if err := open(m).CheckSchema(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		found, err := open(m).Load(t.Context(), "hero", []string{"h1"})
+		got := m.New()
+		if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseAfter(`{"id":"h1","gold":50,"name":"Anna"}`)) {
+			t.Errorf("%s: the existing row is %v, %v", file, got, err)
+		}
+	}
+	finish(after, "00002_gold.sql", "--   ALTER TABLE hero RENAME COLUMN coins TO gold;", "ALTER TABLE hero RENAME COLUMN coins TO gold; ALTER TABLE hero ALTER COLUMN gold TYPE bigint;")
+	after.Table = "heroes"
+	text, err := open(after).Draft(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	create := text[strings.Index(text, "CREATE TABLE"):strings.Index(text, "\n-- +goose Down")]
+	finish(after, "00003_heroes.sql", create, "ALTER TABLE hero RENAME TO heroes;\n")
+}
+
+// A preexisting table gets the platform's columns, with valid defaults.
+func TestDraftAddsPlatformColumnsToExistingTable(t *testing.T) {
+	m, parse := hero(t, "string id = 1; string name = 2;")
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	migrations := fstest.MapFS{"00001_own.sql": {Data: []byte("-- +goose Up\nCREATE TABLE hero (id text PRIMARY KEY, name text NOT NULL);\nINSERT INTO hero VALUES ('h1', 'Anna');\n")}}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatal(err)
+	}
+	target, err := pg.Open(pg.Config{DSN: dsn, Mappings: []storage.Mapping{m}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer target.Close()
+	text, err := target.Draft(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	migrations["00002_draft.sql"] = &fstest.MapFile{Data: []byte(text)}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatalf("%v\n%s", err, text)
+	}
+	found, err := target.Load(t.Context(), "hero", []string{"h1"})
+	got := m.New()
+	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parse(`{"id":"h1","name":"Anna"}`)) {
+		t.Errorf("the row is %v, %v\n%s", got, err, text)
+	}
+}
+
+// The column of a removed field stays for older programs, and new rows are written without it.
+func TestDraftKeepsColumnOfRemovedField(t *testing.T) {
+	before, parseBefore := hero(t, "string id = 1; int64 coins = 2; string name = 3;")
+	after, parse := hero(t, "string id = 1; reserved 2; string name = 3;")
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	migrations := fstest.MapFS{"00001_first.sql": {Data: []byte("-- +goose Up\n" + pg.Schema(before))}}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatal(err)
+	}
+	open := func(m storage.Mapping) *pg.Target { return openOne(t, dsn, m) }
+	target := open(after)
+	text, err := target.Draft(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	migrations["00002_gone.sql"] = &fstest.MapFile{Data: []byte(text)}
+	if _, err := pg.Migrate(t.Context(), dsn, migrations, nil); err != nil {
+		t.Fatalf("%v\n%s", err, text)
+	}
+	if err := target.CheckSchema(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if err := target.Apply(t.Context(), []storage.Batch{{
+		Partition: storage.Partition{Concern: "hero", Generation: 1}, Next: 1, Changes: []*rkcyv1.Change{storagetest.Put(parse(`{"id":"h1","name":"Anna"}`), 1)},
+	}}); err != nil {
+		t.Fatal(err)
+	}
+	found, err := open(before).Load(t.Context(), "hero", []string{"h1"})
+	got := before.New()
+	if err := errors.Join(err, proto.Unmarshal(found["h1"].GetValue(), got)); err != nil || !proto.Equal(got, parseBefore(`{"id":"h1","name":"Anna"}`)) {
+		t.Errorf("an older program reads %v, %v\n%s", got, err, text)
+	}
+}

@@ -1,0 +1,104 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	pgxtype "github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	idempotencyTable = "rkcy_idempotency"
+
+	insertKeys = `INSERT INTO ` + idempotencyTable + ` (generation, partition, hashed, terms, hashes, blocks) VALUES ($1, $2, $3, $4, $5, $6)`
+	// Only the database's clock decides which records have expired.
+	deleteKeys = `DELETE FROM ` + idempotencyTable + ` WHERE id = ANY(ARRAY(SELECT id FROM ` + idempotencyTable + `
+WHERE written < now() - $1::interval ORDER BY written LIMIT $2 FOR UPDATE SKIP LOCKED))`
+	// A plan that was cached while the table was small must not scan it, so sequential scans
+	// are disabled, and the condition on written cannot use its index.
+	beginKeys  = `SELECT now() - $1::interval, set_config('enable_seqscan', 'off', true), set_config('jit', 'off', true)`
+	selectKeys = `SELECT blocks FROM ` + idempotencyTable + ` WHERE terms && $1 AND hashes && $2 AND now() - written < $3::interval ORDER BY id + 0`
+	scanKeys   = `SELECT terms FROM ` + idempotencyTable + ` WHERE hashed AND (generation <> $1 OR partition = $2)`
+
+	// expiryMargin delays deletion, so that a UUIDv7 key from a fast clock is
+	// rejected as expired by the time its record is deleted.
+	expiryMargin = time.Minute
+)
+
+// queueKeys adds the statements that store the idempotency records in batches and delete expired ones.
+func queueKeys(work *pgx.Batch, batches []storage.Batch) error {
+	var window time.Duration
+	inserted := 0
+	for _, b := range batches {
+		rows, err := idempotency.Rows(b.Changes)
+		if err != nil {
+			return fmt.Errorf("postgres: %w: idempotency records of %v: %w", storage.ErrPermanent, b.Partition, err)
+		}
+		for _, r := range rows {
+			work.Queue(insertKeys, int64(b.Partition.Generation), b.Partition.Partition, len(r.Terms) > 0 && r.Terms[0] < 0,
+				pgxtype.FlatArray[int64](r.Terms), pgxtype.FlatArray[int64](r.Hashes), r.Blocks)
+		}
+		inserted += len(rows)
+		for _, c := range b.Changes {
+			window = max(window, time.Duration(c.GetIdempotency().GetWindowMs())*time.Millisecond)
+		}
+	}
+	if window > 0 {
+		// Deleting more rows than were inserted clears a backlog without a long transaction.
+		work.Queue(deleteKeys, window+expiryMargin, 2*inserted+100)
+	}
+	return nil
+}
+
+// LoadKeys returns the idempotency records of keys that were written within the window,
+// and the start of the window by the database's clock. Errors are as for Load.
+func (t *Target) LoadKeys(ctx context.Context, keys []string, window time.Duration) (found map[string]*rkcyv1.IdempotencyRecord, since time.Time, err error) {
+	terms, hashes := idempotency.Probe(keys)
+	err = t.guarded(ctx, idempotencyTable, func(ctx context.Context) error {
+		search := idempotency.NewSearch(keys)
+		work := &pgx.Batch{}
+		work.Queue(beginKeys, window).QueryRow(func(row pgx.Row) error { return row.Scan(&since, nil, nil) })
+		work.Queue(selectKeys, terms, hashes, window).Query(func(rows pgx.Rows) error {
+			var blocks []byte
+			_, err := pgx.ForEachRow(rows, []any{&blocks}, func() error {
+				if err := search.Read(blocks); err != nil {
+					return txn.Errorf(errcode.DataLoss, "table %s: %w", idempotencyTable, err)
+				}
+				return nil
+			})
+			return err
+		})
+		found = search.Found
+		return t.pool.SendBatch(ctx, work).Close()
+	})
+	if err != nil {
+		return nil, time.Time{}, err
+	}
+	return found, since, nil
+}
+
+// ScanKeys calls add with the index terms of the rows that have hash terms and
+// belong to the partition or to another generation. add must not retain terms.
+func (t *Target) ScanKeys(ctx context.Context, generation uint32, partition int32, add func(terms []int64)) error {
+	rows, err := t.pool.Query(ctx, scanKeys, int64(generation), partition)
+	if err == nil {
+		var terms []int64
+		_, err = pgx.ForEachRow(rows, []any{&terms}, func() error {
+			add(terms)
+			return nil
+		})
+	}
+	if err != nil && !errors.Is(err, context.Canceled) {
+		return fmt.Errorf("postgres: scan %s: %w", idempotencyTable, Describe(err))
+	}
+	return err
+}

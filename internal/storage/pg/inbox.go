@@ -1,0 +1,81 @@
+package pg
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+const (
+	inboxTable = "rkcy_inbox"
+
+	// inboxLock is the advisory lock held while serving the inbox. See also migrationLock.
+	inboxLock = 0x726b6379_696e6278
+
+	// readInbox reads all commands of each database transaction, because they were committed
+	// together.
+	readInbox = `SELECT number, transaction::text, concern, key, command, payload::text, coalesce(begun, 'epoch') FROM ` + inboxTable + `
+WHERE answered IS NULL AND transaction IN (SELECT transaction FROM ` + inboxTable + ` WHERE answered IS NULL ORDER BY number LIMIT 1000) ORDER BY number`
+	beginInbox  = `UPDATE ` + inboxTable + ` SET begun = now() WHERE number = ANY($1::bigint[]) AND begun IS NULL`
+	answerInbox = `UPDATE ` + inboxTable + ` AS i SET answered = CASE WHEN a.code <> '' THEN now() END, begun = CASE WHEN a.code <> '' THEN i.begun END,
+ result = nullif(a.result, '')::jsonb, code = nullif(a.code, ''), error = nullif(a.error, '')
+FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, result, code, error) WHERE i.number = a.number`
+	trimInbox = `DELETE FROM ` + inboxTable + ` WHERE answered < now() - interval '7 days'`
+)
+
+// Serve implements storage.Inbox.
+func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.Request) []storage.Answer) (answered int, err error) {
+	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
+		var mine bool
+		if err := tx.QueryRow(ctx, "SELECT pg_try_advisory_xact_lock($1)", int64(inboxLock)).Scan(&mine); err != nil || !mine {
+			return err
+		}
+		rows, err := tx.Query(ctx, readInbox)
+		if err != nil {
+			return err
+		}
+		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.Request, err error) {
+			err = row.Scan(&r.Number, &r.Transaction, &r.Concern, &r.Key, &r.Command, &r.Payload, &r.Begun)
+			if r.Begun.Equal(time.Unix(0, 0)) {
+				r.Begun = time.Time{}
+			}
+			return r, err
+		})
+		if err != nil || len(requests) == 0 {
+			return err
+		}
+		numbers := make([]int64, len(requests))
+		for i, r := range requests {
+			numbers[i] = r.Number
+		}
+		// Record the start before any command can take effect. Use a separate connection, so that
+		// the record survives a rollback of tx.
+		if _, err := t.pool.Exec(ctx, beginInbox, numbers); err != nil {
+			return err
+		}
+		var results, codes, errors []string
+		numbers = numbers[:0]
+		for _, a := range run(ctx, requests) {
+			numbers, results, codes, errors = append(numbers, a.Number), append(results, string(a.Result)), append(codes, a.Code), append(errors, a.Error)
+			if a.Code != "" {
+				answered++
+			}
+		}
+		if len(numbers) == 0 {
+			return nil
+		}
+		if _, err := tx.Exec(ctx, answerInbox, numbers, results, codes, errors); err != nil {
+			return err
+		}
+		_, err = tx.Exec(ctx, trimInbox)
+		return err
+	})
+	if err != nil {
+		return 0, fmt.Errorf("postgres: inbox: %w", Describe(err))
+	}
+	return answered, nil
+}

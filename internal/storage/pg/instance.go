@@ -1,0 +1,62 @@
+package pg
+
+import (
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	pgxtype "github.com/jackc/pgx/v5/pgtype"
+)
+
+// The instance table stores the platform's metadata for rows of existing tables, which have no
+// columns for it.
+const (
+	instanceTable = "rkcy_instance"
+
+	upsertInstances = `INSERT INTO ` + instanceTable + ` (concern, key, version, time, related)
+SELECT $1, u.key, u.version, u.time, u.related FROM unnest($2::text[], $3::bigint[], $4::timestamptz[], $5::bytea[]) AS u(key, version, time, related)
+ON CONFLICT (concern, key) DO UPDATE SET version = EXCLUDED.version, time = EXCLUDED.time, related = EXCLUDED.related`
+	deleteInstances = `DELETE FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+	selectInstances = `SELECT key, version, related FROM ` + instanceTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+)
+
+// platformValues returns array parameters for the rows' versions, times and related children.
+func platformValues(rows []row) (versions, times, related any) {
+	v, t := make(cells[pgxtype.Int8], len(rows)), make(cells[pgxtype.Timestamptz], len(rows))
+	r := make(pgxtype.FlatArray[[]byte], len(rows))
+	for i, row := range rows {
+		v[i] = pgxtype.Int8{Int64: int64(row.change.change.GetAfter().GetVersion()), Valid: true} //nolint:gosec // checked in encode
+		t[i] = pgxtype.Timestamptz{Time: time.UnixMilli(row.change.change.GetEffectiveTimeMs()).UTC(), Valid: true}
+		r[i] = row.related
+	}
+	return v, t, r
+}
+
+func (t *table) queueInstances(work *pgx.Batch, rows []row) {
+	keys := make(pgxtype.FlatArray[string], len(rows))
+	for i, r := range rows {
+		keys[i] = r.change.change.GetKey()
+	}
+	versions, times, related := platformValues(rows)
+	work.Queue(upsertInstances, t.mapping.Concern, keys, versions, times, related)
+}
+
+// collectInstances adds the metadata from the instance table to the rows in found.
+func collectInstances(results pgx.BatchResults, found map[string]*loaded) error {
+	rows, err := results.Query()
+	if err != nil {
+		return err
+	}
+	for _, l := range found {
+		l.platform = []any{int64(1), []byte(nil)}
+	}
+	var key string
+	var version int64
+	var related []byte
+	_, err = pgx.ForEachRow(rows, []any{&key, &version, &related}, func() error {
+		if l := found[key]; l != nil {
+			l.platform = []any{version, related}
+		}
+		return nil
+	})
+	return err
+}

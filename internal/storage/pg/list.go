@@ -1,0 +1,273 @@
+package pg
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// pageBytes is the size above which a page ends early.
+const pageBytes = 2 << 20
+
+// List returns a page of instances from the tables. It returns the same errors as Load, and
+// errcode.InvalidArgument for an invalid request.
+func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, error) {
+	tbl := t.tables[in.Concern]
+	if tbl == nil {
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
+	}
+	q, err := tbl.query(in)
+	if err != nil {
+		return nil, err
+	}
+	if err := t.completeValues(ctx, tbl); err != nil {
+		return nil, loadError(in.Concern, err)
+	}
+	missing, err := t.scans.missing(ctx, t.pool, q)
+	if err != nil {
+		return nil, listError(in.Concern, err)
+	}
+	if missing != "" && !in.Slow {
+		return nil, errScan(in.Concern, missing)
+	}
+	var page *storage.Page
+	read := func(db querier) error { page, err = q.read(ctx, db); return err }
+	if tbl.several() { // read all tables from one snapshot
+		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
+	} else {
+		err = read(t.pool)
+	}
+	if err != nil {
+		return nil, listError(in.Concern, err)
+	}
+	page.MissingIndex = missing
+	return page, nil
+}
+
+// querier is a pool or a transaction.
+type querier interface {
+	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
+	SendBatch(ctx context.Context, b *pgx.Batch) pgx.BatchResults
+}
+
+func listError(concern string, err error) error {
+	if _, ok := errors.AsType[*txn.Error](err); ok {
+		return err
+	}
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok && strings.HasPrefix(e.Code, "22") {
+		return txn.Errorf(errcode.InvalidArgument, "filter: %s", e.Message).With(errdetail.Field, "filter")
+	}
+	return loadError(concern, err)
+}
+
+// listQuery is a storage.List compiled to SQL.
+type listQuery struct {
+	*table
+	sql    string
+	args   []any
+	orders []pgtype.Order
+	filter filter
+	size   int
+	// state is a hash of the request. Page tokens include it so that they cannot be used with a
+	// different list.
+	state string
+}
+
+func (t *table) query(in storage.List) (*listQuery, error) {
+	q := &listQuery{table: t, filter: filter{table: t}, size: in.PageSize}
+	switch {
+	case q.size < 0:
+		return nil, txn.Errorf(errcode.InvalidArgument, "page_size: %d is negative", q.size).With(errdetail.Field, "page_size")
+	case q.size == 0:
+		q.size = storage.DefaultPageSize
+	}
+	q.size = min(q.size, storage.MaxPageSize)
+	where, err := q.filter.parse(in.Filter)
+	if err != nil {
+		return nil, err
+	}
+	if err := q.parseOrder(in.OrderBy); err != nil {
+		return nil, err
+	}
+	q.args = q.filter.args
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", in.Concern, in.Filter, in.OrderBy))
+	q.state = base64.RawURLEncoding.EncodeToString(sum[:9])
+	if in.PageToken != "" {
+		after, err := q.after(in.PageToken)
+		if err != nil {
+			return nil, err
+		}
+		where = strings.TrimPrefix(where+" AND "+after, " AND ")
+	}
+	if where != "" {
+		where = " WHERE " + where
+	}
+	var values, by []string
+	for _, o := range q.orders {
+		sql := o.SQL
+		if !pgtype.IsExpression(sql) {
+			sql = "t." + sql // unqualified, it would refer to the output column, which may be cast to text
+		}
+		values, by = append(values, o.SQL+"::text"), append(by, sql+o.Direction())
+	}
+	q.sql = fmt.Sprintf("SELECT %s, %s FROM %s AS t%s ORDER BY %s LIMIT %d", t.selected, strings.Join(values, ", "), nameOf(t.mapping), where, strings.Join(by, ", "), q.size+1)
+	return q, nil
+}
+
+func (q *listQuery) parseOrder(text string) (err error) {
+	var key []*rkcyv1.Column
+	for _, c := range q.mapping.KeyColumns() {
+		key = append(key, &rkcyv1.Column{Name: c.Name, Type: c.Type})
+	}
+	q.orders, err = pgtype.OrderOf(q.mapping.New().ProtoReflect().Descriptor(), text, key)
+	for i := 0; i < len(q.orders) && err == nil; i++ {
+		_, err = q.kept(q.orders[i].Path)
+	}
+	if err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "order_by: %w", err).With(errdetail.Field, "order_by")
+	}
+	return nil
+}
+
+// pageToken identifies the last row of a page.
+type pageToken struct {
+	State  string   `json:"s"`
+	Values []string `json:"v"`
+}
+
+// after returns the condition that selects the rows after a page token.
+func (q *listQuery) after(text string) (string, error) {
+	var at pageToken
+	raw, err := base64.RawURLEncoding.DecodeString(text)
+	if err == nil {
+		err = json.Unmarshal(raw, &at)
+	}
+	if err != nil || at.State != q.state || len(at.Values) != len(q.orders) {
+		return "", txn.Errorf(errcode.InvalidArgument, "page_token: the token does not match this Concern, filter and order_by; start again without a token").
+			With(errdetail.Field, "page_token")
+	}
+	var names, values []string
+	for i, o := range q.orders {
+		names, values = append(names, o.SQL), append(values, parameter(&q.args, at.Values[i], o.Type))
+	}
+	sign := func(o pgtype.Order) string {
+		if o.Desc {
+			return "<"
+		}
+		return ">"
+	}
+	if !slices.ContainsFunc(q.orders, func(o pgtype.Order) bool { return o.Desc != q.orders[0].Desc }) {
+		return fmt.Sprintf("(%s) %s (%s)", strings.Join(names, ", "), sign(q.orders[0]), strings.Join(values, ", ")), nil
+	}
+	last := len(q.orders) - 1
+	out := fmt.Sprintf("%s %s %s", names[last], sign(q.orders[last]), values[last])
+	for i := last - 1; i >= 0; i-- {
+		s := sign(q.orders[i])
+		// The first comparison is redundant, but allows an index range scan.
+		out = fmt.Sprintf("(%[1]s %[2]s= %[3]s AND (%[1]s %[2]s %[3]s OR %[4]s))", names[i], s, values[i], out)
+	}
+	return out, nil
+}
+
+// read runs the query.
+func (q *listQuery) read(ctx context.Context, db querier) (*storage.Page, error) {
+	rows, err := db.Query(ctx, q.sql, q.args...)
+	if err != nil {
+		return nil, err
+	}
+	defer rows.Close()
+	var keys []string
+	page, found, size := &storage.Page{}, map[string]*loaded{}, 0
+	var last []any
+	n := len(q.mapping.Columns)
+	for rows.Next() {
+		if len(keys) == q.size || size > pageBytes {
+			if page.Next, err = q.token(last); err != nil {
+				return nil, err
+			}
+			break
+		}
+		values, err := rows.Values()
+		if err != nil {
+			return nil, err
+		}
+		size += sizeOf(values)
+		platform := len(values) - len(q.orders)
+		key := q.mapping.KeyOf(values)
+		keys, last = append(keys, key), values[platform:]
+		found[key] = &loaded{rows: storage.Rows{Values: values[:n:n], Children: make([][][]any, len(q.children))}, platform: values[n:platform:platform]}
+	}
+	rows.Close()
+	if err := rows.Err(); err != nil {
+		return nil, err
+	}
+	if q.several() && len(keys) > 0 {
+		if err := q.complete(ctx, db, keys, found); err != nil {
+			return nil, err
+		}
+	}
+	page.Instances = make([]storage.Listed, len(keys))
+	for i, key := range keys {
+		instance, err := q.decode(key, found[key])
+		if err != nil {
+			return nil, err
+		}
+		page.Instances[i] = storage.Listed{Key: key, Instance: instance}
+	}
+	return page, nil
+}
+
+func (q *listQuery) token(values []any) (string, error) {
+	at := pageToken{State: q.state}
+	for _, v := range values {
+		text, ok := v.(string)
+		if !ok {
+			return "", fmt.Errorf("unexpected sort value of type %T", v)
+		}
+		at.Values = append(at.Values, text)
+	}
+	raw, err := json.Marshal(at)
+	return base64.RawURLEncoding.EncodeToString(raw), err
+}
+
+// complete reads the child rows and metadata that the instances have in other tables.
+func (q *listQuery) complete(ctx context.Context, db querier, keys []string, found map[string]*loaded) error {
+	work := &pgx.Batch{}
+	for _, c := range q.children {
+		work.Queue(c.selectRows, keys)
+	}
+	if q.mapping.Existing {
+		work.Queue(selectInstances, q.mapping.Concern, keys)
+	}
+	results := db.SendBatch(ctx, work)
+	for i, c := range q.children {
+		rows, err := results.Query()
+		if err == nil {
+			err = c.collect(rows, found, i)
+		}
+		if err != nil {
+			return errors.Join(err, closeAfter(results))
+		}
+	}
+	if q.mapping.Existing {
+		if err := collectInstances(results, found); err != nil {
+			return errors.Join(err, closeAfter(results))
+		}
+	}
+	return results.Close()
+}

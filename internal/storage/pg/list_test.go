@@ -1,0 +1,273 @@
+package pg
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// listable returns a target that contains the given things.
+func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
+	t.Helper()
+	target := ready(t, []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")})
+	if err := target.Apply(t.Context(), batch("thing", 0, things...)); err != nil {
+		t.Fatal(err)
+	}
+	return target
+}
+
+// keys returns the keys from all pages of a list.
+func keys(t *testing.T, target *Target, in storage.List) (out []string) {
+	t.Helper()
+	for {
+		page, err := target.List(t.Context(), in)
+		if err != nil {
+			t.Fatalf("%+v: %v", in, err)
+		}
+		for _, i := range page.Instances {
+			out = append(out, i.Key)
+		}
+		if in.PageToken = page.Next; page.Next == "" {
+			return out
+		}
+	}
+}
+
+func part(k storagetest.Kind, name string, n int64) protoreflect.Message {
+	m := k.New().ProtoReflect().NewField(k.New().ProtoReflect().Descriptor().Fields().ByName("part")).Message()
+	m.Set(m.Descriptor().Fields().ByName("name"), protoreflect.ValueOfString(name))
+	m.Set(m.Descriptor().Fields().ByName("n"), protoreflect.ValueOfInt64(n))
+	return m
+}
+
+func TestListFilters(t *testing.T) {
+	k := storagetest.NewKind()
+	words := k.New().ProtoReflect().NewField(k.New().ProtoReflect().Descriptor().Fields().ByName("words")).List()
+	words.Append(protoreflect.ValueOfString(`say "hi"`))
+	words.Append(protoreflect.ValueOfString("b"))
+	target := listable(t,
+		storagetest.Put(k.Thing("a", map[string]any{"user": "Brock", "order": int32(1), "big": int64(-5), "flag": true, "huge": uint64(9), "color": protoreflect.EnumNumber(7), "maybe_int": int32(0)}), 1),
+		storagetest.Put(k.Thing("b", map[string]any{"user": "Brock's 100%", "order": int32(2), "big": int64(5), "huge": uint64(10), "part": part(k, "x", 7), "double": 1.5}), 1),
+		storagetest.Put(k.Thing("c", map[string]any{"user": "", "order": int32(2), "words": words, "maybe_int": int32(3), "maybe_text": "t"}), 1),
+	)
+	for filter, want := range map[string]string{
+		"":                                      "abc",
+		`user = "Brock"`:                        "a",
+		`user=Brock`:                            "a",
+		`user = 'Brock\'s 100%'`:                "b",
+		`user = "Brock*"`:                       "ab",
+		`user = Brock*`:                         "ab",
+		`user != "Brock*"`:                      "c",
+		`NOT user = "Brock*"`:                   "c",
+		`user = "Brock's 1__%*"`:                "",
+		`user = "*"`:                            "abc",
+		`user = ""`:                             "c",
+		`order >= 2 AND big > 0`:                "b",
+		`order = 1 OR order = 2 AND big = 5`:    "b", // OR binds more tightly than AND
+		`order = 1 OR (order = 2 AND big = 5)`:  "ab",
+		`NOT (order = 2 AND big = 5)`:           "ac",
+		`NOT (order = 1 OR NOT big = 5)`:        "b",
+		`flag = true`:                           "a",
+		`flag = false`:                          "bc",
+		`color = COLOR_RED`:                     "a",
+		`color = 7`:                             "a",
+		`huge > 9`:                              "b", // by value, not as text
+		`huge = 9`:                              "a",
+		`double > 1e0`:                          "b",
+		`part.n = 7`:                            "b",
+		`part.n = 0`:                            "ac", // unset fields compare as zero
+		`part.n < 7`:                            "ac",
+		`part.name = "x"`:                       "b",
+		`part:*`:                                "b",
+		`NOT part:*`:                            "ac",
+		`maybe_int = 0`:                         "ab",
+		`maybe_int:*`:                           "ac",
+		`maybe_int != 3`:                        "ab",
+		`maybe_text = t`:                        "c",
+		`words:b`:                               "c",
+		`words:"say \"hi\""`:                    "c",
+		`NOT words:b`:                           "ab",
+		`words:*`:                               "c",
+		`(((id = a)))`:                          "a",
+		`id = "a" OR id = "c"`:                  "ac",
+		`user = "'; DROP TABLE thing; --"`:      "",
+		`big<0`:                                 "a",
+		`double = 0.0 AND NOT big != -5`:        "a",
+		`real = -0`:                             "abc",
+		`unsigned <= 0 AND maybe_real <= 0`:     "abc",
+		`left = "" AND maybe_flag = false`:      "abc",
+		"user\t=\nBrock":                        "a",
+		`order=1 OR order=2 AND id=a OR id="c"`: "ac",
+	} {
+		if got := strings.Join(keys(t, target, storage.List{Concern: "thing", Filter: filter}), ""); got != want {
+			t.Errorf("%s: %q, want %q", filter, got, want)
+		}
+	}
+}
+
+func TestListRejectsInvalidRequests(t *testing.T) {
+	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1), storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
+	first, err := target.List(t.Context(), storage.List{Concern: "thing", PageSize: 1})
+	if err != nil || first.Next == "" {
+		t.Fatal(first, err)
+	}
+	for want, in := range map[string]storage.List{
+		"no field \"usr\" (did you mean \"user\"?)": {Filter: "usr = x"},
+		"no field \"m\"":                           {Filter: "part.m = 1"},
+		"user is not a message":                    {Filter: "user.x = 1"},
+		"AND or OR is missing before \"big\"":      {Filter: "user = x big = 1"},
+		"a comparison is missing":                  {Filter: "user"},
+		"its end: a comparison is missing":         {Filter: "user = x AND"},
+		"quotation mark is missing":                {Filter: `user = "x`},
+		"a parenthesis is not closed":              {Filter: "(user = x"},
+		"not an integer in the field's range":      {Filter: "order = 3000000000"},
+		"neither true nor false":                   {Filter: "flag = 1"},
+		"not a value of Color":                     {Filter: "color = BLUE"},
+		"not an unsigned integer":                  {Filter: "huge = -1"},
+		"not a number":                             {Filter: "double = x"},
+		"an asterisk requires = or !=":             {Filter: "big = 1*"},
+		"values of words have no order":            {Filter: "words = b"},
+		"the field is not a list of scalars":       {Filter: "user:x"},
+		"nests deeper":                             {Filter: strings.Repeat("(", 60) + "a"},
+		"at most 8192 are allowed":                 {Filter: strings.Repeat("x", 9000)},
+		"no column can hold":                       {Filter: "user = \"a\x00*\""},
+		"order_by: Thing has no field \"x\"":       {OrderBy: "x"},
+		"order_by: \"\" must be a field name":      {OrderBy: "user,"},
+		"\"user up\" must be a field name":         {OrderBy: "user up"},
+		"order_by: values of words have no order":  {OrderBy: "words"},
+		"order_by: user is listed twice":           {OrderBy: "user, user desc"},
+		"page_size: -1 is negative":                {PageSize: -1},
+		"the token does not match this Concern":    {PageToken: "x"},
+		"the token does not match this Concern, f": {PageToken: first.Next, Filter: "user = x"},
+	} {
+		in.Concern = "thing"
+		if _, err := target.List(t.Context(), in); txn.CodeOf(err) != errcode.InvalidArgument || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v, want %q", in, err, want)
+		}
+	}
+	if _, err := target.List(t.Context(), storage.List{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
+		t.Error(err)
+	}
+}
+
+// For any order and page size, a list returns each instance once, in order.
+func TestListPages(t *testing.T) {
+	k, rng := storagetest.NewKind(), rand.New(rand.NewPCG(1, 2))
+	var things []*rkcyv1.Change
+	for i := range 60 {
+		fields := map[string]any{"user": strings.Repeat("x", rng.IntN(3)), "order": int32(rng.IntN(3)), "huge": uint64(rng.IntN(12)), "double": float64(rng.IntN(3)) / 3}
+		if i%3 > 0 {
+			fields["maybe_big"], fields["part"] = int64(rng.IntN(3)-1), part(k, "", int64(rng.IntN(3)))
+		}
+		things = append(things, storagetest.Put(k.Thing(fmt.Sprintf("%02d", i), fields), 1))
+	}
+	target := listable(t, things...)
+	fields := []string{"user", "order", "huge", "double", "maybe_big", "part.n", "id"}
+	for range 60 {
+		rng.Shuffle(len(fields), func(i, j int) { fields[i], fields[j] = fields[j], fields[i] })
+		var by []string
+		for _, f := range fields[:rng.IntN(4)] {
+			by = append(by, f+[]string{"", " desc", " asc"}[rng.IntN(3)])
+		}
+		in := storage.List{Concern: "thing", OrderBy: strings.Join(by, ", "), PageSize: 1000}
+		if rng.IntN(2) == 0 {
+			in.Filter = "order != 1"
+		}
+		whole := keys(t, target, in)
+		in.PageSize = 1 + rng.IntN(20)
+		if cut := keys(t, target, in); !slices.Equal(cut, whole) {
+			t.Errorf("%+v: in pages %v\nat once %v", in, cut, whole)
+		}
+		if all := slices.Compact(slices.Sorted(slices.Values(whole))); len(all) != len(whole) || in.Filter == "" && len(all) != len(things) {
+			t.Errorf("%+v: %d instances, %d different ones", in, len(whole), len(all))
+		}
+	}
+}
+
+// A page contains complete instances, and ends early if they are large.
+func TestListInstances(t *testing.T) {
+	k := storagetest.NewKind()
+	large := k.Thing("a", map[string]any{"user": strings.Repeat("x", 1<<20), "order": int32(4), "part": part(k, "p", 1)})
+	target := listable(t, storagetest.Put(large, 7), storagetest.Put(k.Thing("b", map[string]any{"user": strings.Repeat("y", 3<<20)}), 1), storagetest.Put(k.Thing("c", nil), 1))
+	page, err := target.List(t.Context(), storage.List{Concern: "thing"})
+	if err != nil || len(page.Instances) != 2 || page.Next == "" {
+		t.Fatal(len(page.Instances), err)
+	}
+	got := k.New()
+	if err := proto.Unmarshal(page.Instances[0].GetValue(), got); err != nil || !proto.Equal(got, large) || page.Instances[0].GetVersion() != 7 {
+		t.Error(err, page.Instances[0].GetVersion())
+	}
+	if page, err = target.List(t.Context(), storage.List{Concern: "thing", PageToken: page.Next}); err != nil || len(page.Instances) != 1 || page.Next != "" {
+		t.Error(page, err)
+	}
+}
+
+// A list that reads most of a large table is rejected, and the error names the missing index.
+func TestListNeedsIndex(t *testing.T) {
+	dsn := devpostgres.Test(t).NewDatabase(t)
+	target := readyAt(t, Config{DSN: dsn, Mappings: []storage.Mapping{storagetest.NewKind().Mapping("thing", "thing")}})
+	var names, values []string
+	for _, c := range target.tables["thing"].mapping.Columns {
+		value := map[string]string{"id": "i::text", "user": "'u' || i % 1000", "order": "i % 5000", "double": "i", "flag": "i % 2 = 0", "huge": "i", "parts": "'{}'"}[c.Name]
+		if value == "" && c.NotNull {
+			value = map[string]string{"jsonb": "'[]'", "text": "'0'", "bytea": "''"}[c.Type]
+			if value == "" {
+				value = "0"
+			}
+		}
+		if value != "" {
+			names, values = append(names, quote(c.Name)), append(values, value)
+		}
+	}
+	execute(t, dsn, fmt.Sprintf("INSERT INTO thing (%s, rkcy_version, rkcy_time) SELECT %s, 1, now() FROM generate_series(1, %d) AS i", strings.Join(names, ", "), strings.Join(values, ", "), largeTable))
+	execute(t, dsn, "ANALYZE thing")
+	list := func(in storage.List) (*storage.Page, error) {
+		in.Concern, in.PageSize = "thing", 10
+		return target.List(t.Context(), in)
+	}
+	for _, in := range []storage.List{{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"}, {Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"}} {
+		if _, err := list(in); err != nil {
+			t.Errorf("%+v: %v", in, err)
+		}
+	}
+	for _, in := range []storage.List{
+		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"}, {Filter: "real > 5"}, {Filter: "user = zz*"},
+		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
+	} {
+		_, err := list(in)
+		if err == nil {
+			t.Errorf("%+v is not refused", in)
+			continue
+		}
+		index := txn.AsError(err).Details["missing_index"]
+		if txn.CodeOf(err) != errcode.FailedPrecondition || index == "" {
+			t.Errorf("%+v: %v", in, err)
+			continue
+		}
+		in.Slow = true
+		if page, err := list(in); err != nil || page.MissingIndex != index {
+			t.Errorf("%+v: %v, %v", in, page, err)
+		}
+		in.Slow = false
+		if strings.Contains(in.Filter, " OR ") {
+			continue // needs two indexes
+		}
+		execute(t, dsn, index+"ANALYZE thing")
+		target.scans = scans{}
+		if _, err := list(in); err != nil {
+			t.Errorf("%+v: with %s: %v", in, index, err)
+		}
+	}
+}

@@ -1,0 +1,380 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Load reads the instances of one Concern with the given keys, omitting keys that do not exist. It
+// returns within LoadTimeout. Errors are of type *txn.Error: errcode.Unavailable if the database is
+// unavailable, errcode.Unimplemented if the Concern has no mapping, and errcode.Internal if the
+// tables or rows do not match the mapping. If only some rows are unreadable, Load returns the other
+// instances and the errors.Join of one error per row, each with the detail errdetail.Key.
+func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	tbl := t.tables[concern]
+	if tbl == nil {
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	}
+	ask := slices.DeleteFunc(slices.Clone(keys), func(k string) bool {
+		_, ok := tbl.split(k)
+		return !ok // no row can have this key
+	})
+	if len(ask) == 0 {
+		return map[string]*rkcyv1.Instance{}, nil
+	}
+	var found map[string]*rkcyv1.Instance
+	var unreadable []error
+	err := t.guarded(ctx, concern, func(ctx context.Context) (err error) {
+		found, unreadable, err = t.read(ctx, tbl, ask)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return found, errors.Join(unreadable...)
+}
+
+// guarded runs a processor's read with the timeout and the circuit breaker, and
+// converts its error to a *txn.Error. name says what is read.
+func (t *Target) guarded(ctx context.Context, name string, read func(context.Context) error) error {
+	if !t.breaker.enter() {
+		return txn.Errorf(errcode.Unavailable, "the database is not responding; try again later")
+	}
+	caller := ctx
+	until, ok := caller.Deadline()
+	hurried := ok && time.Until(until) < t.cfg.LoadTimeout/2
+	ctx, cancel := context.WithTimeout(ctx, t.cfg.LoadTimeout)
+	defer cancel()
+	err := read(ctx)
+	if err != nil && ctx.Err() == nil && again(err) {
+		// The connection may predate a database restart, or its prepared statement a migration.
+		// Retry once on a new connection.
+		t.pool.Reset()
+		err = read(ctx)
+	}
+	if err == nil {
+		t.breaker.leave(answered)
+		return nil
+	}
+	if e, ok := errors.AsType[*txn.Error](err); ok { // a row could not be decoded
+		t.breaker.leave(answered)
+		return e
+	}
+	switch {
+	case errors.Is(caller.Err(), context.Canceled), hurried && caller.Err() != nil:
+		t.breaker.leave(unknown)
+	case classify(err) == classUnavailable || errors.Is(ctx.Err(), context.DeadlineExceeded):
+		// The pool's other connections may be equally dead. New ones can reach a server that has
+		// taken over.
+		t.pool.Reset()
+		t.breaker.leave(silent)
+	default:
+		t.breaker.leave(answered)
+	}
+	return loadError(name, err)
+}
+
+// Referring returns the keys of up to 500 instances of a Concern whose column equals text.
+func (t *Target) Referring(ctx context.Context, concern, column, text string) ([]string, error) {
+	m := t.tables[concern].mapping
+	var key []string
+	for _, c := range m.KeyColumns() {
+		key = append(key, quote(c.Name)+"::text")
+	}
+	rows, err := t.pool.Query(ctx, fmt.Sprintf("SELECT ARRAY[%s] FROM %s WHERE %s::text = $1 LIMIT 500", strings.Join(key, ", "), nameOf(m), quote(column)), text)
+	if err != nil {
+		return nil, loadError(concern, err)
+	}
+	keys, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (string, error) {
+		var parts []string
+		err := row.Scan(&parts)
+		return txn.JoinKey(parts...), err
+	})
+	if err != nil {
+		return nil, loadError(concern, err)
+	}
+	return keys, nil
+}
+
+func again(err error) bool {
+	if _, ok := errors.AsType[*txn.Error](err); ok {
+		return false
+	}
+	c := classify(err)
+	return c == classUnavailable || c == classRetry
+}
+
+// storable reports whether a text column can hold s. If not, no row contains s, and querying for it
+// would fail.
+func storable(s string) bool { return utf8.ValidString(s) && strings.IndexByte(s, 0) < 0 }
+
+// loaded is an instance whose rows are being read.
+type loaded struct {
+	rows     storage.Rows
+	platform []any // the version and, if present, the related children
+}
+
+const beginRead = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY"
+
+// scanError says that the driver could not decode a row. That ends the query, and does not identify the row.
+type scanError struct{ error }
+
+func (e scanError) Unwrap() error { return e.error }
+
+// read returns the readable instances, and an error for each unreadable one.
+func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+	if err := t.completeValues(ctx, tbl); err != nil {
+		return nil, nil, err
+	}
+	found := map[string]*loaded{}
+	parked, err := t.readTables(ctx, tbl, keys, found)
+	if _, ok := errors.AsType[scanError](err); ok {
+		return t.bisect(ctx, tbl, keys, err)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	out = make(map[string]*rkcyv1.Instance, len(found))
+	shared, _ := tbl.mapping.Shared()
+	for key, instance := range parked {
+		l := found[key]
+		delete(found, key)
+		if shared && l != nil && instance.GetVersion() > 0 {
+			if instance, err = tbl.current(instance, l.rows.Values); err != nil {
+				unreadable = append(unreadable, tbl.errUnreadable(key, err))
+				continue
+			}
+		}
+		if instance.GetVersion() > 0 {
+			out[key] = instance
+		}
+	}
+	for key, l := range found {
+		instance, err := tbl.decode(key, l)
+		if err != nil {
+			unreadable = append(unreadable, err)
+			continue
+		}
+		out[key] = instance
+	}
+	return out, unreadable, nil
+}
+
+// bisect isolates the keys whose rows caused a scanError, and reads the others.
+func (t *Target) bisect(ctx context.Context, tbl *table, keys []string, cause error) (out map[string]*rkcyv1.Instance, unreadable []error, err error) {
+	out = map[string]*rkcyv1.Instance{}
+	if len(keys) == 1 {
+		return out, []error{tbl.errUnreadable(keys[0], cause)}, nil
+	}
+	for half := range slices.Chunk(keys, (len(keys)+1)/2) {
+		found, more, err := t.read(ctx, tbl, half)
+		if err != nil {
+			return nil, nil, err
+		}
+		maps.Copy(out, found)
+		unreadable = append(unreadable, more...)
+	}
+	return out, unreadable, nil
+}
+
+func (t *table) errUnreadable(key string, err error) error {
+	return txn.Errorf(errcode.Internal, "the row of %s %q in table %s cannot be read: %w", t.mapping.Concern, key, t.mapping.Table, err).
+		With(errdetail.Concern, t.mapping.Concern).With(errdetail.Key, key)
+}
+
+// readTables reads the rejected changes and the rows for keys in one round trip. If an instance
+// spans several tables, it uses a snapshot, because a writer may commit between two statements.
+// Otherwise it is enough to read rejected changes first: a row read afterward is at least as
+// recent.
+func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
+	conn, err := t.pool.Acquire(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// The pool closes any connection that is released with an open transaction.
+	defer conn.Release()
+	work := &pgx.Batch{}
+	if tbl.several() {
+		work.Queue(beginRead)
+	}
+	work.Queue(selectParked, tbl.mapping.Concern, keys)
+	args, _ := tbl.keyArgs(keys)
+	work.Queue(tbl.selectRows, args...)
+	for _, c := range tbl.children {
+		work.Queue(c.selectRows, keys)
+	}
+	if tbl.mapping.Existing {
+		work.Queue(selectInstances, tbl.mapping.Concern, keys)
+	}
+	if tbl.several() {
+		work.Queue("COMMIT")
+	}
+	results := conn.SendBatch(ctx, work)
+	if parked, err = tbl.collectTables(results, found); err != nil {
+		return nil, errors.Join(err, closeAfter(results))
+	}
+	return parked, results.Close()
+}
+
+// several reports whether an instance is stored in more than one table.
+func (t *table) several() bool { return len(t.children) > 0 || t.mapping.Existing }
+
+func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
+	if t.several() {
+		if _, err := results.Exec(); err != nil {
+			return nil, err
+		}
+	}
+	rows, err := results.Query()
+	if err != nil {
+		return nil, err
+	}
+	if parked, err = collectParked(rows); err != nil {
+		return nil, err
+	}
+	if rows, err = results.Query(); err != nil {
+		return nil, err
+	}
+	if err := t.collect(rows, found); err != nil {
+		return nil, err
+	}
+	for i, c := range t.children {
+		rows, err := results.Query()
+		if err != nil {
+			return nil, err
+		}
+		if err := c.collect(rows, found, i); err != nil {
+			return nil, err
+		}
+	}
+	if t.mapping.Existing {
+		if err := collectInstances(results, found); err != nil {
+			return nil, err
+		}
+	}
+	if t.several() {
+		_, err = results.Exec()
+	}
+	return parked, err
+}
+
+// collect reads the rows of instances.
+func (t *table) collect(rows pgx.Rows, found map[string]*loaded) error {
+	defer rows.Close()
+	n := len(t.mapping.Columns)
+	for rows.Next() {
+		values, err := rows.Values()
+		if err != nil {
+			return scanError{err}
+		}
+		found[t.mapping.KeyOf(values)] = &loaded{rows: storage.Rows{Values: values[:n], Children: make([][][]any, len(t.children))}, platform: values[n:]}
+	}
+	return rows.Err()
+}
+
+// collect attaches child rows to their instances in found.
+func (t *childTable) collect(rows pgx.Rows, found map[string]*loaded, number int) error {
+	defer rows.Close()
+	for rows.Next() {
+		values, err := rows.Values()
+		if err != nil {
+			return scanError{err}
+		}
+		key, _ := values[t.key].(string)
+		if l := found[key]; l != nil {
+			l.rows.Children[number] = append(l.rows.Children[number], values)
+		}
+	}
+	return rows.Err()
+}
+
+func (t *table) decode(key string, l *loaded) (*rkcyv1.Instance, error) {
+	fail := func(err error) error { return t.errUnreadable(key, err) }
+	version, ok := l.platform[0].(int64)
+	if !ok || version < 1 {
+		return nil, fail(fmt.Errorf("%v is not a version", l.platform[0]))
+	}
+	m, err := t.mapping.Instance(l.rows)
+	if err != nil {
+		return nil, fail(err)
+	}
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return nil, fail(err)
+	}
+	instance := &rkcyv1.Instance{}
+	if raw, _ := l.platform[len(l.platform)-1].([]byte); t.mapping.Related && raw != nil {
+		if err := proto.Unmarshal(raw, instance); err != nil {
+			return nil, fail(fmt.Errorf("column %s: %w", storage.RelatedColumn, err))
+		}
+	}
+	return &rkcyv1.Instance{Value: value, Version: uint64(version), Related: instance.GetRelated()}, nil
+}
+
+// breaker is a circuit breaker. It keeps callers from each waiting for an unresponsive database:
+//
+//	closed ── failure ──► open ── pause over ──► probing ── success ──► closed
+//	                       ▲                        │
+//	                       └──────── failure ───────┘
+type breaker struct {
+	pause time.Duration
+	now   func() time.Time
+
+	mu      sync.Mutex
+	open    bool
+	until   time.Time
+	probing bool
+}
+
+// enter reports whether a call may proceed. If it returns true, the caller must call leave.
+func (b *breaker) enter() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch {
+	case !b.open:
+		return true
+	case b.probing || b.now().Before(b.until):
+		return false
+	}
+	b.probing = true
+	return true
+}
+
+// verdict is a call's evidence about the database's health.
+type verdict int
+
+const (
+	answered verdict = iota
+	silent
+	// unknown means that the caller gave up before the database could respond.
+	unknown
+)
+
+func (b *breaker) leave(v verdict) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch v {
+	case answered:
+		b.open = false
+	case silent:
+		b.open, b.until = true, b.now().Add(b.pause)
+	case unknown:
+	}
+	b.probing = false
+}

@@ -1,0 +1,46 @@
+package pg
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func TestLoadSkipsUnreadableRows(t *testing.T) {
+	k := storagetest.NewKind()
+	target := ready(t, storagetest.Mappings(k))
+	keys := []string{"a", "b", "c", "d", "e"}
+	var changes []*rkcyv1.Change
+	for _, key := range keys {
+		changes = append(changes, storagetest.Put(k.Thing(key, nil), 1))
+	}
+	if err := target.Apply(t.Context(), batch(storagetest.First, 0, changes...)); err != nil {
+		t.Fatal(err)
+	}
+	// The mapping rejects b. The rejected change of d ends the query, since it is no protobuf.
+	execute(t, target.cfg.DSN, `UPDATE first SET words = '{"no":"list"}' WHERE id = 'b';
+		INSERT INTO rkcy_parked (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+`', 'd', 0, 0, '\xff', '')`)
+	found, err := target.Load(t.Context(), storagetest.First, keys)
+	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, []string{"a", "c", "e"}) {
+		t.Errorf("loaded %v, %v", got, err)
+	}
+	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // as the processor does
+	if !ok {
+		t.Fatalf("got %v, want one error per row", err)
+	}
+	var failed []string
+	for _, err := range joined.Unwrap() {
+		if failed = append(failed, txn.AsError(err).Details[errdetail.Key]); txn.CodeOf(err) != errcode.Internal {
+			t.Error(err)
+		}
+	}
+	if slices.Sort(failed); !slices.Equal(failed, []string{"b", "d"}) {
+		t.Errorf("the errors name %v, want b and d", failed)
+	}
+}

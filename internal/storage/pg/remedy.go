@@ -1,0 +1,106 @@
+package pg
+
+import (
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// alertOp is the net.OpError.Op with which crypto/tls reports an alert from the peer. Alerts have
+// no exported error type.
+const alertOp = "remote error"
+
+// connectRemedy returns the remedy for an authentication or TLS failure, or "" for any other error.
+func connectRemedy(err error) string {
+	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
+		switch e.Code {
+		case "28P01":
+			return "supply the right password in the DSN, in a file named by its password_file=FILE parameter, or in PGPASSWORD"
+		case "28000":
+			return hbaRemedy(err)
+		}
+		return ""
+	}
+	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
+		return "the server's certificate was signed by an untrusted authority: set sslrootcert=FILE in the DSN to its CA certificate"
+	}
+	if _, ok := errors.AsType[x509.HostnameError](err); ok {
+		return "the server's certificate is for another name: use a host name in the DSN that the certificate lists"
+	}
+	if _, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
+		return "the server's certificate is invalid or expired: install another certificate on the server"
+	}
+	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == alertOp {
+		return "the server rejected the client certificate (sslcert=FILE in the DSN): it must be unexpired and signed by an authority in the server's ssl_ca_file"
+	}
+	if strings.Contains(err.Error(), "server refused TLS connection") {
+		return "the server does not support TLS, which the DSN's sslmode requires: enable it on the server (ssl = on)"
+	}
+	return ""
+}
+
+// hbaRemedy returns the remedy when pg_hba.conf rejects a connection. The server's message is
+// localized, so the cause is inferred from the connection's TLS settings.
+func hbaRemedy(err error) string {
+	const says = "; see the server's pg_hba.conf for this role's requirements"
+	e, ok := errors.AsType[*pgconn.ConnectError](err)
+	switch {
+	case ok && e.Config.TLSConfig == nil:
+		return "the connection was not encrypted: if the server requires TLS, add sslmode=verify-full&sslrootcert=FILE to the DSN" + says
+	case ok && len(e.Config.TLSConfig.Certificates) == 0:
+		return "no client certificate was sent: if the server requires one, add sslcert=FILE&sslkey=FILE to the DSN" + says
+	case ok:
+		return "the common name of the client certificate (sslcert=FILE in the DSN) must be the role name" + says
+	}
+	return strings.TrimPrefix(says, "; ")
+}
+
+// Unasked reports whether err means that the database could not be queried, because it is
+// unavailable (errcode.Unavailable) or authentication failed (errcode.Unauthenticated).
+func Unasked(err error) bool {
+	code := txn.CodeOf(err)
+	return code == errcode.Unavailable || code == errcode.Unauthenticated
+}
+
+// unasked wraps err so that Unasked reports true for it.
+func unasked(err error) error {
+	code := errcode.Unavailable
+	if connectRemedy(err) != "" {
+		code = errcode.Unauthenticated
+	}
+	return txn.Errorf(code, "%w", err)
+}
+
+// newFrontend makes the driver report why a server rejected the client certificate. In TLS 1.3, the
+// client finishes its handshake before the server verifies the certificate (RFC 8446, section 2).
+// The server may therefore have sent an alert and closed the connection by the time of the first
+// write. In that case the write fails, and the alert is still waiting to be read.
+func newFrontend(r io.Reader, w io.Writer) *pgproto3.Frontend {
+	return pgproto3.NewFrontend(r, &alertWriter{Writer: w, from: r})
+}
+
+type alertWriter struct {
+	io.Writer
+	from  io.Reader
+	later bool // the first message has been written
+}
+
+func (f *alertWriter) Write(p []byte) (int, error) {
+	n, err := f.Writer.Write(p)
+	if err != nil && !f.later {
+		_, said := f.from.Read(make([]byte, 1)) // the connection is closed, so this does not block
+		if alert, ok := errors.AsType[*net.OpError](said); ok && alert.Op == alertOp {
+			return n, said
+		}
+	}
+	f.later = true
+	return n, err
+}

@@ -1,0 +1,173 @@
+package pg
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+const (
+	// largeTable is the row count at or above which a full scan is flagged.
+	largeTable = 100_000
+	// planLife is the time for which query plans and table sizes are cached.
+	planLife = time.Minute
+	// plansMax limits the number of cached plans.
+	plansMax = 10_000
+
+	readSize = `SELECT reltuples::float8, relpages::float8 FROM pg_class WHERE oid = to_regclass($1)`
+)
+
+// scans detects list queries that read most of a large table. The zero value is ready to use.
+type scans struct {
+	mu    sync.Mutex
+	sizes map[string]tableSize
+	plans map[string]cachedPlan
+}
+
+type tableSize struct {
+	rows, pages float64
+	until       time.Time
+}
+
+type cachedPlan struct {
+	scans bool
+	until time.Time
+}
+
+// missing returns the statement that creates the index that a list needs, or "" if it needs none.
+func (s *scans) missing(ctx context.Context, db querier, q *listQuery) (string, error) {
+	name, now := nameOf(q.mapping), time.Now()
+	s.mu.Lock()
+	size, plan := s.sizes[name], s.plans[q.sql]
+	s.mu.Unlock()
+	if size.until.Before(now) {
+		rows, err := db.Query(ctx, readSize, name)
+		if err != nil {
+			return "", err
+		}
+		for rows.Next() {
+			if err := rows.Scan(&size.rows, &size.pages); err != nil {
+				return "", err
+			}
+		}
+		if err := rows.Err(); err != nil {
+			return "", err
+		}
+		size.until = now.Add(planLife)
+		s.mu.Lock()
+		if s.sizes == nil {
+			s.sizes, s.plans = map[string]tableSize{}, map[string]cachedPlan{}
+		}
+		s.sizes[name] = size
+		s.mu.Unlock()
+	}
+	if size.rows < largeTable {
+		return "", nil
+	}
+	if plan.until.Before(now) {
+		rows, err := db.Query(ctx, "EXPLAIN (FORMAT JSON) "+q.sql, q.args...)
+		if err != nil {
+			return "", err
+		}
+		var explained []struct{ Plan planNode }
+		for rows.Next() {
+			var raw []byte
+			if err := rows.Scan(&raw); err != nil {
+				return "", err
+			}
+			if err := json.Unmarshal(raw, &explained); err != nil {
+				return "", fmt.Errorf("plan: %w", err)
+			}
+		}
+		if err := rows.Err(); err != nil || len(explained) == 0 {
+			return "", err
+		}
+		top := explained[0].Plan
+		plan = cachedPlan{top.scans(top.Cost > (size.pages+size.rows/100)/2 || q.filter.guesses()), now.Add(planLife)}
+		s.mu.Lock()
+		if len(s.plans) > plansMax {
+			clear(s.plans)
+		}
+		s.plans[q.sql] = plan
+		s.mu.Unlock()
+	}
+	if !plan.scans {
+		return "", nil
+	}
+	return q.index(), nil
+}
+
+// planNode is a node in the JSON output of EXPLAIN.
+type planNode struct {
+	Type  string     `json:"Node Type"`
+	Cond  string     `json:"Index Cond"`
+	Cost  float64    `json:"Total Cost"`
+	Plans []planNode `json:"Plans"`
+}
+
+// scans reports whether a plan contains a full scan. An index scan without a condition counts only
+// if expensive is true, meaning that the page limit is not expected to end it early.
+func (n planNode) scans(expensive bool) bool {
+	if n.Type == "Seq Scan" || expensive && strings.HasPrefix(n.Type, "Index") && n.Cond == "" {
+		return true
+	}
+	for _, p := range n.Plans {
+		if p.scans(expensive) {
+			return true
+		}
+	}
+	return false
+}
+
+// guesses reports whether the filter compares a nested or repeated field. PostgreSQL has no
+// statistics for these, so its cost estimate is unreliable.
+func (f *filter) guesses() bool {
+	return slices.ContainsFunc(slices.Concat(f.equal, f.others), func(at field) bool { return !at.Whole() || at.Field.IsList() })
+}
+
+// index returns the CREATE INDEX statement for the list. The index starts with the fields compared
+// for equality, followed by the sort order or else the first other compared field.
+func (q *listQuery) index() string {
+	var parts []string
+	has := map[string]bool{}
+	add := func(sql, suffix string) {
+		if !has[sql] {
+			has[sql], parts = true, append(parts, pgtype.Indexed(sql)+suffix)
+		}
+	}
+	for _, f := range q.filter.equal {
+		add(f.indexed(true), "")
+	}
+	keys := len(q.mapping.KeyColumns())
+	if ordered := len(q.orders) > keys; !ordered && len(q.filter.others) > 0 {
+		f := q.filter.others[0]
+		switch {
+		case f.Field.IsList():
+			return fmt.Sprintf("CREATE INDEX ON %s USING gin (%s jsonb_path_ops);", nameOf(q.mapping), f.Bare)
+		case f.Type == pgtype.Text: // text_pattern_ops supports prefix matches
+			add(f.SQL, " text_pattern_ops")
+		default:
+			add(f.SQL, "")
+		}
+	} else {
+		for _, o := range q.orders {
+			add(o.SQL, o.Direction())
+		}
+	}
+	return strings.TrimSpace(createIndex(nameOf(q.mapping), strings.Join(parts, ", ")))
+}
+
+// errScan returns the error for a list that would read most of a large table.
+func errScan(concern, index string) error {
+	return txn.Errorf(errcode.FailedPrecondition, "this list would read most of a large table; it needs an index: %s", index).
+		With(errdetail.Concern, concern).With("missing_index", index)
+}

@@ -1,0 +1,170 @@
+package pg
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	pgxtype "github.com/jackc/pgx/v5/pgtype"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// table holds the SQL statements for one Concern's table.
+type table struct {
+	mapping  storage.Mapping
+	children []*childTable
+	// split splits a key into column values. ok is false if no row can have the key.
+	split func(key string) (parts []string, ok bool)
+	// complete is true once this table of unique values is known to be backfilled. See
+	// Target.CompleteValues.
+	complete atomic.Bool
+
+	// selected is the select list for reading a row.
+	selected, selectRows, upsertRows, deleteRows string
+}
+
+func newTable(m storage.Mapping) *table {
+	t := &table{mapping: m}
+	for _, c := range m.Children {
+		t.children = append(t.children, newChildTable(c))
+	}
+	var selected, names, params, values, set, key []string
+	for i, c := range m.Columns {
+		name := quote(c.Name)
+		if c.Key {
+			key = append(key, name)
+		} else if !c.ReadOnly {
+			set = append(set, name+" = EXCLUDED."+name)
+		}
+		selected = append(selected, readAs(c, name))
+		names = append(names, name)
+		params = append(params, fmt.Sprintf("$%d::%s", i+1, arrayOf(c).sql))
+		values = append(values, writeAs(c, "u."+name))
+	}
+	var platform [][2]string
+	if !m.Existing {
+		selected = append(selected, quote(storage.VersionColumn))
+		platform = [][2]string{{storage.VersionColumn, "bigint[]"}, {storage.TimeColumn, "timestamptz[]"}}
+		if m.Related {
+			selected = append(selected, quote(storage.RelatedColumn))
+			platform = append(platform, [2]string{storage.RelatedColumn, "bytea[]"})
+		}
+	}
+	for _, c := range platform {
+		name := quote(c[0])
+		set = append(set, name+" = EXCLUDED."+name)
+		names = append(names, name)
+		params = append(params, fmt.Sprintf("$%d::%s", len(params)+1, c[1]))
+		values = append(values, "u."+name)
+	}
+	list, table := strings.Join(names, ", "), nameOf(m)
+	overriding, onConflict := "", "NOTHING"
+	if m.Existing {
+		overriding = "OVERRIDING SYSTEM VALUE " // insert the instance's key even into an identity column
+	}
+	if len(set) > 0 {
+		onConflict = "UPDATE SET " + strings.Join(set, ", ")
+	}
+	where := t.where(m.KeyColumns())
+	t.selected = strings.Join(selected, ", ")
+	t.selectRows = fmt.Sprintf("SELECT %s FROM %s WHERE %s", t.selected, table, where)
+	t.upsertRows = fmt.Sprintf("INSERT INTO %s (%s) %sSELECT %s FROM unnest(%s) AS u(%s) ON CONFLICT (%s) DO %s",
+		table, list, overriding, strings.Join(values, ", "), strings.Join(params, ", "), list, strings.Join(key, ", "), onConflict)
+	t.deleteRows = fmt.Sprintf("DELETE FROM %s WHERE %s", table, where)
+	return t
+}
+
+// where returns the condition that matches the keys passed by keyArgs. It also sets t.split.
+func (t *table) where(key []storage.Column) string {
+	types := make([]string, len(key))
+	for i, c := range key {
+		types[i] = c.Type
+	}
+	t.split = pgtype.Key(types)
+	var names, params, parts []string
+	for i, c := range key {
+		name := quote(c.Name)
+		part := fmt.Sprintf("u.p%d::%s", i, castType(c.Type))
+		if _, err := pgtype.FormOf(c.Type, nil); err != nil { // an enum: compare as text, because casting an unknown label fails
+			name, part = name+"::text", fmt.Sprintf("u.p%d", i)
+		}
+		names, parts, params = append(names, name), append(parts, part), append(params, fmt.Sprintf("$%d::text[]", i+1))
+	}
+	if len(key) == 1 && key[0].Type == pgtype.Text {
+		return names[0] + " = ANY($1::text[])"
+	}
+	list := make([]string, len(key))
+	for i := range key {
+		list[i] = fmt.Sprintf("p%d", i)
+	}
+	return fmt.Sprintf("(%s) IN (SELECT %s FROM unnest(%s) AS u(%s))", strings.Join(names, ", "), strings.Join(parts, ", "), strings.Join(params, ", "), strings.Join(list, ", "))
+}
+
+// keyArgs returns the parameters for the condition built by where. It omits keys that no row can
+// have, because they would make the query fail. some is false if no keys remain.
+func (t *table) keyArgs(keys []string) (args []any, some bool) {
+	columns := make([]pgxtype.FlatArray[string], len(t.mapping.KeyColumns()))
+	for _, key := range keys {
+		if parts, ok := t.split(key); ok {
+			some = true
+			for i, p := range parts {
+				columns[i] = append(columns[i], p)
+			}
+		}
+	}
+	for _, c := range columns {
+		args = append(args, c)
+	}
+	return args, some
+}
+
+// nameOf returns a mapping's table name, quoted and schema-qualified as needed.
+func nameOf(m storage.Mapping) string {
+	if m.Schema != "" {
+		return pgtype.Quote(m.Schema) + "." + pgtype.Quote(m.Table)
+	}
+	return pgtype.Quote(m.Table)
+}
+
+// quote quotes an SQL identifier.
+func quote(name string) string { return pgx.Identifier{name}.Sanitize() }
+
+// readAs returns the expression that selects a column. Columns of type jsonb and columns marked
+// Text are transferred as text. Times go through to_json, whose format does not depend on session
+// settings.
+func readAs(c storage.Column, name string) string {
+	switch typ := withoutLimit(c.Type); {
+	case c.Text && typ == pgtype.TimestampTZ:
+		return fmt.Sprintf("CASE WHEN isfinite(%[1]s) THEN (to_json(%[1]s AT TIME ZONE 'UTC') #>> '{}') || 'Z' ELSE %[1]s::text END", name)
+	case c.Text && (typ == pgtype.Timestamp || typ == "date"):
+		return fmt.Sprintf("to_json(%s) #>> '{}'", name)
+	case c.Text || c.Type == pgtype.JSONB:
+		return name + "::text"
+	}
+	return name
+}
+
+func writeAs(c storage.Column, name string) string {
+	if c.Text || c.Type == pgtype.JSONB {
+		return name + "::" + castType(c.Type)
+	}
+	return name
+}
+
+var limit = regexp.MustCompile(`\([0-9,-]+\)`)
+
+func withoutLimit(typ string) string { return limit.ReplaceAllString(typ, "") }
+
+// castType returns typ without its modifier, because a cast silently truncates a long value that an
+// assignment would reject. Plain "character" means character(1), so it becomes bpchar.
+func castType(typ string) string {
+	typ = withoutLimit(typ)
+	if rest, ok := strings.CutPrefix(typ, "character"); ok && !strings.HasPrefix(rest, " varying") {
+		return "bpchar" + rest
+	}
+	return typ
+}

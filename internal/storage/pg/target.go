@@ -1,0 +1,148 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pgtype"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// Target is a PostgreSQL database. It implements storage.Target and loads instances for processors.
+// It is safe for concurrent use.
+type Target struct {
+	cfg     Config
+	pool    *pgxpool.Pool
+	tables  map[string]*table
+	breaker breaker
+	scans   scans
+}
+
+var _ storage.Target = (*Target)(nil)
+
+// Open returns a Target without connecting. If the database is unavailable, calls fail until it is
+// back.
+func Open(cfg Config) (*Target, error) {
+	cfg = cfg.WithDefaults()
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("postgres: %w", err)
+	}
+	pc, err := ParseDSN(cfg.DSN)
+	if err != nil {
+		return nil, fmt.Errorf("postgres: %w", err)
+	}
+	pc.MaxConns, pc.MinConns, pc.MinIdleConns = cfg.MaxConns, 0, 0
+	pc.ConnConfig.ConnectTimeout = cfg.ConnectTimeout
+	pc.PingTimeout = cfg.ConnectTimeout
+	pool, err := pgxpool.NewWithConfig(context.Background(), pc)
+	if err != nil {
+		return nil, fmt.Errorf("postgres: %w", err)
+	}
+	t := &Target{cfg: cfg, pool: pool, tables: map[string]*table{}, breaker: breaker{pause: cfg.BreakerPause, now: time.Now}}
+	for _, m := range cfg.Mappings {
+		t.tables[m.Concern] = newTable(m)
+	}
+	return t, nil
+}
+
+// Pool returns the connection pool, for access to the platform's tables.
+func (t *Target) Pool() *pgxpool.Pool { return t.pool }
+
+// Ping checks that the database responds.
+func (t *Target) Ping(ctx context.Context) error {
+	if err := t.pool.Ping(ctx); err != nil {
+		return fmt.Errorf("postgres: %w", Describe(err))
+	}
+	return nil
+}
+
+// Close waits for calls in progress and closes all connections.
+func (t *Target) Close() { t.pool.Close() }
+
+// Config configures a Target.
+type Config struct {
+	// DSN is a libpq connection string: either postgres://user:password@host:port/name?… or a list
+	// of keyword=value pairs. The extra parameter password_file names a file that contains the
+	// password.
+	DSN string
+	// Mappings lists the mappings of all Concerns that the target stores.
+	Mappings []storage.Mapping
+	// MaxConns is the maximum number of connections. The default is 8.
+	MaxConns int32
+	// LoadTimeout limits the duration of one Load. The default is 2 s.
+	LoadTimeout time.Duration
+	// ConnectTimeout limits one connection attempt. The default is 2 s.
+	ConnectTimeout time.Duration
+	// BreakerPause is the time for which Load fails immediately after finding the database
+	// unresponsive. The default is 500 ms.
+	BreakerPause time.Duration
+	Logger       *slog.Logger
+}
+
+// WithDefaults returns c with defaults applied to unset fields.
+func (c Config) WithDefaults() Config {
+	if c.MaxConns == 0 {
+		c.MaxConns = 8
+	}
+	if c.LoadTimeout == 0 {
+		c.LoadTimeout = defaults.LoadTimeout
+	}
+	if c.ConnectTimeout == 0 {
+		c.ConnectTimeout = 2 * time.Second
+	}
+	if c.BreakerPause == 0 {
+		c.BreakerPause = 500 * time.Millisecond
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+// Validate reports all errors in the configuration. The error text contains no passwords.
+func (c Config) Validate() error {
+	var errs []error
+	if _, err := ParseDSN(c.DSN); err != nil {
+		errs = append(errs, err)
+	}
+	if c.MaxConns < 0 || c.LoadTimeout < 0 || c.ConnectTimeout < 0 || c.BreakerPause < 0 {
+		errs = append(errs, errors.New("MaxConns, LoadTimeout, ConnectTimeout and BreakerPause must not be negative"))
+	}
+	concerns, tables := map[string]bool{}, map[string]string{}
+	for _, m := range c.Mappings {
+		if err := m.Validate(); err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		if concerns[m.Concern] {
+			errs = append(errs, fmt.Errorf("two mappings of %s", m.Concern))
+		}
+		concerns[m.Concern] = true
+		check := func(table string, columns []storage.Column) { // table is quoted
+			if other, ok := tables[table]; ok {
+				errs = append(errs, fmt.Errorf("mappings of %s and %s share the table %s", other, m.Concern, table))
+			}
+			tables[table] = m.Concern
+			if slices.Contains(platformTables, table) || table == platformVersions || table == applicationVersions {
+				errs = append(errs, fmt.Errorf("mapping of %s: the table %s is reserved for the platform", m.Concern, table))
+			}
+			for _, col := range columns {
+				if arrayOf(col).make == nil {
+					errs = append(errs, fmt.Errorf("mapping of %s: column %s has the unknown type %q", m.Concern, col.Name, col.Type))
+				}
+			}
+		}
+		check(nameOf(m), m.Columns)
+		for _, c := range m.Children {
+			check(pgtype.Quote(c.Table), c.Columns)
+		}
+	}
+	return errors.Join(errs...)
+}

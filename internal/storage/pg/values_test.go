@@ -1,0 +1,134 @@
+package pg
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// uniqueUsers are mappings in which the user field is unique, ignoring case.
+func uniqueUsers(k storagetest.Kind) []storage.Mapping {
+	first := k.Mapping(storagetest.First, "first")
+	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.Values{Of: first, Field: "user", Value: func(m proto.Message) string {
+		r := m.ProtoReflect()
+		return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
+	}})}
+}
+
+func owner(t *testing.T, target *Target, value string) string {
+	t.Helper()
+	got, err := target.Load(t.Context(), storagetest.Names, []string{value})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e := &rkcyv1.UniqueEntry{}
+	if err := proto.Unmarshal(got[value].GetValue(), e); err != nil {
+		t.Fatal(err)
+	}
+	return e.GetOwner()
+}
+
+// Values of preexisting rows are reserved, even if the table of values is partly filled. A released
+// value is not reserved again, even if its row has not been updated yet.
+func TestUniqueValuesAreBackfilled(t *testing.T) {
+	k := storagetest.NewKind()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	var things []*rkcyv1.Change
+	for i := range 2*valuesAtOnce + 5 {
+		things = append(things, storagetest.Put(k.Thing(fmt.Sprint(i), map[string]any{"user": fmt.Sprint("User", i)}), 1))
+	}
+	things = append(things, storagetest.Put(k.Thing("nobody", nil), 1), storagetest.Put(k.Thing("nobody else", nil), 1))
+	if err := target.Apply(t.Context(), batch(storagetest.First, 0, things...)); err != nil {
+		t.Fatal(err)
+	}
+	execute(t, cfg.DSN, `INSERT INTO first_name (value, owner, rkcy_version, rkcy_time) VALUES ('user7', '7', 1, now())`)
+	for value, want := range map[string]string{"user0": "0", "user7": "7", "user2004": "2004", "User0": "", "user2005": ""} {
+		if got := owner(t, target, value); got != want {
+			t.Errorf("%s is taken by %q, want %q", value, got, want)
+		}
+	}
+	if err := target.Apply(t.Context(), batch(storagetest.Names, 0, storagetest.Delete("user0"))); err != nil {
+		t.Fatal(err)
+	}
+	again := open(t, cfg)
+	if err := again.CompleteValues(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if got := owner(t, again, "user0"); got != "" {
+		t.Errorf("a value that was given up is taken by %q", got)
+	}
+}
+
+// A duplicate or invalid value is reported, and nothing changes until it is fixed.
+func TestBackfillReportsInvalidValues(t *testing.T) {
+	k := storagetest.NewKind()
+	target := readyAt(t, Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)})
+	put := func(from int64, key, user string) {
+		t.Helper()
+		if err := target.Apply(t.Context(), batch(storagetest.First, from, storagetest.Put(k.Thing(key, map[string]any{"user": user}), 1))); err != nil {
+			t.Fatal(err)
+		}
+	}
+	check := func(want string) {
+		t.Helper()
+		if err := target.CompleteValues(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %s", err, want)
+		}
+		_, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"})
+		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
+			t.Errorf("Load: %v", err)
+		} else if told, _ := txn.Withhold(e); strings.Contains(told.Error(), "zoe") {
+			t.Errorf("the caller's error exposes row data: %v", told)
+		}
+	}
+	put(0, "a", "zoe")
+	put(1, "b", "Zoe")
+	check(`rows of table first have the same user, which has to be unique; change all but one: "a" and "b" have "zoe"`)
+	put(2, "b", strings.Repeat("x", 5000))
+	check(`a row of table first has a user that cannot be unique: "b"`)
+	put(3, "b", "bob")
+	if err := target.CompleteValues(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if a, b := owner(t, target, "zoe"), owner(t, target, "bob"); a != "a" || b != "b" {
+		t.Errorf("%q, %q", a, b)
+	}
+}
+
+// Processors have read-only access, so they wait for a storage worker to backfill the values.
+func TestReadersWaitForValues(t *testing.T) {
+	k := storagetest.NewKind()
+	cfg := Config{DSN: devpostgres.Test(t).NewDatabase(t), Mappings: uniqueUsers(k)}
+	target := readyAt(t, cfg)
+	if err := target.Apply(t.Context(), batch(storagetest.First, 0, storagetest.Put(k.Thing("a", map[string]any{"user": "zoe"}), 1))); err != nil {
+		t.Fatal(err)
+	}
+	name := strings.ToLower("reader_" + txn.NewID().String()[24:])
+	execute(t, cfg.DSN, "CREATE ROLE "+name)
+	defer execute(t, cfg.DSN, "DROP OWNED BY "+name+"; DROP ROLE "+name)
+	execute(t, cfg.DSN, Grants(cfg.Mappings, Roles{Migration: name, Storage: name, Read: name})[2])
+	reading := cfg
+	reading.DSN += map[bool]string{true: "&", false: "?"}[strings.Contains(cfg.DSN, "?")] + "role=" + name
+	reader := open(t, reading)
+	if _, err := reader.Load(t.Context(), storagetest.Names, []string{"zoe"}); txn.CodeOf(err) != errcode.Unavailable {
+		t.Errorf("before: %v", err)
+	}
+	// A storage worker calls this first.
+	if _, err := target.Watermarks(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	if got := owner(t, reader, "zoe"); got != "a" {
+		t.Errorf("zoe is taken by %q", got)
+	}
+}

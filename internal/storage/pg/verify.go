@@ -1,0 +1,149 @@
+package pg
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Verified is the result of Verify.
+type Verified struct {
+	// Rows is the number of rows checked. Faults is the number that did not survive the round trip.
+	Rows, Faults int
+	// First describes the first ten failures, each with the key of its row.
+	First []string
+}
+
+func (v *Verified) fault(key string, err error) {
+	if v.Faults++; v.Faults <= 10 {
+		v.First = append(v.First, fmt.Sprintf("row %s: %v", key, err))
+	}
+}
+
+// copyTable is the temporary table that receives the re-encoded rows.
+const copyTable = "rkcy_copy"
+
+// Verify checks that every row of a Concern's existing table survives a round trip. It decodes each
+// row, applies fit as a commit would (see concern.Definition.Fit), writes the result to a temporary
+// table, and compares it with the original. It does not modify the table, but needs the privilege
+// to create temporary tables.
+func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verified, err error) {
+	if t.tables[concern] == nil {
+		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	}
+	m := t.tables[concern].mapping
+	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
+	if err != nil {
+		return out, unasked(fmt.Errorf("postgres: verify: %w", Describe(err)))
+	}
+	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
+	if err := verify(ctx, tx, m, fit, &out); err != nil {
+		return out, txn.Errorf(errcode.FailedPrecondition, "postgres: verify table %s: %w", nameOf(m), Describe(err))
+	}
+	return out, nil
+}
+
+func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Time, proto.Message) error, out *Verified) error {
+	columns, read, key := make([]string, len(m.Columns)), make([]string, len(m.Columns)), []string{}
+	different := make([]string, len(m.Columns))
+	for i, c := range m.Columns {
+		columns[i] = quote(c.Name)
+		read[i] = readAs(c, columns[i])
+		different[i] = fmt.Sprintf("o.%[1]s::text IS DISTINCT FROM c.%[1]s::text", columns[i])
+		if c.Key {
+			key = append(key, columns[i])
+		}
+	}
+	for _, statement := range []string{
+		fmt.Sprintf("CREATE TEMPORARY TABLE %s AS SELECT %s FROM %s WITH NO DATA", copyTable, strings.Join(columns, ", "), nameOf(m)),
+		fmt.Sprintf("ALTER TABLE %s ADD PRIMARY KEY (%s)", copyTable, strings.Join(key, ", ")),
+		fmt.Sprintf("DECLARE rkcy_rows NO SCROLL CURSOR FOR SELECT %s FROM %s", strings.Join(read, ", "), nameOf(m)),
+	} {
+		if _, err := tx.Exec(ctx, statement); err != nil {
+			return err
+		}
+	}
+	twin := m
+	twin.Schema, twin.Table = "pg_temp", copyTable
+	table := newTable(twin)
+	for {
+		rows, err := tx.Query(ctx, fmt.Sprintf("FETCH %d FROM rkcy_rows", valuesAtOnce), pgx.QueryExecModeDescribeExec) // not cached, because the columns differ between tables
+		if err != nil {
+			return err
+		}
+		all, err := pgx.CollectRows(rows, func(r pgx.CollectableRow) ([]any, error) { return r.Values() })
+		if err != nil {
+			return err
+		}
+		if len(all) == 0 {
+			break
+		}
+		out.Rows += len(all)
+		var again []row
+		for _, values := range all {
+			encoded, err := through(m, fit, values)
+			if err != nil {
+				out.fault(m.KeyOf(values), err)
+				continue
+			}
+			again = append(again, row{change: batchChange{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: m.KeyOf(values)}}, values: encoded})
+		}
+		work := &pgx.Batch{}
+		if err := table.queueUpsert(work, again); err != nil {
+			return err
+		}
+		if err := tx.SendBatch(ctx, work).Close(); err != nil {
+			return err
+		}
+	}
+	rows, err := tx.Query(ctx, fmt.Sprintf("SELECT %s FROM %s AS o JOIN %s AS c USING (%s) WHERE %s",
+		strings.Join(qualified(m, "o."), ", "), nameOf(m), copyTable, strings.Join(key, ", "), strings.Join(different, " OR ")))
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		values, err := rows.Values()
+		if err != nil {
+			return err
+		}
+		out.fault(m.KeyOf(values), errors.New("it changed when written back"))
+	}
+	return rows.Err()
+}
+
+func qualified(m storage.Mapping, table string) []string {
+	out := make([]string, len(m.Columns))
+	for i, c := range m.Columns {
+		out[i] = readAs(c, table+quote(c.Name))
+	}
+	return out
+}
+
+// through decodes a row, applies fit, and encodes it again.
+func through(m storage.Mapping, fit func(time.Time, proto.Message) error, values []any) ([]any, error) {
+	instance, err := m.Decode(values)
+	if err != nil {
+		return nil, err
+	}
+	key := m.KeyOf(values)
+	if err := txnplan.CheckKey(key); err != nil {
+		return nil, err
+	}
+	if err := fit(time.UnixMilli(0), instance); err != nil {
+		return nil, err
+	}
+	rows, err := m.Rows(key, instance)
+	return rows.Values, err
+}

@@ -1,0 +1,330 @@
+package pgtype
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Described returns the columns declared by a field's (rkcy.v1.field).column option, with default
+// names and types filled in. It returns nil if the field uses the default mapping.
+func Described(fd protoreflect.FieldDescriptor) []*rkcyv1.Column {
+	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	var out []*rkcyv1.Column
+	for _, c := range options.GetColumn() {
+		c = proto.CloneOf(c)
+		if c.GetName() == "" {
+			c.Name = string(fd.Name())
+		}
+		if c.GetType() == "" {
+			c.Type = Type(fd)
+		}
+		out = append(out, c)
+	}
+	return out
+}
+
+// described is a field with a column option.
+type described struct {
+	fd      protoreflect.FieldDescriptor
+	columns []*rkcyv1.Column
+	// forms has one entry per column if the columns are transferred as text, and is nil otherwise.
+	forms []Form
+	// isTime is true if the field is a google.protobuf.Timestamp.
+	isTime bool
+	key    bool
+}
+
+func isTimestamp(fd protoreflect.FieldDescriptor) bool {
+	return fd.Kind() == protoreflect.MessageKind && !fd.IsList() && !fd.IsMap() && fd.Message().FullName() == "google.protobuf.Timestamp"
+}
+
+// describe parses and validates a field's column option. It returns nil if there is none.
+func describe(fd protoreflect.FieldDescriptor) (*described, error) {
+	d := &described{fd: fd, columns: Described(fd), isTime: isTimestamp(fd)}
+	if d.columns == nil {
+		return nil, nil //nolint:nilnil // an ordinary field
+	}
+	options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	d.key = options.GetKey()
+	if len(d.columns) > 1 && !d.key {
+		return nil, errors.New("only a key can have several columns")
+	}
+	single := !fd.IsList() && !fd.IsMap()
+	for _, c := range d.columns {
+		typ := typeParts.FindStringSubmatch(c.GetType())
+		switch {
+		case c.GetReadOnly() && d.key:
+			return nil, errors.New("a key column never changes; remove read_only")
+		case c.GetNotNull() && !Nullable(fd):
+			return nil, errors.New("the field always has a value; remove not_null")
+		case c.GetDefault() != "" && (d.key || !single || d.isTime != (c.GetDefault() == "now") || !d.isTime && fd.Kind() != protoreflect.StringKind):
+			return nil, errors.New("default is allowed only on non-key string fields, or as \"now\" on google.protobuf.Timestamp fields")
+		case single && fd.Kind() == protoreflect.StringKind && (c.GetType() != Text || len(d.columns) > 1),
+			d.isTime && typ != nil && slices.Contains([]string{Timestamp, TimestampTZ}, typ[1]+typ[4]) && typ[5] == "":
+			f, err := FormOf(c.GetType(), c.GetLabels())
+			if err != nil {
+				return nil, err
+			}
+			d.forms = append(d.forms, f)
+		case c.GetType() == Type(fd), c.GetType() == Smallint && Type(fd) == Integer && fd.Kind() != protoreflect.EnumKind:
+		default:
+			return nil, fmt.Errorf("a column of type %s cannot store this field; use type %s, or make the field a string", c.GetType(), Type(fd))
+		}
+	}
+	return d, nil
+}
+
+// CheckDescribed validates a field's column option.
+func CheckDescribed(fd protoreflect.FieldDescriptor) error {
+	_, err := describe(fd)
+	return err
+}
+
+// Textual reports whether a field's column values are transferred as text, regardless of their
+// PostgreSQL type.
+func Textual(fd protoreflect.FieldDescriptor) bool {
+	d, err := describe(fd)
+	return err == nil && d != nil && d.forms != nil
+}
+
+// encode returns one string per column.
+func (d *described) encode(v protoreflect.Value) ([]any, error) {
+	if d.isTime {
+		text, err := d.timeText(v)
+		return []any{text}, err
+	}
+	parts, err := txn.SplitKey(v.String(), len(d.columns))
+	out := make([]any, len(parts))
+	for i, p := range parts {
+		out[i] = p
+	}
+	return out, err
+}
+
+func (d *described) timeText(v protoreflect.Value) (string, error) {
+	stamp, ok := v.Message().Interface().(*timestamppb.Timestamp)
+	if !ok { // a dynamic message
+		stamp = &timestamppb.Timestamp{}
+		raw, err := proto.Marshal(v.Message().Interface())
+		if err != nil {
+			return "", err
+		}
+		if err := proto.Unmarshal(raw, stamp); err != nil {
+			return "", err
+		}
+	}
+	if err := stamp.CheckValid(); err != nil {
+		return "", errors.New("the time is outside the years 1 to 9999")
+	}
+	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
+	return d.forms[0](stamp.AsTime().Format(layouts[parts[1]+parts[4]]))
+}
+
+// decode is the inverse of encode.
+func (d *described) decode(r protoreflect.Message, row []any) error {
+	texts := make([]string, len(row))
+	for i, v := range row {
+		var ok bool
+		if texts[i], ok = v.(string); !ok {
+			return fmt.Errorf("a %T is not text", v)
+		}
+	}
+	if !d.isTime {
+		r.Set(d.fd, protoreflect.ValueOfString(txn.JoinKey(texts...)))
+		return nil
+	}
+	parts := typeParts.FindStringSubmatch(d.columns[0].GetType())
+	t, err := time.Parse(layouts[parts[1]+parts[4]], texts[0])
+	if err != nil {
+		return fmt.Errorf("a google.protobuf.Timestamp cannot represent %s; use a string field", texts[0])
+	}
+	d.setTime(r, t)
+	return nil
+}
+
+func (d *described) setTime(r protoreflect.Message, t time.Time) {
+	stamp := r.NewField(d.fd).Message()
+	fields := stamp.Descriptor().Fields()
+	if t.Unix() != 0 {
+		stamp.Set(fields.ByName("seconds"), protoreflect.ValueOfInt64(t.Unix()))
+	}
+	if t.Nanosecond() != 0 {
+		stamp.Set(fields.ByName("nanos"), protoreflect.ValueOfInt32(int32(t.Nanosecond()))) //nolint:gosec // below 1e9
+	}
+	r.Set(d.fd, protoreflect.ValueOfMessage(stamp))
+}
+
+// Fit returns a function that normalizes an instance in place, so that it equals the instance that
+// would be read back from its row. The function also applies column defaults, using effective (the
+// transaction's time) for "now", and evaluates CHECK constraints. Its errors are of type
+// *txn.Error, with errcode.InvalidArgument and a detail that names the field or constraint.
+//
+// Fit panics if the message's options are invalid; see CheckDescribed and CheckConstraints.
+func Fit(of proto.Message) func(effective time.Time, m proto.Message) error {
+	var all []*described
+	fields := of.ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		d, err := describe(fields.Get(i))
+		if err != nil {
+			panic(fmt.Sprintf("column: field %s: %v", fields.Get(i).FullName(), err))
+		}
+		if d != nil {
+			all = append(all, d)
+		}
+	}
+	checks, err := checksOf(of.ProtoReflect().Descriptor())
+	if err != nil {
+		panic(fmt.Sprintf("column: %s: %v", of.ProtoReflect().Descriptor().FullName(), err))
+	}
+	return func(effective time.Time, m proto.Message) error {
+		r := m.ProtoReflect()
+		for _, d := range all {
+			if column, err := d.fit(r, effective); err != nil {
+				return txn.Errorf(errcode.InvalidArgument, "column %s of type %s: %w", column.GetName(), column.GetType(), err).
+					With(errdetail.Field, string(d.fd.Name()))
+			}
+		}
+		for _, c := range checks {
+			if err := c.holds(r); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+func (d *described) fit(r protoreflect.Message, effective time.Time) (*rkcyv1.Column, error) {
+	first := d.columns[0]
+	if Nullable(d.fd) && !r.Has(d.fd) {
+		switch {
+		case first.GetDefault() == "now":
+			d.setTime(r, effective)
+		case first.GetNotNull():
+			return first, errors.New("a value is required")
+		default:
+			return nil, nil //nolint:nilnil // NULL
+		}
+	}
+	v := r.Get(d.fd)
+	switch {
+	case d.forms == nil:
+		if n := d.number(v); first.GetType() == Smallint && n != int64(int16(n)) { //nolint:gosec // detects overflow
+			return first, errors.New("the number does not fit into 16 bits")
+		}
+		return nil, nil //nolint:nilnil // any value fits
+	case d.isTime:
+		text, err := d.timeText(v)
+		if err != nil {
+			return first, err
+		}
+		return first, d.decode(r, []any{text})
+	}
+	text := v.String()
+	if text == "" {
+		text = first.GetDefault()
+	}
+	parts, err := txn.SplitKey(text, len(d.columns))
+	if err != nil {
+		return first, err
+	}
+	for i, part := range parts {
+		written, err := d.forms[i](part)
+		switch {
+		case err != nil:
+			return d.columns[i], err
+		case written != part && d.key: // otherwise two keys could map to the same row
+			return d.columns[i], fmt.Errorf("a key must be in PostgreSQL's output format: %s", written)
+		case !d.key:
+			r.Set(d.fd, protoreflect.ValueOfString(written))
+		}
+	}
+	return nil, nil //nolint:nilnil // it fits
+}
+
+func (d *described) number(v protoreflect.Value) int64 {
+	if n, ok := v.Interface().(int32); ok {
+		return int64(n)
+	}
+	return 0
+}
+
+// Key returns a function that splits a key into the values of columns with the given types. Its ok
+// result is false if no row can have that key. Enum columns accept any text.
+func Key(types []string) func(key string) (parts []string, ok bool) {
+	forms := make([]Form, len(types))
+	for i, typ := range types {
+		var err error
+		if forms[i], err = FormOf(typ, nil); err != nil {
+			forms[i] = textForm(0)
+		}
+	}
+	return func(key string) ([]string, bool) {
+		parts, err := txn.SplitKey(key, len(types))
+		if err != nil {
+			return nil, false
+		}
+		for i, f := range forms {
+			if written, err := f(parts[i]); err != nil || written != parts[i] {
+				return nil, false
+			}
+		}
+		return parts, true
+	}
+}
+
+// Keep returns a function that enforces read-only columns. The function resets each read-only field
+// of after to its value in before, and returns an error for the first field that differed. A nil
+// message means that the instance does not exist; if all columns are read-only, creating or
+// deleting an instance is also an error. Errors are of type *txn.Error, with
+// errcode.FailedPrecondition and, for a modified field, a detail that names it.
+func Keep(of proto.Message) func(after, before proto.Message) error {
+	var others []protoreflect.FieldDescriptor
+	desc := of.ProtoReflect().Descriptor()
+	whole := true
+	for i := range desc.Fields().Len() {
+		fd := desc.Fields().Get(i)
+		options, _ := proto.GetExtension(fd.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+		switch {
+		case options.GetKey(), options.GetTransient():
+		case len(options.GetColumn()) == 1 && options.GetColumn()[0].GetReadOnly():
+			others = append(others, fd)
+		default:
+			whole = false
+		}
+	}
+	return func(after, before proto.Message) (err error) {
+		if after == nil || before == nil {
+			if whole {
+				return txn.Errorf(errcode.FailedPrecondition, "only other programs insert and delete rows of %s", desc.Name())
+			}
+			return nil
+		}
+		to, from := after.ProtoReflect(), before.ProtoReflect()
+		for _, fd := range others {
+			if to.Has(fd) == from.Has(fd) && to.Get(fd).Equal(from.Get(fd)) {
+				continue
+			}
+			if err == nil {
+				err = txn.Errorf(errcode.FailedPrecondition, "only other programs change column %s of %s", Described(fd)[0].GetName(), desc.Name()).
+					With(errdetail.Field, string(fd.Name()))
+			}
+			if from.Has(fd) {
+				to.Set(fd, from.Get(fd))
+			} else {
+				to.Clear(fd)
+			}
+		}
+		return err
+	}
+}

@@ -1,0 +1,237 @@
+package pgtype
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+)
+
+// A Form converts text to PostgreSQL's output format for one type, so that the value in memory
+// equals the value read back from the row. It returns an error if the type cannot hold the value.
+type Form func(string) (string, error)
+
+var typeParts = regexp.MustCompile(`^([a-z][a-z ]*?)(?:\((\d+)(?:,(-?\d+))?\))?( with(?:out)? time zone)?(\[\])?$`)
+
+// FormOf returns the Form for a type, named as by format_type. If labels is not empty, the type is
+// an enum with those labels and its name is ignored.
+func FormOf(typ string, labels []string) (Form, error) {
+	if len(labels) > 0 {
+		return enumForm(labels), nil
+	}
+	if typ == "public.citext" {
+		return textForm(0), nil
+	}
+	parts := typeParts.FindStringSubmatch(typ)
+	if parts == nil {
+		return nil, fmt.Errorf("type %s is not supported", typ)
+	}
+	limit, _ := strconv.Atoi(parts[2])
+	scale, _ := strconv.Atoi(parts[3])
+	var f Form
+	switch base := parts[1] + parts[4]; base {
+	case Text, "character varying":
+		f = textForm(limit)
+	case "character":
+		f = paddedForm(max(limit, 1))
+	case Smallint:
+		f = integerForm(16)
+	case Integer:
+		f = integerForm(32)
+	case Bigint:
+		f = integerForm(64)
+	case Boolean:
+		f = booleanForm
+	case "numeric":
+		f = numericForm(limit, scale)
+	case "uuid":
+		f = uuidForm
+	case "date":
+		f = timeForm("2006-01-02", 0)
+	case "time without time zone":
+		f = timeForm("15:04:05.999999", digitsOf(parts[2]))
+	case Timestamp, TimestampTZ:
+		f = timeForm(layouts[base], digitsOf(parts[2]))
+	case "json":
+		f = jsonForm
+	case JSONB:
+		f = jsonbForm
+	default:
+		return nil, fmt.Errorf("type %s is not supported", typ)
+	}
+	if parts[5] != "" {
+		switch parts[1] {
+		case "json", JSONB, "date", "time", "timestamp", Boolean:
+			return nil, fmt.Errorf("type %s is not supported", typ)
+		}
+		return arrayForm(f), nil
+	}
+	return f, nil
+}
+
+func textForm(limit int) Form {
+	return func(s string) (string, error) {
+		if n := utf8.RuneCountInString(s); limit > 0 && n > limit {
+			return "", fmt.Errorf("the text has %d characters, and at most %d are allowed", n, limit)
+		}
+		return s, checkText(s)
+	}
+}
+
+// paddedForm returns the Form for character(n). PostgreSQL pads values with insignificant spaces,
+// so the Form strips trailing spaces.
+func paddedForm(length int) Form {
+	text := textForm(length)
+	return func(s string) (string, error) { return text(strings.TrimRight(s, " ")) }
+}
+
+func enumForm(labels []string) Form {
+	return func(s string) (string, error) {
+		if !slices.Contains(labels, s) {
+			return "", fmt.Errorf("the value must be one of %s", strings.Join(labels, ", "))
+		}
+		return s, nil
+	}
+}
+
+func integerForm(bits int) Form {
+	return func(s string) (string, error) {
+		n, err := strconv.ParseInt(s, 10, bits)
+		if errors.Is(err, strconv.ErrRange) {
+			return "", fmt.Errorf("the number does not fit into %d bits", bits)
+		}
+		if err != nil {
+			return "", errors.New("the value is not an integer")
+		}
+		return strconv.FormatInt(n, 10), nil
+	}
+}
+
+func booleanForm(s string) (string, error) {
+	if s != "true" && s != "false" {
+		return "", errors.New("the value is neither true nor false")
+	}
+	return s, nil
+}
+
+var uuidParts = regexp.MustCompile(`^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$`)
+
+func uuidForm(s string) (string, error) {
+	if s = strings.ToLower(s); !uuidParts.MatchString(s) {
+		return "", errors.New("the value is not a UUID such as 018f6b1e-3c5a-7d2e-9b40-5f1c2a7e6d83")
+	}
+	return s, nil
+}
+
+var numberParts = regexp.MustCompile(`^([+-]?)(\d*)(?:\.(\d*))?(?:[eE]([+-]?\d+))?$`)
+
+const (
+	// The maximum number of digits before and after the decimal point in an unconstrained numeric.
+	maxWhole, maxFraction = 131072, 16383
+)
+
+// numericForm returns the Form for numeric(precision, scale). Precision 0 means unconstrained.
+func numericForm(precision, scale int) Form {
+	return func(s string) (string, error) {
+		if s == "NaN" || precision == 0 && (s == "Infinity" || s == "-Infinity") {
+			return s, nil
+		}
+		parts := numberParts.FindStringSubmatch(s)
+		if parts == nil || parts[2]+parts[3] == "" {
+			return "", errors.New("the value is not a number")
+		}
+		exponent := 0
+		if parts[4] != "" {
+			var err error
+			if exponent, err = strconv.Atoi(parts[4]); err != nil || exponent > maxWhole || exponent < -maxFraction {
+				return "", errors.New("the exponent is too large")
+			}
+		}
+		whole, fraction := shift(parts[2], parts[3], exponent)
+		if precision > 0 {
+			var err error
+			if whole, fraction, err = fit(whole, fraction, precision, scale); err != nil {
+				return "", err
+			}
+		}
+		if len(whole) > maxWhole || len(fraction) > maxFraction {
+			return "", errors.New("the number has too many digits")
+		}
+		out := whole
+		if out == "" {
+			out = "0"
+		}
+		if fraction != "" {
+			out += "." + fraction
+		}
+		if parts[1] == "-" && strings.Trim(whole+fraction, "0") != "" {
+			out = "-" + out
+		}
+		return out, nil
+	}
+}
+
+// shift moves the decimal point right by the given number of places and strips leading zeros.
+func shift(whole, fraction string, by int) (string, string) {
+	switch {
+	case by > 0:
+		fraction += strings.Repeat("0", max(0, by-len(fraction)))
+		whole, fraction = whole+fraction[:by], fraction[by:]
+	case by < 0:
+		whole = strings.Repeat("0", max(0, -by-len(whole))) + whole
+		whole, fraction = whole[:len(whole)+by], whole[len(whole)+by:]+fraction
+	}
+	return strings.TrimLeft(whole, "0"), fraction
+}
+
+// fit pads or trims the fraction to the column's scale. It returns an error if the number is too
+// large, or if PostgreSQL would silently round it.
+func fit(whole, fraction string, precision, scale int) (string, string, error) {
+	behind := max(scale, 0)
+	if len(fraction) > behind {
+		if strings.Trim(fraction[behind:], "0") != "" {
+			return "", "", fmt.Errorf("the number has more than %d digits after the decimal point", behind)
+		}
+		fraction = fraction[:behind]
+	}
+	fraction += strings.Repeat("0", behind-len(fraction))
+	if scale < 0 && strings.Trim(whole[max(0, len(whole)+scale):], "0") != "" {
+		return "", "", fmt.Errorf("the number is not a multiple of 1%s", strings.Repeat("0", -scale))
+	}
+	if most := precision - scale; len(whole) > max(most, 0) || most < 0 && strings.Trim(fraction[:-most], "0") != "" {
+		return "", "", fmt.Errorf("the number has more than %d digits before the decimal point", most)
+	}
+	return whole, fraction, nil
+}
+
+// layouts holds the time layout of each timestamp type. Values with a time zone are written in UTC.
+var layouts = map[string]string{Timestamp: "2006-01-02T15:04:05.999999", TimestampTZ: "2006-01-02T15:04:05.999999Z07:00"}
+
+// digitsOf returns the number of fractional-second digits for a type modifier. The default is 6.
+func digitsOf(limit string) int {
+	if n, err := strconv.Atoi(limit); err == nil {
+		return n
+	}
+	return 6
+}
+
+// timeForm returns the Form for a date or time type. It truncates excess precision instead of
+// rejecting it, because clocks are more precise than columns.
+func timeForm(layout string, digits int) Form {
+	unit := time.Duration(math.Pow10(9 - digits))
+	return func(s string) (string, error) {
+		if s == "infinity" || s == "-infinity" {
+			return s, nil
+		}
+		t, err := time.Parse(layout, s)
+		if err != nil || t.Year() < 0 {
+			return "", fmt.Errorf("the value does not match the format %s", strings.ReplaceAll(layout, "Z07:00", "Z"))
+		}
+		return t.UTC().Truncate(unit).Format(layout), nil
+	}
+}

@@ -1,0 +1,201 @@
+package pgtype
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+const (
+	// wireKey is the only key of a JSON object that holds a field in protobuf wire format.
+	wireKey = "@wire"
+	// maxDepth limits JSON nesting. PostgreSQL's parser is recursive, and its stack size is a
+	// server setting.
+	maxDepth = 256
+)
+
+// encodeJSON returns the JSON text of a message, list or map field. If doubtful is set, it verifies
+// that the text round-trips, and falls back to the wire format if not.
+func encodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, f *plannedField, doubtful bool) ([]byte, error) {
+	if !r.Has(fd) { // an empty list or map
+		if fd.IsMap() {
+			return []byte("{}"), nil
+		}
+		return []byte("[]"), nil
+	}
+	if f.fd != nil {
+		if text, ok := f.appendField(make([]byte, 0, 64), r.Get(fd), 0); ok && storable(text) {
+			return text, nil
+		}
+	}
+	// Copy the field into an otherwise empty message, so that the standard marshalers can encode
+	// lists and maps.
+	alone := r.New()
+	alone.Set(fd, r.Get(fd))
+	text := jsonOf(alone)
+	if text != nil && !doubtful {
+		return text, nil
+	}
+	wire, err := proto.MarshalOptions{AllowPartial: true, Deterministic: true}.Marshal(alone.Interface())
+	if err != nil {
+		return nil, err
+	}
+	if text != nil && readsAs(alone, fd, text, wire) {
+		return text, nil
+	}
+	return json.Marshal(map[string][]byte{wireKey: wire})
+}
+
+// jsonOf returns the JSON of the only populated field of alone, or nil if the field has no storable
+// JSON form.
+func jsonOf(alone protoreflect.Message) []byte {
+	object, err := protojson.MarshalOptions{AllowPartial: true, UseProtoNames: true, UseEnumNumbers: true}.
+		Marshal(alone.Interface())
+	if err != nil {
+		return nil
+	}
+	// protojson inserts random whitespace.
+	var compact bytes.Buffer
+	if err := json.Compact(&compact, object); err != nil {
+		return nil
+	}
+	text := compact.Bytes() // {"name":…}
+	_, text, ok := bytes.Cut(text[:len(text)-1], []byte(`":`))
+	if !ok || !storable(text) {
+		return nil
+	}
+	return text
+}
+
+// readsAs reports whether a field's JSON text and its wire encoding decode to the same value.
+// Unknown fields are ignored, except inside an Any, whose contents are opaque bytes.
+func readsAs(m protoreflect.Message, fd protoreflect.FieldDescriptor, text, wire []byte) bool {
+	known, back := m.New(), m.New()
+	options := proto.UnmarshalOptions{AllowPartial: true, DiscardUnknown: true}
+	return options.Unmarshal(wire, known.Interface()) == nil &&
+		decodeJSON(back, fd, text) == nil && proto.Equal(known.Interface(), back.Interface())
+}
+
+// takenName reports whether a field's name is another field's JSON name, in which case protojson
+// would decode it into the other field.
+func takenName(fd protoreflect.FieldDescriptor) bool {
+	other := fd.ContainingMessage().Fields().ByJSONName(fd.TextName())
+	return other != nil && other.Number() != fd.Number()
+}
+
+// doubtfulType reports whether messages of type m may fail to round-trip through protojson. This is
+// the case if m or a nested type has a name collision (see takenName), has extensions, or is an
+// Any, which may contain collisions or unknown fields. seen holds the types already visited.
+func doubtfulType(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]bool) bool {
+	if m == nil || seen[m.FullName()] {
+		return false
+	}
+	seen[m.FullName()] = true
+	if m.FullName() == "google.protobuf.Any" || m.ExtensionRanges().Len() > 0 {
+		return true
+	}
+	for i := range m.Fields().Len() {
+		if fd := m.Fields().Get(i); takenName(fd) || doubtfulType(fd.Message(), seen) {
+			return true
+		}
+	}
+	return false
+}
+
+// storable reports whether PostgreSQL preserves the value of a JSON text, and the text cannot be
+// mistaken for the wire-format wrapper.
+func storable(text []byte) bool {
+	if bytes.Contains(text, []byte(`\u0000`)) {
+		return false
+	}
+	deepest, negativeZero := scan(text)
+	return deepest <= maxDepth && !negativeZero && wireForm(text) == nil
+}
+
+// scan returns the maximum nesting depth of a JSON text and whether it contains the number -0,
+// which PostgreSQL converts to 0.
+func scan(text []byte) (deepest int, negativeZero bool) {
+	level, inString := 0, false
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case inString && c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case inString:
+		case c == '{' || c == '[':
+			level++
+			deepest = max(deepest, level)
+		case c == '}' || c == ']':
+			level--
+		case c == '-' && bytes.HasPrefix(text[i:], []byte("-0")) && !bytes.HasPrefix(text[i:], []byte("-0.")):
+			negativeZero = true
+		}
+	}
+	return deepest, negativeZero
+}
+
+// wireForm returns the content of {"@wire": "…"}, or nil for any other JSON.
+func wireForm(text []byte) []byte {
+	if !bytes.Contains(text, []byte(wireKey)) {
+		return nil
+	}
+	var object map[string]json.RawMessage
+	if json.Unmarshal(text, &object) != nil || len(object) != 1 {
+		return nil
+	}
+	var encoded string
+	if json.Unmarshal(object[wireKey], &encoded) != nil {
+		return nil
+	}
+	wire, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil {
+		return nil
+	}
+	return append([]byte{}, wire...)
+}
+
+// decodeJSON sets a message, list or map field from JSON text.
+func decodeJSON(r protoreflect.Message, fd protoreflect.FieldDescriptor, value any) error {
+	var text []byte
+	switch v := value.(type) {
+	case []byte:
+		text = v
+	case string:
+		text = []byte(v)
+	default:
+		return fmt.Errorf("a %T is not JSON text", value)
+	}
+	alone := r.New()
+	if wire := wireForm(text); wire != nil {
+		if err := (proto.UnmarshalOptions{AllowPartial: true}).Unmarshal(wire, alone.Interface()); err != nil {
+			return err
+		}
+	} else {
+		if !json.Valid(text) {
+			return errors.New("the value is not JSON")
+		}
+		name := fd.TextName()
+		if takenName(fd) {
+			name = fd.JSONName()
+		}
+		object, _ := appendString(append(make([]byte, 0, len(text)+64), '{'), name)
+		object = append(object, ':')
+		object = append(object, text...)
+		object = append(object, '}')
+		options := protojson.UnmarshalOptions{AllowPartial: true, DiscardUnknown: true}
+		if err := options.Unmarshal(object, alone.Interface()); err != nil {
+			return err
+		}
+	}
+	if alone.Has(fd) {
+		r.Set(fd, alone.Get(fd))
+	}
+	return nil
+}

@@ -1,0 +1,203 @@
+package pgtype
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Path identifies a field, possibly nested, for use in filters, sort orders and indexes.
+type Path struct {
+	// Name is the dotted path, such as currency.gold.
+	Name  string
+	Field protoreflect.FieldDescriptor
+	// In is the name of the column that contains the field.
+	In string
+	// SQL is an expression for the field's value, with NULL replaced by Zero if there is one.
+	SQL string
+	// Bare is the same expression without the replacement.
+	Bare string
+	// Type is the PostgreSQL type of the SQL expression.
+	Type string
+	// Zero is the literal that replaces NULL. It is empty if the value is never NULL or the type
+	// has no zero value.
+	Zero string
+	// Unset is true if SQL may evaluate to NULL.
+	Unset bool
+}
+
+// zeros holds the literal that replaces NULL for each column type.
+var zeros = map[string]string{
+	Text: "''", Boolean: "false", Smallint: "0", Integer: "0", Bigint: "0", Real: "0", Double: "0", "numeric": "0",
+	TimestampTZ: "'-infinity'", Timestamp: "'-infinity'",
+}
+
+// PathOf resolves a dotted field path in a Concern message.
+func PathOf(md protoreflect.MessageDescriptor, path string) (Path, error) {
+	p := Path{Name: path}
+	names := strings.Split(path, ".")
+	in := md
+	for i, name := range names {
+		if p.Field = in.Fields().ByName(protoreflect.Name(name)); p.Field == nil {
+			var known []string
+			for j := range in.Fields().Len() {
+				known = append(known, string(in.Fields().Get(j).Name()))
+			}
+			return p, fmt.Errorf("%s has no field %q%s; it has %s", in.Name(), name, suggest.Hint(name, known), strings.Join(known, ", "))
+		}
+		if i == len(names)-1 {
+			break
+		}
+		if in = p.Field.Message(); in == nil || p.Field.IsList() || p.Field.IsMap() {
+			return p, fmt.Errorf("%s is not a message, so it has no field %q", strings.Join(names[:i+1], "."), names[i+1])
+		}
+	}
+	whole := md.Fields().ByName(protoreflect.Name(names[0]))
+	options, _ := proto.GetExtension(whole.Options(), rkcyv1.E_Field).(*rkcyv1.FieldOptions)
+	p.In, p.Type = names[0], Type(whole)
+	nullable := Nullable(whole) && !options.GetKey()
+	if d := Described(whole); len(d) > 0 {
+		if len(d) > 1 {
+			return p, fmt.Errorf("%s has several columns", names[0])
+		}
+		p.In, p.Type, nullable = d[0].GetName(), d[0].GetType(), nullable && !d[0].GetNotNull()
+	}
+	p.Bare = Quote(p.In)
+	if len(names) > 1 {
+		if p.Type != JSONB {
+			return p, fmt.Errorf("%s is not stored as jsonb, so its fields cannot be queried", names[0])
+		}
+		p.Type, nullable = Type(p.Field), true
+		p.Bare = fmt.Sprintf("((%s #>> '{%s}')::%s)", p.Bare, strings.Join(names[1:], ","), p.Type)
+	}
+	if k := p.Field.Kind(); p.Type == Text && (k == protoreflect.Uint64Kind || k == protoreflect.Fixed64Kind) {
+		p.Type, p.Bare = "numeric", "("+p.Bare+"::numeric)" // stored as text, which sorts differently
+	}
+	p.SQL = p.Bare
+	if nullable {
+		parts := typeParts.FindStringSubmatch(p.Type)
+		if parts != nil && parts[5] == "" {
+			p.Zero = zeros[parts[1]+parts[4]]
+		}
+		if p.Unset = p.Zero == ""; !p.Unset {
+			p.SQL = fmt.Sprintf("COALESCE(%s, %s)", p.Bare, p.Zero)
+		}
+	}
+	return p, nil
+}
+
+// Whole reports whether the path names a top-level field, and so a whole column.
+func (p Path) Whole() bool { return !strings.Contains(p.Name, ".") }
+
+// Ordered returns an error if the values of the field cannot be compared.
+func (p Path) Ordered() error {
+	switch {
+	case p.Type == JSONB && isTimestamp(p.Field):
+		return fmt.Errorf("%s is stored as JSON; give it a column of type timestamp with time zone", p.Name)
+	case p.Field.IsList() || p.Field.IsMap() || p.Type == JSONB || p.Type == Bytea:
+		return fmt.Errorf("values of %s have no order", p.Name)
+	}
+	return nil
+}
+
+// Order is one term of a sort order.
+type Order struct {
+	Path
+	Desc bool
+}
+
+// Direction returns the term's suffix in ORDER BY or an index definition: " DESC" or "".
+func (o Order) Direction() string {
+	if o.Desc {
+		return " DESC"
+	}
+	return ""
+}
+
+// OrderOf parses a sort order such as "currency.gold desc, fullname". It appends the key columns to
+// break ties.
+func OrderOf(md protoreflect.MessageDescriptor, text string, key []*rkcyv1.Column) (out []Order, err error) {
+	desc := false
+	for part := range strings.SplitSeq(text, ",") {
+		words := strings.Fields(part)
+		if strings.TrimSpace(text) == "" {
+			break
+		}
+		if len(words) == 0 || len(words) > 2 || len(words) == 2 && words[1] != "desc" && words[1] != "asc" {
+			return nil, fmt.Errorf("%q must be a field name, optionally followed by asc or desc", strings.TrimSpace(part))
+		}
+		p, err := PathOf(md, words[0])
+		if err == nil {
+			err = p.Ordered()
+		}
+		switch {
+		case err != nil:
+			return nil, err
+		case slices.ContainsFunc(out, func(o Order) bool { return o.Name == p.Name }):
+			return nil, fmt.Errorf("%s is listed twice", p.Name)
+		case p.Unset:
+			return nil, fmt.Errorf("%s may be NULL, so it cannot be used for sorting", p.Name)
+		}
+		desc = len(words) == 2 && words[1] == "desc"
+		out = append(out, Order{p, desc})
+	}
+	for _, c := range key {
+		if name := Quote(c.GetName()); !slices.ContainsFunc(out, func(o Order) bool { return o.SQL == name }) {
+			out = append(out, Order{Path{Name: c.GetName(), In: c.GetName(), SQL: name, Bare: name, Type: c.GetType()}, desc})
+		}
+	}
+	return out, nil
+}
+
+// Index returns the column list of an index that supports a sort order.
+func Index(order []Order) string {
+	parts := make([]string, len(order))
+	for i, o := range order {
+		parts[i] = Indexed(o.SQL) + o.Direction()
+	}
+	return strings.Join(parts, ", ")
+}
+
+// Indexed formats a column or expression for an index definition, parenthesizing expressions.
+func Indexed(sql string) string {
+	if IsExpression(sql) {
+		return "(" + sql + ")"
+	}
+	return sql
+}
+
+// IsExpression reports whether sql is an expression rather than a column name.
+func IsExpression(sql string) bool { return strings.ContainsAny(sql, "(:") }
+
+// Quote returns name as an SQL identifier, quoted only if necessary.
+func Quote(name string) string {
+	if reserved[name] || !plainName.MatchString(name) {
+		return `"` + strings.ReplaceAll(name, `"`, `""`) + `"`
+	}
+	return name
+}
+
+var plainName = regexp.MustCompile(`^[a-z_][a-z0-9_]*$`)
+
+// reserved holds the keywords that must be quoted when used as table or column names.
+var reserved = func() map[string]bool {
+	const words = `all analyse analyze and any array as asc asymmetric authorization binary both case cast check collate
+collation column concurrently constraint create cross current_catalog current_date current_role current_schema
+current_time current_timestamp current_user default deferrable desc distinct do else end except false fetch for
+foreign freeze from full grant group having ilike in initially inner intersect into is isnull join lateral leading
+left like limit localtime localtimestamp natural not notnull null offset on only or order outer overlaps placing
+primary references returning right select session_user similar some symmetric system_user table tablesample then to
+trailing true union unique user using variadic verbose when where window with`
+	out := map[string]bool{}
+	for _, w := range strings.Fields(words) {
+		out[w] = true
+	}
+	return out
+}()

@@ -1,0 +1,14 @@
+package storagetest_test
+
+import (
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+func TestMemory(t *testing.T) {
+	storagetest.Run(t, func(_ *testing.T, mappings []storage.Mapping) storagetest.Target {
+		return storagetest.NewMemory(mappings...)
+	})
+}

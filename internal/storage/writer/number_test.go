@@ -1,0 +1,130 @@
+package writer_test
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Changes that come again, late or too early are applied once and in order, wherever a
+// writer ends and another one begins. Without the check they are not.
+func TestNumbers(t *testing.T) {
+	r := newRig(t, 1)
+	const changes = 8
+	for n := range changes {
+		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n%3), nil), uint64(n+1))) //nolint:gosec // small
+	}
+	r.write(r.numbers(0,
+		1, 2, 3,
+		2, 3, 4, // another owner begins with what may not have arrived
+		6, 7, // sending 5 has failed
+		3,       // of the first owner
+		4, 5, 6, // again, and 7 fails
+		8,
+		7, 8,
+		8, 1,
+	)...)
+	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
+	end := kafka.Watermark{Next: r.ends[r.tp(0)], Number: changes}
+	// run returns what a writer applies that begins at a watermark, and the watermarks
+	// that it leaves.
+	run := func(begin kafka.Watermark) (applied []*rkcyv1.Change, marks []kafka.Watermark) {
+		target := memory(r)
+		if begin != (kafka.Watermark{}) {
+			if err := target.Apply(t.Context(), []storage.Batch{{Partition: partition, Next: begin.Next, Number: begin.Number, Changes: r.sent[0][:begin.Number]}}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var mu sync.Mutex
+		target.After = func(batches []storage.Batch) error {
+			mu.Lock()
+			defer mu.Unlock()
+			marks = append(marks, kafka.Watermark{Next: batches[0].Next, Number: batches[0].Number})
+			return nil
+		}
+		r.group = kafkatest.Name("storage")
+		_, stop := r.start(target, func(c *writer.Config) { c.BatchMax, c.Linger = 1, time.Nanosecond })
+		r.awaitOffsets()
+		stop()
+		// Processors are told of the number, too.
+		at, err := r.admin.GroupPositions(t.Context(), r.group, []kafka.TopicPartition{r.tp(0)})
+		if !failpoint.Off(failpoint.StorageNumbers) && (err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Note: fmt.Sprint(end.Number)})) {
+			t.Errorf("the group is at %v, %v", at, err)
+		}
+		return target.Applied(), marks
+	}
+	right := func(applied []*rkcyv1.Change) bool {
+		if len(applied) != changes {
+			return false
+		}
+		for i, c := range applied {
+			if !proto.Equal(c, r.sent[0][i]) {
+				return false
+			}
+		}
+		return true
+	}
+	applied, marks := run(kafka.Watermark{})
+	if !right(applied) || len(marks) < changes || marks[len(marks)-1] != end {
+		t.Fatalf("applied: %v\nwatermarks: %v, want %v at last", applied, marks, end)
+	}
+	for _, begin := range marks[:len(marks)-1] {
+		if applied, after := run(begin); !right(applied) || after[len(after)-1] != end {
+			t.Errorf("from %v on, applied: %v\nwatermarks: %v", begin, applied, after)
+		}
+	}
+	failpoint.Disable(failpoint.StorageNumbers)
+	defer failpoint.Reset()
+	if applied, _ := run(kafka.Watermark{}); right(applied) {
+		t.Error("without the check the same is applied")
+	}
+}
+
+// A watermark may lie within a pack: the search for a refused change leaves it there.
+func TestWatermarkWithinPack(t *testing.T) {
+	r := newRig(t, 1)
+	for n := range 8 {
+		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n), nil), 1))
+	}
+	r.write(kafka.PackChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
+	if n := r.ends[r.tp(0)]; n != 1 {
+		t.Fatalf("%d records", n)
+	}
+	target := memory(r)
+	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
+	if err := target.Apply(t.Context(), []storage.Batch{{Partition: partition, Number: 2, Changes: r.sent[0][:2]}}); err != nil {
+		t.Fatal(err)
+	}
+	var written []string
+	target.Before = func(batches []storage.Batch) error {
+		var keys []string
+		for _, c := range batches[0].Changes {
+			if _, parked := batches[0].Parked[c.GetKey()]; !parked {
+				keys = append(keys, c.GetKey())
+			}
+		}
+		if slices.Contains(keys, "key-5") {
+			return storage.ErrRefused
+		}
+		written = append(written, keys...)
+		return nil
+	}
+	_, stop := r.start(target, nil)
+	r.awaitOffsets()
+	stop()
+	if !slices.Equal(written, []string{"key-2", "key-3", "key-4", "key-6", "key-7"}) {
+		t.Errorf("written: %v", written)
+	}
+}

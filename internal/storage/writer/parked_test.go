@@ -1,0 +1,110 @@
+package writer_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
+	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+)
+
+// A row that is refused for good is parked: all others are written, its instance is what
+// it is in the log, also for whoever begins anew, and it is written when it can be.
+func TestParked(t *testing.T) {
+	for name, open := range map[string]func(r *rig) (target storagetest.Target, mend func()){
+		"memory": func(r *rig) (storagetest.Target, func()) {
+			target := memory(r)
+			var mended atomic.Bool
+			target.Before = func(batches []storage.Batch) error {
+				for _, b := range batches {
+					for _, c := range b.Changes {
+						_, parked := b.Parked[c.GetKey()]
+						m := r.kind.New()
+						if err := proto.Unmarshal(c.GetAfter().GetValue(), m); err != nil {
+							return err
+						}
+						if !mended.Load() && !parked && strings.Contains(fmt.Sprint(m), "rude") {
+							return fmt.Errorf("%w: decent", storage.ErrRefused)
+						}
+					}
+				}
+				return nil
+			}
+			return target, func() { mended.Store(true) }
+		},
+		"postgres": func(r *rig) (storagetest.Target, func()) {
+			dsn := devpostgres.Test(r).NewDatabase(r)
+			target := database(r, dsn)
+			exec := func(sql string) {
+				r.Helper()
+				conn, err := pgx.Connect(r.Context(), dsn)
+				if err != nil {
+					r.Fatal(err)
+				}
+				_, err = conn.Exec(r.Context(), sql)
+				if err = errors.Join(err, conn.Close(r.Context())); err != nil {
+					r.Fatal(err)
+				}
+			}
+			exec(`ALTER TABLE first ADD CONSTRAINT decent CHECK ("user" <> 'rude')`)
+			return target, func() { exec("ALTER TABLE first DROP CONSTRAINT decent") }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t, 2)
+			target, mend := open(r)
+			rude := func(key string, version uint64) {
+				r.put(storagetest.Put(r.kind.Thing(key, map[string]any{"user": "rude", "big": int64(version)}), version)) //nolint:gosec // small
+			}
+			r.random(300)
+			rude("bad", 1)
+			r.random(300)
+			for i := range 5 {
+				rude(fmt.Sprint("worse", i), 1)
+			}
+			w, stop := r.start(target, func(c *writer.Config) { c.BatchMax = 200 })
+			r.awaitOffsets()
+			rude("bad", 2)
+			r.random(300)
+			r.awaitOffsets()
+			r.await("the status", func() bool {
+				got := w.Status().Failing
+				return strings.Contains(got, "6 instances") && strings.Contains(got, "decent")
+			})
+			loaded := func() {
+				t.Helper()
+				got, err := target.Load(t.Context(), storagetest.First, []string{"bad"})
+				if err != nil || got["bad"].GetVersion() != r.want["bad"].GetAfter().GetVersion() {
+					t.Errorf("the instance is %v, %v", got, err)
+				}
+			}
+			loaded()
+			stop()
+			w, _ = r.start(target, nil)
+			rude("bad", 3)
+			r.random(100)
+			r.awaitOffsets()
+			loaded()
+			mend()
+			r.await("all is written", func() bool {
+				left, err := target.Parked(t.Context())
+				return err == nil && len(left) == 0 && w.Status().Failing == ""
+			})
+			for key, c := range r.want { // whatever the order was
+				got, err := target.Load(t.Context(), storagetest.First, []string{key})
+				if err != nil || got[key].GetVersion() != c.GetAfter().GetVersion() {
+					t.Errorf("%s is %v, %v; want version %d", key, got, err, c.GetAfter().GetVersion())
+				}
+			}
+		})
+	}
+}
