@@ -1,8 +1,8 @@
 version: "2"
 
 run:
-  allow-serial-runners: true # in another checkout: wait for it
-# Each linter is here for a kind of mistake that has cost somebody a night.
+  allow-serial-runners: true # wait for a run in another checkout
+# Each linter is enabled to catch a specific kind of bug.
 linters:
   default: none
   enable:
@@ -13,7 +13,7 @@ linters:
     - ineffassign
     - unused
     - bodyclose      # leaked connections
-    - containedctx   # a context is passed, not kept
+    - containedctx   # contexts are passed, not stored
     - exhaustive     # a new code or kind must be handled everywhere
     - gosec
     - copyloopvar
@@ -22,12 +22,12 @@ linters:
     - sqlclosecheck
     - unconvert
     - usestdlibvars
-    - depguard       # the house has rooms
+    - depguard       # keeps Kafka and PostgreSQL clients in their packages
   settings:
     exhaustive:
       default-signifies-exhaustive: true
-      # Their constants are bounds, and all that a protocol has ever known: no
-      # list that a switch could be meant to cover.
+      # The constants of these types are range bounds or a protocol's full list of
+      # requests, which no switch is meant to cover.
       ignore-types: 'protobuf/encoding/protowire\.Number$|franz-go/pkg/kmsg\.Key$'
     gosec:
       excludes:
@@ -41,7 +41,7 @@ linters:
           files: ["!**/internal/kafka/**"]
           deny:
             - pkg: github.com/confluentinc/confluent-kafka-go
-              desc: librdkafka is known in internal/kafka only
+              desc: only internal/kafka may import librdkafka
         postgres:
           list-mode: lax
           files: ["!**/pkg/storage/postgres/**", "!**/internal/**", "!**/test/**", "!**/*_test.go"]

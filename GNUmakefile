@@ -2,7 +2,7 @@
 
 BIN := build/bin
 GO ?= go
-# For bench: -quick, -workloads trade,hot, -brokers kafka, …; see docs/performance.md.
+# Flags for bench, such as -quick, -workloads trade,hot or -brokers kafka; see docs/performance.md.
 BENCHFLAGS ?=
 
 .DEFAULT_GOAL := build
@@ -21,65 +21,65 @@ run: build ## run the rpg example with its own Kafka-compatible broker and Postg
 	$(BIN)/rpg run --embedded
 
 .PHONY: shop
-shop: build ## run the shop example, with a payment provider and a mail service that fail on request
+shop: build ## run the shop example, with a fake payment provider and mail service
 	$(BIN)/shop partners & trap "kill $$!" EXIT; $(BIN)/shop run --embedded
 
 .PHONY: test
-test: lint verify ## before each push: lint, generated code, every package once, and some of it on Apache Kafka where there is Java
+test: lint verify ## run before each push: lint, check generated code and test every package (some also on Apache Kafka if Java is installed)
 	$(GO) build -C test -o ../build/tools/testrun ./run
 	build/tools/testrun
 
 SLICE ?= all
 
 .PHONY: test-all
-test-all: ## everything that takes longer, in slices; SLICE=kafka-core for one, SLICE=list for their names
+test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lists them
 	$(GO) build -C test -o ../build/tools/testrun ./run
 	build/tools/testrun $(SLICE)
 
 .PHONY: simulate
-simulate: ## the deterministic simulation, 10,000 seeds
+simulate: ## run the deterministic simulation with 10,000 seeds
 	$(GO) test ./internal/processor -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m
 
 DURATION ?= 5m
 SEED ?=
 
 .PHONY: check-isolation
-check-isolation: ## the isolation checker against running processors, for DURATION (5m), with SEED
+check-isolation: ## run the isolation checker against live processors for DURATION (5m); SEED repeats a run
 	$(GO) test -C test ./isolation -run 'TestWorkload$$|TestMissingHoldsAreFound$$' -v -timeout 0 -duration $(DURATION) $(if $(SEED),-seed $(SEED))
 
 FUZZTIME ?= 20s
 FUZZ ?=
 
 .PHONY: fuzz
-fuzz: ## every fuzz target for FUZZTIME (20s); FUZZ=Restore for those with that in their name
+fuzz: ## run each fuzz target for FUZZTIME (20s); FUZZ=Restore selects targets by name
 	./test/integration/fuzz.sh $(FUZZTIME) $(FUZZ)
 
 .PHONY: chaos
-chaos: ## the fault suite on three Apache Kafka brokers (or BROKER=embedded) and PostgreSQL, with SEED and SEEDS; CHAOSFLAGS='-run TestChaos/zombie' for one, see docs/faults.md
+chaos: ## run the fault suite on three Apache Kafka brokers (or BROKER=embedded); CHAOSFLAGS='-run TestChaos/zombie' selects a scenario; see docs/faults.md for SEED and SEEDS
 	RKCY_CHAOS=$(or $(BROKER),all) $(GO) test -C test ./faults -run 'TestChaos$$' -v -count=1 -vet=off -ldflags=-w -timeout $(or $(SEEDS),1)h $(if $(SEED),-seed $(SEED)) $(if $(SEEDS),-seeds $(SEEDS)) $(CHAOSFLAGS)
 
 .PHONY: chaos-short
-chaos-short: ## one seed of the fault suite's leaders scenario, which every CI run includes
+chaos-short: ## run one seed of the fault suite's leaders scenario, as every CI run does
 	$(MAKE) chaos CHAOSFLAGS='-run TestChaos/leaders -duration 0'
 
 SOAK ?= 15m
 
 .PHONY: soak
-soak: ## a platform under steady load for SOAK (15m): memory, goroutines and open files must stay level
+soak: ## run a platform under steady load for SOAK (15m), and fail if memory, goroutines or open files grow
 	RKCY_CHAOS=all $(GO) test -C test ./faults -run 'TestChaos$$/^soak$$' -v -count=1 -timeout 0 -soak $(SOAK) $(if $(SEED),-seed $(SEED)) $(CHAOSFLAGS)
 
 .PHONY: bench
-bench: ## measure the example beside hand-written baselines, on Apache Kafka and on the embedded broker
+bench: ## benchmark the example against handwritten baselines, on Apache Kafka and the embedded broker
 	$(GO) build -C test -o ../$(BIN)/bench ./bench
 	$(BIN)/bench $(BENCHFLAGS)
 
 .PHONY: bench-compare
-bench-compare: ## set the ratios of the last "make bench" against the recorded ones; fail if one is worse
+bench-compare: ## compare the last "make bench" with the recorded run, and fail on a regression
 	$(GO) build -C test -o ../$(BIN)/bench ./bench
 	$(BIN)/bench compare
 
 .PHONY: portal-screenshots
-portal-screenshots: ## take the pictures of the portal in docs/portal again, in Chromium
+portal-screenshots: ## regenerate the screenshots in docs/portal (needs Chromium)
 	$(GO) test -C test ./portal -run 'TestPages|TestRoles|TestTheSwordIsGone' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
 
 .PHONY: generate
@@ -91,38 +91,38 @@ verify: ## fail if generated code is stale
 	$(GO) run ./internal/tool/protogen verify
 
 .PHONY: lint
-lint: ## golangci-lint with the pinned version
+lint: ## run the pinned version of golangci-lint
 	$(GO) build -C tools -o ../build/tools/golangci-lint github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	build/tools/golangci-lint run --allow-parallel-runners ./...
 	cd test && ../build/tools/golangci-lint run --allow-parallel-runners ./...
 
 .PHONY: vuln
-vuln: ## known faults of dependencies that are called (govulncheck), by the pinned database; VULNDB=latest for the newest, GOVULNDB=URL for another
+vuln: ## run govulncheck with the pinned database; VULNDB=latest uses the newest, GOVULNDB=URL uses another
 	$(GO) build -C tools -o ../build/tools/govulncheck golang.org/x/vuln/cmd/govulncheck
 	$(GO) build -C test -o ../build/tools/vulndb ./vulndb
 	$(if $(GOVULNDB),,build/tools/vulndb $(if $(VULNDB),-version $(VULNDB)) make build/vulndb)
 	build/tools/vulndb check build/tools/govulncheck $(or $(GOVULNDB),file://$(CURDIR)/build/vulndb) ./...
 
 .PHONY: check-docker
-check-docker: ## the Dockerfiles, compose file and alert rules, by their own tools; needs no docker
+check-docker: ## validate the Dockerfiles, compose file and alert rules; needs no Docker
 	./docker/check.sh
 
 .PHONY: check-deploy
-check-deploy: build ## manifests and units of deploy/, against schemas, by systemd-analyze and by the program; needs no cluster
+check-deploy: build ## validate the Kubernetes manifests and systemd units in deploy/; needs no cluster
 	./deploy/check.sh
 
 .PHONY: check-openapi
-check-openapi: ## the OpenAPI document, and a client in Python that is generated from it, against a running platform
+check-openapi: ## validate the OpenAPI document, and test a generated Python client against a running platform
 	$(GO) test -C test ./openapiclient -v -count=1
 
 .PHONY: kafka
-kafka: ## start a local Apache Kafka from its jars (needs a JDK 17 and Maven)
+kafka: ## start a local Apache Kafka from its jars (needs JDK 17 and Maven)
 	$(GO) run ./internal/dev/devbroker/cmd kafka start
 
 .PHONY: kafka-stop
-kafka-stop: ## stop it
+kafka-stop: ## stop the local Apache Kafka
 	$(GO) run ./internal/dev/devbroker/cmd kafka stop
 
 .PHONY: clean
-clean: ## remove what was built
+clean: ## remove the build directory
 	rm -rf build

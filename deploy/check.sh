@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Checks the manifests and units without a cluster and without an init: rendered by
-# kustomize, held against the schemas of Kubernetes and the rules of check/manifests.py,
-# units read by systemd-analyze; and every command line and platform file is put to
-# the program itself.
+# Validates the manifests and units without a cluster or a running systemd. Manifests
+# are rendered with kustomize and checked against the Kubernetes schemas and the rules
+# in check/manifests.py. Units are checked with systemd-analyze. Every command line and
+# platform file is checked by the program itself.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -23,14 +23,14 @@ shellcheck deploy/check.sh
 for folder in deploy/kubernetes/base deploy/kubernetes/overlays/*; do
 	file=$out/$(basename "$folder").yaml
 	"$tools/kustomize" build "$folder" >"$file"
-	# The oldest and the newest that are looked after.
+	# The oldest and the newest supported version.
 	for version in 1.34 1.37; do
 		PYTHONPATH=$python python3 -m kubernetes_validate --strict --quiet --kubernetes-version "$version" "$file"
 	done
 done
 PYTHONPATH=$python python3 deploy/check/manifests.py deploy/systemd "$out"/*.yaml >"$out/commands"
 
-# A file with a fault ends with 2, one without with 4: the broker does not answer.
+# An invalid file exits with 2. A valid one exits with 4, because no broker is running.
 for file in deploy/kubernetes/base/platform.yaml deploy/kubernetes/overlays/*/platform.yaml; do
 	code=0
 	build/bin/rpg platform show --file "$file" --kafka 127.0.0.1:1 --timeout 1s 2>"$out/said" || code=$?
@@ -45,7 +45,7 @@ while IFS= read -r line; do
 	build/bin/rpg "${args[@]}" --help >/dev/null
 done <"$out/commands"
 
-# The units are read as if they were installed.
+# Check the units as if they were installed.
 units=$out/root/etc/systemd/system
 mkdir -p "$units" "$out/root/usr/local/bin"
 cp deploy/systemd/* "$units"

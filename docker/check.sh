@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Checks the images, the compose file and what it mounts with their own tools, none
-# of which needs a docker engine: hadolint, the loader of docker compose, promtool
-# and shellcheck. What Grafana and the collector read has no such tool here: the
+# Validates the Dockerfiles, the compose file and the files that it mounts, using
+# hadolint, the docker compose loader, promtool and shellcheck. None of them needs a
+# Docker engine. The Grafana and collector configurations are not checked here; the
 # dashboards are checked by TestTelemetry in test/features.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

@@ -1,6 +1,5 @@
-"""What a schema does not say: the rules of this folder for rendered manifests and
-units. It writes the command lines of the program, one JSON list a line, so that the
-program itself can say whether it knows their flags."""
+"""Checks rendered manifests and systemd units against rules that the schemas do not
+cover. Prints their command lines, so that the program itself can validate the flags."""
 
 import glob
 import json
@@ -32,7 +31,7 @@ def check_pod(where, kind, spec):
     if security.get("seccompProfile", {}).get("type") != "RuntimeDefault":
         fault(where, "has no seccomp profile")
     if spec.get("automountServiceAccountToken") is not False:
-        fault(where, "gets a token of the cluster that it does not need")
+        fault(where, "mounts a service account token that it does not need")
     for c in spec["containers"]:
         own = c.get("securityContext", {})
         if own.get("allowPrivilegeEscalation") is not False or own.get("capabilities", {}).get("drop") != ["ALL"]:
@@ -42,7 +41,7 @@ def check_pod(where, kind, spec):
             fault(where, "may write to its root file system")
         for what in ("requests", "limits"):
             if not {"cpu", "memory"} <= c.get("resources", {}).get(what, {}).keys():
-                fault(where, f"has no {what} of cpu and memory")
+                fault(where, f"has no cpu and memory {what}")
         if kind != "Job":
             needed = ["readinessProbe", "livenessProbe"] + (["startupProbe"] if ours else [])
             names = {p["name"] for p in c.get("ports", [])}
@@ -53,13 +52,13 @@ def check_pod(where, kind, spec):
                 for ask in ("httpGet", "tcpSocket"):
                     port = c[probe].get(ask, {}).get("port")
                     if isinstance(port, str) and port not in names:
-                        fault(where, f"its {probe} asks the port {port}, which it does not have")
+                        fault(where, f"its {probe} uses the undeclared port {port}")
         if ours:
             listed = {str(p["containerPort"]) for p in c.get("ports", [])}
             heard = {a.rsplit(":", 1)[1] for a in c["args"] if a.startswith("0.0.0.0:")}
             configured = {"11370", "11371"} if "serve" in c["args"] else set()
             if listed != heard | configured:
-                fault(where, f"names the ports {sorted(listed)}, but listens on {sorted(heard | configured)}")
+                fault(where, f"declares the ports {sorted(listed)}, but listens on {sorted(heard | configured)}")
             print(json.dumps(c["args"]))
 
 
@@ -85,7 +84,7 @@ def check_manifests(path):
             continue
         seen.add(labels["app.kubernetes.io/component"])
         if d["kind"] == "Deployment" and sum(matches(b, labels) for b in budgets) != 1:
-            fault(where, "has not exactly one disruption budget")
+            fault(where, "must have exactly one disruption budget")
     for s in services:
         if s["spec"]["selector"]["app.kubernetes.io/component"] not in seen:
             fault(f"Service {s['metadata']['name']}", "selects nothing")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Builds the images: build.sh [kafka|rpg ...], all of them without an argument.
-# VERSION is their tag, "dev" by default.
+# Builds the named images, or all of them: build.sh [kafka|rpg ...].
+# VERSION sets the tag, "dev" by default.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -26,6 +26,6 @@ if ! command -v docker >/dev/null; then
 fi
 [ $# -gt 0 ] || set -- "${all[@]}"
 for name in "$@"; do
-	# BuildKit: cache mounts, and an ignore file beside the Dockerfile.
+	# BuildKit is required for cache mounts and per-Dockerfile ignore files.
 	DOCKER_BUILDKIT=1 docker build --file "docker/images/$name/Dockerfile" --tag "rocketcycle/$name:$version" .
 done

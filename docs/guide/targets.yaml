@@ -1,4 +1,4 @@
-# A game with two databases; see model.md.
+# A game with two databases; see storage.md.
 name: rpg
 environment: dev
 

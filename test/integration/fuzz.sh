@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Runs every fuzz target of the repository, one after the other, for some time each.
-# What fails is kept as a seed in testdata/fuzz of its package, so that "go test" fails
-# until it is mended.
+# Runs each fuzz target in the repository for the given time. A failing input is saved
+# in its package's testdata/fuzz, so "go test" fails until the bug is fixed.
 #
 #   test/integration/fuzz.sh 20s           all
-#   test/integration/fuzz.sh 5m Restore    those with Restore in their name
+#   test/integration/fuzz.sh 5m Restore    targets with Restore in their name
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 GO=${GO:-go}

@@ -1,6 +1,6 @@
-"""Checks an OpenAPI 3.1 document: by the specification, and that every body in
-JSON has an example that its schema allows, of fields that it has. Exit code 3:
-faults were found."""
+"""Checks an OpenAPI 3.1 document: it must follow the specification, and every JSON
+body must have an example that matches its schema and uses only declared fields.
+Exits with 3 if it finds errors."""
 
 import copy
 import json
@@ -23,7 +23,7 @@ for path in document["paths"]:
 
 
 def strict(schema):
-    """Fields that are not described are faults of an example."""
+    """Treats undeclared fields in an example as errors."""
     if isinstance(schema, dict):
         out = {k: strict(v) for k, v in schema.items()}
         if isinstance(schema.get("properties"), dict) and schema.get("type") == "object":

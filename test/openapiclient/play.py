@@ -1,4 +1,4 @@
-"""Plays the game at an edge with the client that was generated from its document."""
+"""Plays the game against an edge, using the client generated from its OpenAPI document."""
 
 import importlib
 import sys
@@ -11,7 +11,7 @@ client = Client(base_url=sys.argv[1], timeout=60)
 
 
 def call(service, operation, code, **arguments):
-    """Calls an operation and checks the HTTP status; returns answer and headers."""
+    """Calls an operation, checks the HTTP status, and returns the body and headers."""
     module = importlib.import_module(f"gameclient.api.{service}.{service}_{operation}")
     response = module.sync_detailed(client=client, **arguments)
     assert response.status_code == code, f"{operation}: {response.status_code} {response.content}"
@@ -45,7 +45,7 @@ assert changed.fullname == "Thora" and changed.currency.gold == "100", changed
 status, _ = rpg("update_character", 412, id="c1", body=m.RpgV1Character(fullname="Brock"), if_match=tag)
 assert reason(status) == "PRECONDITION_FAILED", status
 
-# A transaction over two instances, and one that is refused as a whole.
+# A transaction over two instances, and a transaction that aborts.
 trade = m.RpgServiceTradeBody(
     lhs=m.RpgV1TradeSide(character_id="c1", currency=m.RpgV1Currency(gold="30")),
     rhs=m.RpgV1TradeSide(character_id="c2"),
@@ -58,7 +58,7 @@ assert status.code == 9 and "70" in status.message, status
 status, _ = rpg("read_character", 404, id="nobody")
 assert status.code == 5, status
 
-# Not waiting.
+# Asynchronous requests.
 fund = m.RpgServiceFundCharacterBody(currency=m.RpgV1Currency(gold="5"))
 pending, headers = rpg("fund_character", 202, id="c1", body=fund, prefer="respond-async")
 assert isinstance(pending, m.RkcyEdgeV1Pending) and headers["Location"] == pending.location, pending

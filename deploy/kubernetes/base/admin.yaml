@@ -1,4 +1,4 @@
-# The platform's chores; one of them does them, the other waits.
+# Platform maintenance. One replica is the leader and the other is a standby.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -50,7 +50,7 @@ spec:
           ports:
             - name: metrics
               containerPort: 11372
-          # Until it serves for the first time: a processor restores its partitions.
+          # Allow time for startup, which for a processor includes restoring partitions.
           startupProbe:
             httpGet:
               path: /readyz
@@ -63,8 +63,8 @@ spec:
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 3
-          # That the process answers at all: brokers or databases that are away are no
-          # reason to kill it.
+          # Check only that the process responds. A restart does not help when a broker
+          # or database is unavailable.
           livenessProbe:
             httpGet:
               path: /healthz

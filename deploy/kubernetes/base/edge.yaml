@@ -1,4 +1,4 @@
-# Edges: HTTP, WebSocket and gRPC. Without TLS: end it in front of them.
+# Edges serve HTTP, WebSocket and gRPC without TLS. Terminate TLS in front of them.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -11,7 +11,7 @@ spec:
   minReadySeconds: 5
   strategy:
     rollingUpdate:
-      # Partitions move once per process that comes or goes.
+      # Each process that joins or leaves causes a rebalance.
       maxSurge: 1
       maxUnavailable: 0
   selector:
@@ -59,7 +59,7 @@ spec:
               containerPort: 11371
             - name: metrics
               containerPort: 11372
-          # Until it serves for the first time: a processor restores its partitions.
+          # Allow time for startup, which for a processor includes restoring partitions.
           startupProbe:
             httpGet:
               path: /readyz
@@ -72,8 +72,8 @@ spec:
               port: http
             periodSeconds: 5
             timeoutSeconds: 3
-          # That the process answers at all: brokers or databases that are away are no
-          # reason to kill it.
+          # Check only that the process responds. A restart does not help when a broker
+          # or database is unavailable.
           livenessProbe:
             httpGet:
               path: /healthz

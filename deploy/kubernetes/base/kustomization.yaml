@@ -13,7 +13,7 @@ resources:
   - portal.yaml
   - network.yaml
 
-# Its name changes with what is in it, so pods are replaced when the file changes.
+# The name includes a hash of the contents, so pods are replaced when the file changes.
 configMapGenerator:
   - name: rpg-platform
     files: [platform.yaml]

@@ -1,4 +1,4 @@
-# Nobody reaches a pod, but for what is named here.
+# Deny all ingress except what is allowed here.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -9,7 +9,7 @@ spec:
       app.kubernetes.io/name: rpg
   policyTypes: [Ingress]
   ingress:
-    # Metrics, from namespaces that say that they collect them.
+    # Allow metrics scrapes from namespaces that are labeled as collectors.
     - from:
         - namespaceSelector:
             matchLabels:

@@ -1,4 +1,4 @@
-# The platform file. Addresses and passwords are not here: RKCY_KAFKA_BOOTSTRAP and
+# The platform file. It has no addresses or passwords: RKCY_KAFKA_BOOTSTRAP and
 # RKCY_POSTGRES_DSN come from the secret rpg-servers.
 name: rpg
 environment: prod
@@ -21,6 +21,6 @@ edge:
   grpc: 0.0.0.0:11371
 
 processor:
-  # Well below the memory limit in process.yaml: librdkafka and work in flight need
-  # as much again.
+  # Keep this well below the memory limit in process.yaml: librdkafka and in-flight
+  # work need about as much again.
   cache_bytes: 256MiB

@@ -1,5 +1,5 @@
-# The portal: who reaches it may act, so it is on the loopback of its pod, where
-# "kubectl port-forward deployment/rpg-portal 11380" reaches it.
+# The portal has no authentication here, so it listens only on the pod's loopback.
+# Reach it with "kubectl port-forward deployment/rpg-portal 11380".
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -51,7 +51,7 @@ spec:
           ports:
             - name: metrics
               containerPort: 11372
-          # Until it serves for the first time: a processor restores its partitions.
+          # Allow time for startup, which for a processor includes restoring partitions.
           startupProbe:
             httpGet:
               path: /readyz
@@ -64,8 +64,8 @@ spec:
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 3
-          # That the process answers at all: brokers or databases that are away are no
-          # reason to kill it.
+          # Check only that the process responds. A restart does not help when a broker
+          # or database is unavailable.
           livenessProbe:
             httpGet:
               path: /healthz

@@ -1,4 +1,4 @@
-# Processors: as many as partitions at most have work.
+# Processors. Replicas beyond the number of partitions are idle.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -11,7 +11,7 @@ spec:
   minReadySeconds: 5
   strategy:
     rollingUpdate:
-      # Partitions move once per process that comes or goes.
+      # Each process that joins or leaves causes a rebalance.
       maxSurge: 1
       maxUnavailable: 0
   selector:
@@ -55,7 +55,7 @@ spec:
           ports:
             - name: metrics
               containerPort: 11372
-          # Until it serves for the first time: a processor restores its partitions.
+          # Allow time for startup, which for a processor includes restoring partitions.
           startupProbe:
             httpGet:
               path: /readyz
@@ -68,8 +68,8 @@ spec:
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 3
-          # That the process answers at all: brokers or databases that are away are no
-          # reason to kill it.
+          # Check only that the process responds. A restart does not help when a broker
+          # or database is unavailable.
           livenessProbe:
             httpGet:
               path: /healthz

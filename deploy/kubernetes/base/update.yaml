@@ -1,5 +1,5 @@
-# Makes topics and publishes the platform file. A job cannot be changed: delete it
-# before applying another file, unless it has deleted itself (10 minutes).
+# Creates the topics and publishes the platform file. Jobs are immutable, so delete this
+# one before you apply a new file. It deletes itself 10 minutes after it finishes.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -59,7 +59,7 @@ spec:
             medium: Memory
             sizeLimit: 16Mi
 ---
-# Makes the tables.
+# Creates or migrates the tables.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,5 +1,5 @@
-# Apache Kafka and two PostgreSQL servers for development, on the addresses that
-# the rpg example uses without a file:
+# Apache Kafka and two PostgreSQL servers for development, at the rpg example's
+# default addresses:
 #
 #   docker compose -f docker/compose/kafka_pg/compose.yaml up --detach --wait
 #   rpg run --update
@@ -8,11 +8,12 @@
 #
 #   docker compose -f docker/compose/kafka_pg/compose.yaml --profile rpg up --detach --wait
 #
-# or each role in a container of its own: --profile roles instead of rpg.
+# or with each role in a separate container: --profile roles instead of rpg.
 #
 # Grafana is at http://127.0.0.1:3000, Prometheus at :9090, Jaeger at :16686, and
-# with either profile the portal at :11373; traces are taken at :4317. An rpg on this machine is seen by Prometheus if it
-# runs with --insecure --metrics-listen 0.0.0.0:11372 --otlp-endpoint 127.0.0.1:4317.
+# with either profile the portal at :11373. The collector receives traces at :4317.
+# To monitor an rpg on the host, run it with
+# --insecure --metrics-listen 0.0.0.0:11372 --otlp-endpoint 127.0.0.1:4317.
 #
 # Passwords are for development only. Every port is bound to loopback.
 name: rkcy-kafka-pg
@@ -24,7 +25,7 @@ x-postgres: &postgres
     POSTGRES_PASSWORD: rpg
     POSTGRES_DB: rpg
   healthcheck:
-    # By TCP: while the image sets the database up, only its socket answers.
+    # Check over TCP, because the Unix socket already responds during initialization.
     test: ["CMD", "pg_isready", "--host=127.0.0.1", "--username=rpg", "--dbname=rpg"]
     interval: 3s
     timeout: 3s
@@ -89,8 +90,8 @@ services:
     volumes:
       - postgres:/var/lib/postgresql/data
 
-  # A secondary target is a server of its own, which gets every change from the
-  # log; it is no replica in the sense of PostgreSQL.
+  # A secondary target is an independent server that receives every change from the
+  # log. It is not a PostgreSQL replica.
   postgres-secondary:
     <<: *postgres
     ports:
@@ -100,8 +101,8 @@ services:
 
   rpg:
     <<: *rpg
-    # One service of a profile builds the image for all: builds at the same time
-    # would fail at each other's name.
+    # Only one service per profile builds the shared image, because concurrent builds
+    # would conflict over its name.
     build: &build
       context: ../../..
       dockerfile: docker/images/rpg/Dockerfile

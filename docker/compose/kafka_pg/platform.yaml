@@ -1,5 +1,5 @@
-# The platform file of the rpg in its container: the servers of compose.yaml, by
-# their names there, and changes written to both databases.
+# The platform file for the rpg container. It refers to the servers by their service
+# names in compose.yaml, and writes changes to both databases.
 name: rpg
 environment: dev
 

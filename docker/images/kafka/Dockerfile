@@ -1,8 +1,8 @@
 # Apache Kafka for development: one node, broker and controller, KRaft.
 FROM apache/kafka:4.4.0
 
-# The image of Apache Kafka turns KAFKA_X_Y into the setting x.y, and falls back
-# to its own file if none is set; so all that is needed is here.
+# The Apache Kafka image turns KAFKA_X_Y into the setting x.y. It uses its default file
+# only if no such variable is set, so every required setting must be listed here.
 ENV CLUSTER_ID=cm9ja2V0Y3ljbGUtMDAwMQ \
     KAFKA_NODE_ID=1 \
     KAFKA_PROCESS_ROLES=broker,controller \
@@ -13,18 +13,18 @@ ENV CLUSTER_ID=cm9ja2V0Y3ljbGUtMDAwMQ \
     KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=HOST:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT \
     KAFKA_INTER_BROKER_LISTENER_NAME=HOST \
     KAFKA_LOG_DIRS=/var/lib/kafka/data \
-    # One node has one replica.
+    # A single node can hold only one replica.
     KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR=1 \
     KAFKA_SHARE_COORDINATOR_STATE_TOPIC_REPLICATION_FACTOR=1 \
     KAFKA_SHARE_COORDINATOR_STATE_TOPIC_MIN_ISR=1 \
     KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS=0 \
-    # For session time-outs below 6 s.
+    # Allow session timeouts below 6 s.
     KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS=500 \
-    # A record of 10 MiB and what is around it.
+    # A 10 MiB record plus its framing.
     KAFKA_MESSAGE_MAX_BYTES=10551296 \
-    # "platform update" makes the topics; a misspelt name must not make another.
+    # "platform update" creates the topics; a misspelled name must not create one.
     KAFKA_AUTO_CREATE_TOPICS_ENABLE=false \
-    # An idle member of a group is not a reason to forget its offsets.
+    # Keep the offsets of idle groups for a year.
     KAFKA_OFFSETS_RETENTION_MINUTES=525600 \
     KAFKA_HEAP_OPTS="-Xms512m -Xmx1g"
 

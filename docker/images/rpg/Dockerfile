@@ -1,7 +1,7 @@
 # The rpg example. Build it from the root of the repository, as build.sh does.
 
-# librdkafka comes with its Go package as a static library for glibc, so the
-# program is built with cgo and needs glibc to run: the two stages have the same.
+# The Go package ships librdkafka as a static library for glibc, so the program is built
+# with cgo and needs glibc at run time. Both stages use the same glibc version.
 FROM golang:1.26.10-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
@@ -11,7 +11,7 @@ RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache
     CGO_ENABLED=1 go build -trimpath -ldflags='-s -w' -o /out/rpg ./examples/rpg
 
 FROM debian:bookworm-20250811-slim
-# For brokers that are reached by TLS.
+# CA certificates, for TLS connections to the brokers.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 COPY --from=build /out/rpg /usr/local/bin/rpg
 COPY --chmod=0755 docker/images/rpg/healthy /usr/local/bin/healthy
@@ -22,5 +22,5 @@ EXPOSE 11370 11371
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=6 CMD ["healthy", "127.0.0.1", "11370"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["rpg"]
-# Who publishes the ports decides who can reach them: on loopback, please.
+# There is no TLS or authentication, so publish these ports only on loopback.
 CMD ["run", "--insecure", "--http", "0.0.0.0:11370", "--grpc", "0.0.0.0:11371"]

@@ -1,8 +1,8 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 
-# One of each, with servers of their own that keep nothing safe. Build the images
-# first and bring them into the cluster: docker/images/build.sh, kind load …
+# One replica of each role, plus unreplicated Kafka and PostgreSQL servers. First build
+# the images and load them into the cluster: docker/images/build.sh, kind load …
 namespace: rpg-dev
 
 resources:
@@ -38,7 +38,7 @@ replicas:
     count: 1
 
 patches:
-  # A small machine has to be enough.
+  # Fit on a small machine.
   - target:
       kind: Deployment
     patch: |

@@ -1,4 +1,4 @@
-# One Kafka and one PostgreSQL, for development. Their passwords are no secrets.
+# One Kafka and one PostgreSQL, for development. Their passwords are not secret.
 apiVersion: v1
 kind: Service
 metadata:
@@ -72,7 +72,7 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/kafka/data
-              subPath: data # a file system has a lost+found, which is no topic
+              subPath: data # Kafka would mistake the volume's lost+found for a topic
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,5 +1,5 @@
-# Each alert has a page in docs/runbooks. A test asks a running platform for every
-# metric that is named here.
+# Each alert has a page in docs/runbooks. A test checks that a running platform exports
+# every metric used here.
 groups:
   - name: rocketcycle
     rules:
@@ -9,15 +9,15 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: A transaction holds or waits for an instance for minutes, or a saga is stuck, at {{ $labels.instance }}.
+          summary: A transaction has held or waited for a lock for minutes, or a saga is stuck, at {{ $labels.instance }}.
           runbook: docs/runbooks/stuck-transaction.md
-      # One now and then is normal: a broker was away, or a processor stood still.
+      # An occasional lost commit is normal after a broker outage or a process pause.
       - alert: CommitsLost
         expr: sum by (instance) (increase(rkcy_commits_lost_total[10m])) >= 3
         labels:
           severity: ticket
         annotations:
-          summary: The processor {{ $labels.instance }} loses commits again and again, and restores its partitions each time.
+          summary: The processor {{ $labels.instance }} keeps losing commits, and restores its partitions each time.
           runbook: docs/runbooks/commits-lost.md
       - alert: StorageLag
         expr: max by (concern, target) (rkcy_storage_lag_seconds) > 60 or max by (concern, target) (rkcy_storage_failing) > 0
@@ -25,24 +25,24 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: Changes of {{ $labels.concern }} do not get into {{ $labels.target }}.
+          summary: Changes of {{ $labels.concern }} are not reaching {{ $labels.target }}.
           runbook: docs/runbooks/storage-lag.md
-      # Only storage workers have the metrics of StorageLag: where there is none, it is silent.
+      # Only storage workers export the metrics for StorageLag, so it cannot fire without one.
       - alert: StorageWithoutWorker
         expr: max by (concern) (rkcy_platform_partitions) unless on (concern) max by (concern) (rkcy_storage_lag_seconds)
         for: 1m
         labels:
           severity: page
         annotations:
-          summary: No storage worker writes the changes of {{ $labels.concern }} anywhere.
+          summary: No storage worker is writing the changes of {{ $labels.concern }}.
           runbook: docs/runbooks/storage-lag.md
-      - alert: ErrorTopicGrowing
+      - alert: NewDeadLetters
         expr: sum(increase(rkcy_quarantined_total[5m])) > 0
         labels:
           severity: ticket
         annotations:
-          summary: Records were put into the error topics.
-          runbook: docs/runbooks/error-topic-growing.md
+          summary: Records were dead-lettered.
+          runbook: docs/runbooks/new-dead-letters.md
       - alert: PartitionWithoutOwner
         expr: >-
           max by (concern) (rkcy_platform_partitions)
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: '{{ $value }} partitions of {{ $labels.concern }} have no owner.'
           runbook: docs/runbooks/partition-without-owner.md
-      # Processes report a stall only after its own grace period.
+      # Processes already apply a grace period before they report a stall.
       - alert: PartitionStalled
         expr: max by (concern, reason) (rkcy_stalls) > 0
         for: 30s
@@ -68,5 +68,5 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: The edge {{ $labels.instance }} refuses requests since too many are in flight.
+          summary: The edge {{ $labels.instance }} is rejecting requests because too many are in flight.
           runbook: docs/runbooks/edge-shedding.md

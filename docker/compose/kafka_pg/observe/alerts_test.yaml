@@ -21,7 +21,7 @@ tests:
         values: 0x30 1x60
       - series: rkcy_platform_partitions{concern="player",instance="a"}
         values: 4x120
-      # Its only storage worker ends after 30 min.
+      # Its only storage worker stops after 30 min.
       - series: rkcy_platform_partitions{concern="item",instance="a"}
         values: 4x250
       - series: rkcy_partitions_owned{concern="item",instance="a"}
@@ -58,7 +58,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: a}
             exp_annotations:
-              summary: A transaction holds or waits for an instance for minutes, or a saga is stuck, at a.
+              summary: A transaction has held or waited for a lock for minutes, or a saga is stuck, at a.
               runbook: docs/runbooks/stuck-transaction.md
       - eval_time: 11m
         alertname: CommitsLost
@@ -67,7 +67,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a}
             exp_annotations:
-              summary: The processor a loses commits again and again, and restores its partitions each time.
+              summary: The processor a keeps losing commits, and restores its partitions each time.
               runbook: docs/runbooks/commits-lost.md
       - eval_time: 4m
         alertname: StorageLag
@@ -76,7 +76,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, concern: player, target: main}
             exp_annotations:
-              summary: Changes of player do not get into main.
+              summary: Changes of player are not reaching main.
               runbook: docs/runbooks/storage-lag.md
       - eval_time: 30m
         alertname: StorageWithoutWorker
@@ -85,17 +85,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, concern: item}
             exp_annotations:
-              summary: No storage worker writes the changes of item anywhere.
+              summary: No storage worker is writing the changes of item.
               runbook: docs/runbooks/storage-lag.md
       - eval_time: 4m
-        alertname: ErrorTopicGrowing
+        alertname: NewDeadLetters
       - eval_time: 6m
-        alertname: ErrorTopicGrowing
+        alertname: NewDeadLetters
         exp_alerts:
           - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: Records were put into the error topics.
-              runbook: docs/runbooks/error-topic-growing.md
+              summary: Records were dead-lettered.
+              runbook: docs/runbooks/new-dead-letters.md
       - eval_time: 4m
         alertname: PartitionWithoutOwner
       - eval_time: 8m
@@ -119,5 +119,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a}
             exp_annotations:
-              summary: The edge a refuses requests since too many are in flight.
+              summary: The edge a is rejecting requests because too many are in flight.
               runbook: docs/runbooks/edge-shedding.md

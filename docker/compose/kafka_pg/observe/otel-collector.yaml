@@ -1,4 +1,4 @@
-# Takes traces from the rpg, by gRPC, and passes them on to Jaeger.
+# Receives traces from the rpg over gRPC and forwards them to Jaeger.
 receivers:
   otlp:
     protocols:

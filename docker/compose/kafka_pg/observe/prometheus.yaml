@@ -6,8 +6,8 @@ rule_files:
 scrape_configs:
   - job_name: rkcy
     static_configs:
-      # Those that do not run are shown as down, and are no alert: which of them
-      # run is a matter of profiles.
+      # Which targets run depends on the compose profile. The others are shown as down,
+      # which raises no alert.
       - targets:
           - rpg:11372
           - rpg-process:11372
