@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -34,12 +35,12 @@ func (r records) Send(e *adminv1.WatchedRecord) error {
 // What comes again, late or too early is shown once, and does not pass for what is now.
 func TestAgain(t *testing.T) {
 	l := newLab(t)
-	write := func(topic string, numbers []uint64, record func(number uint64) (key string, m proto.Message)) {
+	write := func(topic string, numbers []uint64, rec func(number uint64) (key string, m proto.Message)) {
 		t.Helper()
-		var records []kafka.Record
+		var records []record.Record
 		for _, n := range numbers {
-			key, m := record(n)
-			r := kafka.Record{Topic: topic, Key: []byte(key), Sequence: n}
+			key, m := rec(n)
+			r := record.Record{Topic: topic, Key: []byte(key), Sequence: n}
 			if m != nil {
 				r.Value = marshal(t, m)
 			}

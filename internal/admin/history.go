@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,7 +46,7 @@ func (s *Service) InstanceHistory(ctx context.Context, in *adminv1.InstanceHisto
 	for _, p := range places {
 		begin, whole := s.part(p, kafka.OffsetBeginning)
 		out.Incomplete = out.GetIncomplete() || !whole
-		err = feed(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r kafka.Record, m *rkcyv1.Change) {
+		err = feed(ctx, reader, p.at, in.GetKey(), begin, p.end, func(r record.Record, m *rkcyv1.Change) {
 			c := change{InstanceChange: &adminv1.InstanceChange{
 				Generation: p.generation, Offset: r.Offset, TimeMs: ms(r.Time), TxnId: idText(m.GetTxnId()), Version: m.GetAfter().GetVersion(), Deleted: m.GetAfter().GetVersion() == 0,
 			}, number: r.Sequence}
@@ -99,7 +100,7 @@ func (c change) again(other change) bool {
 // place is where the changes of an instance are, in one generation of its Concern.
 type place struct {
 	generation uint32
-	at         kafka.TopicPartition
+	at         record.TopicPartition
 	// low is the first offset that is there, and end the high watermark.
 	low, end int64
 }
@@ -114,7 +115,7 @@ func (s *Service) places(ctx context.Context, concern, key string) (list []place
 	}
 	names := s.Router.Names()
 	of := func(generation uint32, partitions int32) place {
-		return place{generation: generation, at: kafka.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: kafka.PartitionFor([]byte(key), partitions)}}
+		return place{generation: generation, at: record.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: record.PartitionFor([]byte(key), partitions)}}
 	}
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
@@ -137,7 +138,7 @@ func (s *Service) places(ctx context.Context, concern, key string) (list []place
 		slices.SortFunc(list, func(a, b place) int { return int(a.generation) - int(b.generation) })
 	}
 	list = append(list, of(c.GetGeneration(), c.GetPartitions()))
-	tps := make([]kafka.TopicPartition, len(list))
+	tps := make([]record.TopicPartition, len(list))
 	for n, p := range list {
 		tps[n] = p.at
 	}
@@ -168,8 +169,8 @@ func (s *Service) part(p place, from int64) (begin int64, whole bool) {
 
 // feed reads a part of a partition of the change feed, and gives visit the changes of an
 // instance.
-func feed(ctx context.Context, reader *kafka.Reader, tp kafka.TopicPartition, key string, begin, end int64, visit func(kafka.Record, *rkcyv1.Change)) error {
-	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r kafka.Record) error {
+func feed(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
+	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
 		change := &rkcyv1.Change{}
 		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // else storage workers have the last word on it
 			visit(r, change)
@@ -212,7 +213,7 @@ func (s *Service) lastChange(ctx context.Context, concern, key string, from int6
 		begin, _ := s.part(p, from)
 		for end, back := p.end, int64(1000); out.offset < 0 && end > begin; back *= 10 {
 			least := max(begin, end-back)
-			err := feed(ctx, reader, p.at, key, least, end, func(r kafka.Record, c *rkcyv1.Change) {
+			err := feed(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
 				if !newest.Take(&r) {
 					return
 				}

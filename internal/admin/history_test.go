@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -61,11 +62,11 @@ func TestLagOfPacks(t *testing.T) {
 	l := newLab(t)
 	written := 0
 	for _, changes := range []int{30, 3*countLimit + 30} {
-		var records []kafka.Record
+		var records []record.Record
 		for ; written < changes; written++ {
-			records = append(records, kafka.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Sequence: uint64(written + 1)})
+			records = append(records, record.Record{Topic: l.names.StorageTopic("thing"), Key: []byte{byte('a' + written%3)}, Value: []byte{}, Sequence: uint64(written + 1)})
 		}
-		if _, err := l.producer.Deliver(t.Context(), kafka.PackChanges(records)).Wait(t.Context()); err != nil {
+		if _, err := l.producer.Deliver(t.Context(), record.AggregateChanges(records)).Wait(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		status, err := l.GetStatus(t.Context(), &adminv1.GetStatusRequest{})

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
@@ -166,8 +167,8 @@ func (s *Service) watermark(ctx context.Context, concern, key string) (int64, er
 	}
 	defer admin.Close()
 	names := s.Router.Names()
-	tp := kafka.TopicPartition{Topic: names.StorageTopic(concern), Partition: kafka.PartitionFor([]byte(key), s.Router.Partitions(concern))}
-	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, s.Databases[at].Target), []kafka.TopicPartition{tp})
+	tp := record.TopicPartition{Topic: names.StorageTopic(concern), Partition: record.PartitionFor([]byte(key), s.Router.Partitions(concern))}
+	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, s.Databases[at].Target), []record.TopicPartition{tp})
 	if err != nil {
 		return 0, unavailable(err)
 	}

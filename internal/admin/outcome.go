@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -74,19 +75,19 @@ func (s *Service) newLogSearch() (logSearch, error) {
 }
 
 // partitions returns all partitions of one kind of topic, over all Concerns.
-func (l logSearch) partitions(topic func(concern string) string) (tps []kafka.TopicPartition) {
+func (l logSearch) partitions(topic func(concern string) string) (tps []record.TopicPartition) {
 	for _, c := range l.Router.Config().GetConcerns() {
 		tps = append(tps, partitionsOf(topic(c.GetName()), c.GetPartitions())...)
 	}
 	return tps
 }
 
-func (l logSearch) responsePartitions() []kafka.TopicPartition {
+func (l logSearch) responsePartitions() []record.TopicPartition {
 	return partitionsOf(l.Router.Names().ResponseTopic(), l.Router.Config().GetEdgeSlots())
 }
 
 // read passes each record since a time to visit.
-func (l logSearch) read(ctx context.Context, tps []kafka.TopicPartition, since time.Time, visit func(*kafka.Record) error) error {
+func (l logSearch) read(ctx context.Context, tps []record.TopicPartition, since time.Time, visit func(*record.Record) error) error {
 	from, err := l.admin.OffsetsSince(ctx, tps, since)
 	if err != nil {
 		return unavailable(err)
@@ -95,7 +96,7 @@ func (l logSearch) read(ctx context.Context, tps []kafka.TopicPartition, since t
 	if err != nil {
 		return unavailable(err)
 	}
-	err = l.Log.Live(ctx, from, until, func(batch []kafka.Record) error {
+	err = l.Log.Live(ctx, from, until, func(batch []record.Record) error {
 		for i := range batch {
 			if err := visit(&batch[i]); err != nil {
 				return fmt.Errorf("%s[%d]@%d: %w", batch[i].Topic, batch[i].Partition, batch[i].Offset, err)
@@ -115,7 +116,7 @@ func (l logSearch) loggedResponses(ctx context.Context, ids []txn.ID, since time
 	for _, id := range ids {
 		found[id] = nil
 	}
-	return found, l.read(ctx, l.responsePartitions(), since, func(r *kafka.Record) error {
+	return found, l.read(ctx, l.responsePartitions(), since, func(r *record.Record) error {
 		if len(r.Key) != len(txn.ID{}) {
 			return nil
 		}
@@ -150,12 +151,12 @@ func (l logSearch) responsesRetained(ctx context.Context, id txn.ID) (bool, erro
 	if err != nil {
 		return false, unavailable(err)
 	}
-	return !slices.ContainsFunc(tps, func(tp kafka.TopicPartition) bool { return low[tp] > 0 && since[tp] <= low[tp] }), nil
+	return !slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return low[tp] > 0 && since[tp] <= low[tp] }), nil
 }
 
 // findChange returns a change that a transaction committed and its place, or nil.
 func (l logSearch) findChange(ctx context.Context, id txn.ID) (change *rkcyv1.Change, place string, err error) {
-	err = l.read(ctx, l.partitions(l.Router.Names().StorageTopic), id.Time().Add(-clockSkew), func(r *kafka.Record) error {
+	err = l.read(ctx, l.partitions(l.Router.Names().StorageTopic), id.Time().Add(-clockSkew), func(r *record.Record) error {
 		if change != nil || !bytes.Contains(r.Value, id[:]) {
 			return nil
 		}
@@ -175,7 +176,7 @@ const catchUpTimeout = 30 * time.Second
 // awaitProcessed waits until the processors have committed an offset at or after the current end of each
 // process partition. An offset is committed only after all effects of the records before it have arrived, so
 // the state, storage and response topics then show those effects.
-func (l logSearch) awaitProcessed(ctx context.Context, tps []kafka.TopicPartition) error {
+func (l logSearch) awaitProcessed(ctx context.Context, tps []record.TopicPartition) error {
 	left, err := l.admin.EndOffsets(ctx, tps)
 	if err != nil {
 		return unavailable(err)
@@ -186,7 +187,7 @@ func (l logSearch) awaitProcessed(ctx context.Context, tps []kafka.TopicPartitio
 		if err != nil {
 			return unavailable(err)
 		}
-		maps.DeleteFunc(left, func(tp kafka.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
+		maps.DeleteFunc(left, func(tp record.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
 		if len(left) == 0 {
 			return nil
 		}
@@ -195,7 +196,7 @@ func (l logSearch) awaitProcessed(ctx context.Context, tps []kafka.TopicPartitio
 		case <-ctx.Done():
 			return unavailable(ctx.Err())
 		case <-timeout:
-			tp := tps[slices.IndexFunc(tps, func(tp kafka.TopicPartition) bool { return left[tp] > 0 })]
+			tp := tps[slices.IndexFunc(tps, func(tp record.TopicPartition) bool { return left[tp] > 0 })]
 			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, and the transaction may be in it; fix the problems that %s shows first",
 				tp.Topic, tp.Partition, catchUpTimeout, l.command("status"))
 		}

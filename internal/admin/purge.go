@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -76,7 +77,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	}
 	defer admin.Close()
 	out := &adminv1.PurgeResponse{}
-	before := map[kafka.TopicPartition]int64{}
+	before := map[record.TopicPartition]int64{}
 	for _, t := range topics {
 		found, err := t.look(ctx, admin, time.Now())
 		if err != nil {
@@ -84,7 +85,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 		}
 		for _, f := range found {
 			if f.GetTo() > f.GetFrom() {
-				before[kafka.TopicPartition{Topic: f.GetTopic(), Partition: f.GetPartition()}] = f.GetTo()
+				before[record.TopicPartition{Topic: f.GetTopic(), Partition: f.GetPartition()}] = f.GetTo()
 			}
 			if f.GetTo() > f.GetFrom() || f.GetKept() != "" {
 				out.Partitions = append(out.Partitions, f)
@@ -111,9 +112,9 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 
 // look returns what may go of each partition.
 func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.Purged, error) {
-	tps := make([]kafka.TopicPartition, t.partitions)
+	tps := make([]record.TopicPartition, t.partitions)
 	for i := range t.partitions {
-		tps[i] = kafka.TopicPartition{Topic: t.topic, Partition: i}
+		tps[i] = record.TopicPartition{Topic: t.topic, Partition: i}
 	}
 	to, err := admin.OffsetsSince(ctx, tps, now.Add(-t.age))
 	if err != nil {
@@ -124,7 +125,7 @@ func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) 
 		return nil, err
 	}
 	out := make([]*adminv1.Purged, 0, len(tps))
-	var read map[kafka.TopicPartition]kafka.Position
+	var read map[record.TopicPartition]kafka.Position
 	if t.group != "" {
 		if read, err = admin.GroupPositions(ctx, t.group, tps); err != nil {
 			return nil, err

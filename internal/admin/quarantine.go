@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -33,10 +34,10 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 	if err != nil {
 		return nil, err
 	}
-	var tps []kafka.TopicPartition
+	var tps []record.TopicPartition
 	for _, c := range s.Router.Config().GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == c.GetName() {
-			tps = append(tps, kafka.TopicPartition{Topic: s.Router.Names().ErrorTopic(c.GetName())})
+			tps = append(tps, record.TopicPartition{Topic: s.Router.Names().ErrorTopic(c.GetName())})
 		}
 	}
 	from, until, err := s.span(ctx, tps, time.UnixMilli(in.GetSinceMs()))
@@ -82,13 +83,13 @@ func note(on *adminv1.DeadLetter, what string) {
 
 // newestQuarantined reads one error topic, only its end if that has enough. What was done
 // with a record is noted behind it.
-func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp kafka.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
+func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp record.TopicPartition, from, until int64, reason string, newest int) ([]*adminv1.DeadLetter, error) {
 	for back := int64(4 * newest); ; back *= 8 {
 		begin := max(from, until-back)
 		var list []*adminv1.DeadLetter
 		at := map[int64]*adminv1.DeadLetter{}
 		var once order.Once
-		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r kafka.Record) error {
+		if _, err := reader.ReadUntil(ctx, tp, begin, until, func(r record.Record) error {
 			if !once.Take(&r) {
 				return nil
 			}
@@ -126,7 +127,7 @@ func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*a
 	if _, err := s.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
-	tp := kafka.TopicPartition{Topic: s.Router.Names().ErrorTopic(in.GetConcern())}
+	tp := record.TopicPartition{Topic: s.Router.Names().ErrorTopic(in.GetConcern())}
 	_, end, err := s.bounds(ctx, tp)
 	if err != nil {
 		return nil, err
@@ -138,7 +139,7 @@ func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*a
 	defer reader.Close()
 	var found *adminv1.DeadLetter
 	decoder := NewDecoder(s.Types)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r kafka.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r record.Record) error {
 		if found != nil {
 			if e := decoder.Brief(r); e.noteOn == in.GetOffset() {
 				note(found, e.GetWhat())

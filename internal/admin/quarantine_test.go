@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -53,12 +54,12 @@ func newLab(t *testing.T) *lab {
 }
 
 // write appends records.
-func (l *lab) write(topic string, n int, record func(i int) (key string, m proto.Message)) {
+func (l *lab) write(topic string, n int, rec func(i int) (key string, m proto.Message)) {
 	l.t.Helper()
-	records := make([]kafka.Record, n)
+	records := make([]record.Record, n)
 	for i := range records {
-		key, m := record(i)
-		records[i] = kafka.Record{Topic: topic, Key: []byte(key), Value: marshal(l.t, m)}
+		key, m := rec(i)
+		records[i] = record.Record{Topic: topic, Key: []byte(key), Value: marshal(l.t, m)}
 	}
 	if _, err := l.producer.Deliver(l.t.Context(), records).Wait(l.t.Context()); err != nil {
 		l.t.Fatal(err)

@@ -13,8 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -63,7 +63,7 @@ func NewDecoder(types Types) *Decoder {
 
 // Brief is Decode without the content, which costs most: for whoever looks at many
 // records and shows few.
-func (d *Decoder) Brief(r kafka.Record) *Record {
+func (d *Decoder) Brief(r record.Record) *Record {
 	d.brief = true
 	defer func() { d.brief = false }()
 	return d.Decode(r)
@@ -85,7 +85,7 @@ func (d *Decoder) remember(t *rkcyv1.Transaction) {
 }
 
 // Decode returns what a record says. It never fails: one that cannot be decoded says so.
-func (d *Decoder) Decode(r kafka.Record) *Record {
+func (d *Decoder) Decode(r record.Record) *Record {
 	e := &Record{WatchedRecord: &adminv1.WatchedRecord{TimeMs: ms(r.Time), Topic: r.Topic, Partition: r.Partition, Offset: r.Offset}, noteOn: -1}
 	_, _, concern, kind, _, ok := topology.ParseTopic(r.Topic)
 	if !ok {
@@ -154,7 +154,7 @@ func (d *Decoder) Decode(r kafka.Record) *Record {
 }
 
 // platformRecord reads what is on the platform topic besides versions.
-func (d *Decoder) platformRecord(e *Record, r kafka.Record) {
+func (d *Decoder) platformRecord(e *Record, r record.Record) {
 	m := &rkcyv1.PlatformRecord{}
 	if !d.unmarshal(e, r.Value, m) {
 		return
@@ -313,7 +313,7 @@ func outcomeText(m *rkcyv1.Response) string {
 }
 
 // state reads a record of a state topic. What has ended has a key only.
-func (d *Decoder) state(e *Record, r kafka.Record) {
+func (d *Decoder) state(e *Record, r record.Record) {
 	if len(r.Value) == 0 {
 		e.What = "done"
 		e.Text, e.TxnId = stateKeyText(r.Key)

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -66,7 +66,7 @@ func TestDecodeBytes(t *testing.T) {
 		{topology.KindError, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
-		e := d.Decode(kafka.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
+		e := d.Decode(record.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
 		raw, err := json.Marshal(e.GetRecord().AsInterface())
 		if err != nil {
 			t.Fatal(err)
@@ -104,7 +104,7 @@ func TestDecodeRecorded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		e := NewDecoder(types()).Decode(kafka.Record{Topic: topic(kind), Key: []byte(key), Value: raw})
+		e := NewDecoder(types()).Decode(record.Record{Topic: topic(kind), Key: []byte(key), Value: raw})
 		if e.GetWhat() == "undecodable" || e.GetWhat() == "" || e.GetRecord() == nil {
 			t.Errorf("%s: %q %q", file, e.GetWhat(), e.GetText())
 		}
@@ -124,7 +124,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add("nosuch", []byte("k"), []byte("v"))
 	f.Fuzz(func(t *testing.T, kind string, key, value []byte) {
 		d := NewDecoder(types())
-		e := d.Decode(kafka.Record{Topic: fmt.Sprintf("rkcy.p.e.thing.%s.0001", kind), Key: key, Value: value})
+		e := d.Decode(record.Record{Topic: fmt.Sprintf("rkcy.p.e.thing.%s.0001", kind), Key: key, Value: value})
 		if e.GetWhat() == "" {
 			t.Error("it says nothing")
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -301,16 +302,16 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 // tell appends a note, and reads up to it, so that what others have noted before is known. The
 // acknowledgement proves that the topic goes that far.
 func (d *redriver) tell(ctx context.Context, r *quarantined, note *rkcyv1.Redrive) (at int64, err error) {
-	record, err := d.plan().note(r, note)
+	rec, err := d.plan().note(r, note)
 	if err != nil {
 		return 0, err
 	}
-	last, err := d.producer.Deliver(ctx, []kafka.Record{record}).Wait(ctx)
+	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
 		return 0, unavailable(fmt.Errorf("the note on record %s may have been written or not; try again: %w", r.place(), err))
 	}
-	at = last[kafka.TopicPartition{Topic: record.Topic}]
-	return at, d.log.readPast(ctx, d.reader, record.Topic, at+1)
+	at = last[record.TopicPartition{Topic: rec.Topic}]
+	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
 }
 
 // awaitTurn waits until those of the same instances that come before a record have

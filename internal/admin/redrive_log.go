@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -171,7 +172,7 @@ func newErrorLog(p *rkcyv1.PlatformConfig) *errorLog {
 
 // add takes a record of an error topic in. One that is none is passed over: nobody
 // can redrive it.
-func (l *errorLog) add(r kafka.Record) {
+func (l *errorLog) add(r record.Record) {
 	concern, known := l.topics[r.Topic]
 	if !known {
 		return
@@ -227,7 +228,7 @@ func (l *errorLog) readPast(ctx context.Context, reader *kafka.Reader, topic str
 	if !begun {
 		from = kafka.OffsetBeginning
 	}
-	end, err := reader.ReadPast(ctx, kafka.TopicPartition{Topic: topic}, from, least, func(r kafka.Record) error {
+	end, err := reader.ReadPast(ctx, record.TopicPartition{Topic: topic}, from, least, func(r record.Record) error {
 		l.add(r)
 		return nil
 	})

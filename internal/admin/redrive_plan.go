@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -30,7 +30,7 @@ type plan struct {
 
 // sending is what redriving a record writes.
 type sending struct {
-	records []kafka.Record
+	records []record.Record
 	// id is of the transaction whose end can be waited for; zero if there is none.
 	id txn.ID
 	// fresh says that it is a new transaction.
@@ -53,7 +53,7 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 
 // numbered returns out with the sequence number of r's redrive. Every attempt uses the same one, so
 // receivers accept the record once.
-func (p plan) numbered(r *quarantined, out kafka.Record) kafka.Record {
+func (p plan) numbered(r *quarantined, out record.Record) record.Record {
 	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
 	return out
 }
@@ -142,7 +142,7 @@ func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 		return nil, txn.Errorf(errcode.Internal, "transaction: %w", err)
 	}
 	return &sending{
-		records: []kafka.Record{p.numbered(r, kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
+		records: []record.Record{p.numbered(r, record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: value})},
 		id:      id, fresh: true,
 	}, nil
 }
@@ -152,7 +152,7 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	out := &sending{}
 	idempotent := false
 	add := func(topic string, partition int32) {
-		record := kafka.Record{Topic: topic, Partition: partition, Key: r.q.GetKey(), Value: r.q.GetValue()}
+		record := record.Record{Topic: topic, Partition: partition, Key: r.q.GetKey(), Value: r.q.GetValue()}
 		if !idempotent {
 			record = p.numbered(r, record)
 		}
@@ -199,7 +199,7 @@ func (p plan) toSource(r *quarantined) (*sending, *txn.Error) {
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "record: %w", err)
 	}
-	return &sending{records: []kafka.Record{p.numbered(r, kafka.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
+	return &sending{records: []record.Record{p.numbered(r, record.Record{Topic: p.router.Names().SourceTopic(), Key: q.GetKey(), Value: value})}}, nil
 }
 
 // turn says whether it is a record's turn among those that share an instance with it:
@@ -239,10 +239,10 @@ func (r *quarantined) became() (txn.ID, bool) {
 }
 
 // note returns the record that tells of what is done with another.
-func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (kafka.Record, error) {
+func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (record.Record, error) {
 	value, err := proto.Marshal(&rkcyv1.DeadLetter{Key: r.q.GetKey(), TimeMs: p.now.UnixMilli(), Redrive: n})
 	if err != nil {
-		return kafka.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
+		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
 	}
-	return kafka.Record{Topic: p.router.Names().ErrorTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
+	return record.Record{Topic: p.router.Names().ErrorTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
 }

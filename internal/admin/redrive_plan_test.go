@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -172,28 +172,28 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 	p := testPlan()
 	own := transaction(0, "alpha/a", "beta/b")
 	id := txn.NewID()
-	one := func(concern, key string) []kafka.TopicPartition {
+	one := func(concern, key string) []record.TopicPartition {
 		topic, partition, err := p.router.Route(concern, key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return []kafka.TopicPartition{{Topic: topic, Partition: partition}}
+		return []record.TopicPartition{{Topic: topic, Partition: partition}}
 	}
 	marker := marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: id[:], Attempt: 1, Commit: true}}})
 	moved := unread("m", marker)
 	moved.Topic = "rkcy.game.test.alpha.process.0001"
-	var all []kafka.TopicPartition
+	var all []record.TopicPartition
 	for n := range int32(4) {
-		all = append(all, kafka.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
+		all = append(all, record.TopicPartition{Topic: "rkcy.game.test.alpha.process.0002", Partition: n})
 	}
 	for name, c := range map[string]struct {
 		q    *rkcyv1.DeadLetter
-		want []kafka.TopicPartition
+		want []record.TopicPartition
 		id   txn.ID
 	}{
 		"a visit":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 2, Visit: 1, Results: []*rkcyv1.StepResult{{}, {}}})), one("beta", "b"), txn.ID(own.GetId())},
 		"a claim":                         {unread("x", visitRecord(t, &rkcyv1.Visit{Txn: own, Attempt: 1, CheckIdempotency: true})), one("beta", protocol.CoordinatorKey("k")), txn.ID(own.GetId())},
-		"a marker":                        {unread("m", marker), []kafka.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
+		"a marker":                        {unread("m", marker), []record.TopicPartition{{Topic: "rkcy.game.test.alpha.process.0002", Partition: 3}}, txn.ID{}},
 		"a marker to a former generation": {moved, all, txn.ID{}},
 		"an outcome": {unread("o", marshal(t, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: "k"}}})),
 			one("alpha", protocol.CoordinatorKey("k")), txn.ID{}},
@@ -205,9 +205,9 @@ func TestUnreadGoesBackAsItIs(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		var at []kafka.TopicPartition
+		var at []record.TopicPartition
 		for _, r := range s.records {
-			at = append(at, kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+			at = append(at, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 			if !bytes.Equal(r.Value, c.q.GetValue()) || !bytes.Equal(r.Key, c.q.GetKey()) {
 				t.Errorf("%s: not as it was", name)
 			}
@@ -270,7 +270,7 @@ func TestErrorLogAgain(t *testing.T) {
 	l := newErrorLog(testConfig())
 	topic := "rkcy.game.test.alpha.error.0001"
 	put := func(offset int64, writer, number uint64, value []byte) {
-		l.add(kafka.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
+		l.add(record.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
 	}
 	one, two := marshal(t, refused(transaction(0, "alpha/a"))), marshal(t, refused(transaction(1, "alpha/a")))
 	put(0, 7, 1, one)
@@ -291,7 +291,7 @@ func TestErrorLogAgain(t *testing.T) {
 func TestErrorLogTakesNotes(t *testing.T) {
 	l := newErrorLog(testConfig())
 	topic := "rkcy.game.test.alpha.error.0001"
-	put := func(offset int64, value []byte) { l.add(kafka.Record{Topic: topic, Offset: offset, Value: value}) }
+	put := func(offset int64, value []byte) { l.add(record.Record{Topic: topic, Offset: offset, Value: value}) }
 	put(0, marshal(t, refused(transaction(0, "alpha/a"))))
 	put(1, []byte("\xff\xff"))
 	put(2, marshal(t, refused(transaction(1, "alpha/a"))))

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -62,11 +63,11 @@ func who(ctx context.Context) string {
 // send appends a record and returns its offset.
 func (w *ward) send(topic string, key, value []byte) int64 {
 	w.Helper()
-	last, err := w.producer.Deliver(w.Context(), []kafka.Record{{Topic: topic, Key: key, Value: value}}).Wait(w.Context())
+	last, err := w.producer.Deliver(w.Context(), []record.Record{{Topic: topic, Key: key, Value: value}}).Wait(w.Context())
 	if err != nil {
 		w.Fatal(err)
 	}
-	return last[kafka.TopicPartition{Topic: topic}]
+	return last[record.TopicPartition{Topic: topic}]
 }
 
 // act redrives or discards one record and returns the outcome, with the reason.
@@ -92,7 +93,7 @@ func (w *ward) sent(key string) (times, ids int) {
 	}
 	defer r.Close()
 	seen := map[uint64]bool{}
-	if _, err := r.ReadTo(w.Context(), kafka.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning, func(r kafka.Record) error {
+	if _, err := r.ReadTo(w.Context(), record.TopicPartition{Topic: w.names.ProcessTopic("alpha")}, kafka.OffsetBeginning, func(r record.Record) error {
 		if string(r.Key) == key {
 			times++
 			seen[r.Writer+r.Sequence] = true

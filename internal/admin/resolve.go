@@ -1,9 +1,5 @@
 package admin
 
-// A lock ends when its marker arrives. If a marker or a visit is lost, the code in this file sends the
-// marker instead. Markers name an attempt and are idempotent, so sending one again is harmless; the
-// only danger is a marker with the wrong decision. See docs/design/resolving-locks.md.
-
 import (
 	"context"
 	"errors"
@@ -16,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -286,14 +283,14 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 
 // send sends the markers and then the outcome for the idempotency record, which answers waiting retries. It
 // returns the partitions that it has written to. r.recorded must be true.
-func (r *resolution) send(ctx context.Context) (sent []kafka.TopicPartition, err error) {
+func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, err error) {
 	producer, err := kafka.NewProducer(r.Log)
 	if err != nil {
 		return nil, err
 	}
 	defer producer.Close()
 	type target struct {
-		tp      kafka.TopicPartition
+		tp      record.TopicPartition
 		attempt uint32 // 0 for the idempotency record
 	}
 	done := map[target]bool{}
@@ -328,8 +325,8 @@ func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessReco
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: at.GetKey(), Response: response}}}
 }
 
-func (s *Service) processPartition(at *adminv1.WaitingTransaction) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: s.Router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
+func (s *Service) processPartition(at *adminv1.WaitingTransaction) record.TopicPartition {
+	return record.TopicPartition{Topic: s.Router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
 }
 
 // ResolveLocks resolves the transactions that have locks in the given process partitions and whose outcome is
@@ -337,7 +334,7 @@ func (s *Service) processPartition(at *adminv1.WaitingTransaction) kafka.TopicPa
 //
 // It does not commit a lock on one of the parents, the Concerns that others refer to: an update about a child
 // has to arrive before that marker, and may have been lost with it.
-func (s *Service) ResolveLocks(ctx context.Context, tps []kafka.TopicPartition, parents []string) error {
+func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition, parents []string) error {
 	search, err := s.newLogSearch()
 	if err != nil {
 		return err

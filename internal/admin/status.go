@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -88,9 +89,9 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 }
 
 // workers adds the members of the group of processors, and returns whose each partition is.
-func (l *looker) workers(s *adminv1.PlatformStatus) map[kafka.TopicPartition]string {
+func (l *looker) workers(s *adminv1.PlatformStatus) map[record.TopicPartition]string {
 	names := l.service.Router.Names()
-	owners, current := map[kafka.TopicPartition]string{}, map[string]bool{}
+	owners, current := map[record.TopicPartition]string{}, map[string]bool{}
 	for _, c := range l.service.Router.Config().GetConcerns() {
 		current[names.ProcessTopic(c.GetName())] = true
 	}
@@ -146,16 +147,16 @@ type positions struct {
 	// groups and committed are by name of the group; a storage group has the
 	// partitions of its Concern only.
 	groups    map[string]kafka.GroupInfo
-	committed map[string]map[kafka.TopicPartition]int64
-	low, end  map[kafka.TopicPartition]int64
+	committed map[string]map[record.TopicPartition]int64
+	low, end  map[record.TopicPartition]int64
 	// faults are those of consumers.
 	faults map[string][]string
 	// counted is how many records a group has before it, where there are
 	// not too many to count.
-	counted map[string]map[kafka.TopicPartition]int64
+	counted map[string]map[record.TopicPartition]int64
 	// numbers has the last change that a target or a consumer has, newest the last one in the log.
-	numbers map[string]map[kafka.TopicPartition]uint64
-	newest  map[kafka.TopicPartition]uint64
+	numbers map[string]map[record.TopicPartition]uint64
+	newest  map[record.TopicPartition]uint64
 }
 
 // measure asks for all of it in as few requests as it can be: each takes a round
@@ -164,8 +165,8 @@ func (l *looker) measure(ctx context.Context) error {
 	names := l.service.Router.Names()
 	groups := []string{names.ProcessGroup()}
 	consumers := map[string]bool{}
-	of := map[string][]kafka.TopicPartition{}
-	var all []kafka.TopicPartition
+	of := map[string][]record.TopicPartition{}
+	var all []record.TopicPartition
 	for _, c := range l.service.Router.Config().GetConcerns() {
 		if topic := names.ProcessTopic(c.GetName()); l.usable(topic, c.GetPartitions()) {
 			of[names.ProcessGroup()] = append(of[names.ProcessGroup()], partitionsOf(topic, c.GetPartitions())...)
@@ -189,14 +190,14 @@ func (l *looker) measure(ctx context.Context) error {
 		group := names.SourceGroup(c.GetName())
 		groups = append(groups, group)
 		if n := l.topics[c.GetTopic()]; n > 0 {
-			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                     //nolint:gosec // few
-			all = slices.DeleteFunc(all, func(tp kafka.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // of another source
+			of[group] = partitionsOf(c.GetTopic(), int32(n))                                                      //nolint:gosec // few
+			all = slices.DeleteFunc(all, func(tp record.TopicPartition) bool { return tp.Topic == c.GetTopic() }) // of another source
 			all = append(all, of[group]...)
 		}
 	}
 	all = append(all, of[names.ProcessGroup()]...)
-	l.at.committed, l.at.faults = map[string]map[kafka.TopicPartition]int64{}, map[string][]string{}
-	l.at.numbers, l.at.newest = map[string]map[kafka.TopicPartition]uint64{}, map[kafka.TopicPartition]uint64{}
+	l.at.committed, l.at.faults = map[string]map[record.TopicPartition]int64{}, map[string][]string{}
+	l.at.numbers, l.at.newest = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
 	var err error
 	if l.at.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
 		return unavailable(err)
@@ -225,14 +226,14 @@ func (l *looker) measure(ctx context.Context) error {
 }
 
 // askReader finds out how far a target or a consumer has read, and what a consumer has not dealt with.
-func (l *looker) askReader(ctx context.Context, group string, tps []kafka.TopicPartition, isConsumer bool) error {
+func (l *looker) askReader(ctx context.Context, group string, tps []record.TopicPartition, isConsumer bool) error {
 	at, err := l.admin.GroupPositions(ctx, group, tps)
 	if err != nil {
 		return err
 	}
-	l.at.committed[group], l.at.numbers[group] = map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]uint64{}
+	l.at.committed[group], l.at.numbers[group] = map[record.TopicPartition]int64{}, map[record.TopicPartition]uint64{}
 	for _, tp := range tps {
-		note := changehandler.Note{Number: at[tp].Watermark().Number}
+		note := changehandler.Note{Number: at[tp].AppliedOffset().Number}
 		if isConsumer {
 			note, _ = changehandler.ParseNote(at[tp].Note)
 		}
@@ -292,17 +293,17 @@ func (l *looker) usable(topic string, partitions int32) bool {
 	return l.topics[topic] == int(partitions)
 }
 
-func partitionsOf(topic string, n int32) []kafka.TopicPartition {
-	tps := make([]kafka.TopicPartition, n)
+func partitionsOf(topic string, n int32) []record.TopicPartition {
+	tps := make([]record.TopicPartition, n)
 	for p := range n {
-		tps[p] = kafka.TopicPartition{Topic: topic, Partition: p}
+		tps[p] = record.TopicPartition{Topic: topic, Partition: p}
 	}
 	return tps
 }
 
 // lag returns how many records a group has before it, or, if there
 // are too many to count, an estimate: by the numbers of changes, else by offsets.
-func (l *looker) lag(group string, tp kafka.TopicPartition) (n int64, exact bool) {
+func (l *looker) lag(group string, tp record.TopicPartition) (n int64, exact bool) {
 	if n := l.at.end[tp] - l.position(group, tp); n > countLimit {
 		if has, known := l.at.numbers[group][tp]; known {
 			n = max(n, int64(l.at.newest[tp]-has)) //nolint:gosec // negative if the last record is a late duplicate
@@ -312,18 +313,18 @@ func (l *looker) lag(group string, tp kafka.TopicPartition) (n int64, exact bool
 	return l.at.counted[group][tp], true
 }
 
-func (l *looker) position(group string, tp kafka.TopicPartition) int64 {
+func (l *looker) position(group string, tp record.TopicPartition) int64 {
 	return max(l.at.committed[group][tp], l.at.low[tp], 0)
 }
 
 // count reads what the groups have before them, all partitions at once: one after
 // the other would take a moment for each.
 func (l *looker) count(ctx context.Context) error {
-	from, until := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}
-	l.at.counted = map[string]map[kafka.TopicPartition]int64{}
-	asking := map[kafka.TopicPartition][]string{}
+	from, until := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}
+	l.at.counted = map[string]map[record.TopicPartition]int64{}
+	asking := map[record.TopicPartition][]string{}
 	for group, tps := range l.at.committed {
-		l.at.counted[group] = map[kafka.TopicPartition]int64{}
+		l.at.counted[group] = map[record.TopicPartition]int64{}
 		for tp := range tps {
 			at, end := l.position(group, tp), l.at.end[tp]
 			if end-at > countLimit && l.at.numbers[group] != nil {
@@ -342,9 +343,9 @@ func (l *looker) count(ctx context.Context) error {
 	if len(from) == 0 {
 		return nil
 	}
-	err := l.reader.FollowMany(ctx, from, until, func(batch []kafka.Record) error {
+	err := l.reader.FollowMany(ctx, from, until, func(batch []record.Record) error {
 		for _, r := range batch {
-			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			l.at.newest[tp] = max(l.at.newest[tp], r.Sequence)
 			for _, group := range asking[tp] {
 				if r.Offset >= l.position(group, tp) && r.Offset < until[tp] {
@@ -360,7 +361,7 @@ func (l *looker) count(ctx context.Context) error {
 	return nil
 }
 
-func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[kafka.TopicPartition]string) {
+func (l *looker) concern(s *adminv1.PlatformStatus, name string, owners map[record.TopicPartition]string) {
 	router := l.service.Router
 	names := router.Names()
 	topic, n := names.ProcessTopic(name), router.Partitions(name)

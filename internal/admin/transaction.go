@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -105,7 +106,7 @@ type search struct {
 	id      txn.ID
 	admin   *kafka.Admin
 	reader  *kafka.Reader
-	next    map[kafka.TopicPartition]int64 // of the response topic
+	next    map[record.TopicPartition]int64 // of the response topic
 	last    *rkcyv1.Response
 }
 
@@ -114,9 +115,9 @@ func (s *Service) search(ctx context.Context, id txn.ID) (*search, error) {
 	if err != nil {
 		return nil, err
 	}
-	var tps []kafka.TopicPartition
+	var tps []record.TopicPartition
 	for slot := range s.Router.Config().GetEdgeSlots() {
-		tps = append(tps, kafka.TopicPartition{Topic: s.Router.Names().ResponseTopic(), Partition: slot})
+		tps = append(tps, record.TopicPartition{Topic: s.Router.Names().ResponseTopic(), Partition: slot})
 	}
 	next, err := admin.OffsetsSince(ctx, tps, id.Time().Add(-clockSkew))
 	if err != nil {
@@ -144,7 +145,7 @@ func (s *search) look(ctx context.Context) error {
 		return unavailable(err)
 	}
 	for tp, from := range s.next {
-		end, err := s.reader.ReadUntil(ctx, tp, from, ends[tp], func(r kafka.Record) error {
+		end, err := s.reader.ReadUntil(ctx, tp, from, ends[tp], func(r record.Record) error {
 			if !bytes.Equal(r.Key, s.id[:]) {
 				return nil
 			}

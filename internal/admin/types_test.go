@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -115,7 +115,7 @@ func TestSensitiveFields(t *testing.T) {
 			t.Fatal(err)
 		}
 		read := func(types Types) string {
-			return shown(NewDecoder(types).Decode(kafka.Record{Topic: r.topic, Key: []byte("i"), Value: value}).GetRecord().AsInterface())
+			return shown(NewDecoder(types).Decode(record.Record{Topic: r.topic, Key: []byte("i"), Value: value}).GetRecord().AsInterface())
 		}
 		if text := read(types); strings.Contains(text, "base64") || !strings.Contains(text, "(masked)") {
 			t.Errorf("%s: %s", name, text)

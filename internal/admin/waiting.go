@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -100,13 +101,13 @@ func (s *Service) waiting(ctx context.Context, in *adminv1.ListTransactionsReque
 // have the last word on it. concern and key, where not empty, leave the other partitions out.
 func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcyv1.StateRecord) *waiting) ([]*waiting, error) {
 	names := s.Router.Names()
-	concerns, live, newest := map[string]string{}, map[kafka.TopicPartition]map[string]*waiting{}, map[kafka.TopicPartition]*order.State{}
+	concerns, live, newest := map[string]string{}, map[record.TopicPartition]map[string]*waiting{}, map[record.TopicPartition]*order.State{}
 	for _, c := range s.Router.Config().GetConcerns() {
 		topic := names.StateTopic(c.GetName())
 		concerns[topic] = c.GetName()
 		for p := range c.GetPartitions() {
-			if (concern == "" || concern == c.GetName()) && (key == "" || p == kafka.PartitionFor([]byte(key), c.GetPartitions())) {
-				tp := kafka.TopicPartition{Topic: topic, Partition: p}
+			if (concern == "" || concern == c.GetName()) && (key == "" || p == record.PartitionFor([]byte(key), c.GetPartitions())) {
+				tp := record.TopicPartition{Topic: topic, Partition: p}
 				live[tp], newest[tp] = map[string]*waiting{}, &order.State{}
 			}
 		}
@@ -120,14 +121,14 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 	if err != nil {
 		return nil, unavailable(err)
 	}
-	from := map[kafka.TopicPartition]int64{}
-	maps.DeleteFunc(ends, func(_ kafka.TopicPartition, end int64) bool { return end == 0 })
+	from := map[record.TopicPartition]int64{}
+	maps.DeleteFunc(ends, func(_ record.TopicPartition, end int64) bool { return end == 0 })
 	for tp := range ends {
 		from[tp] = kafka.OffsetBeginning
 	}
-	err = s.Log.Live(ctx, from, ends, func(batch []kafka.Record) error {
+	err = s.Log.Live(ctx, from, ends, func(batch []record.Record) error {
 		for _, r := range batch {
-			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			state := &rkcyv1.StateRecord{}
 			if !order.Replace(newest[tp], live[tp], &r) || len(r.Value) == 0 || proto.Unmarshal(r.Value, state) != nil {
 				continue

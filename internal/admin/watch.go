@@ -15,6 +15,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -68,7 +69,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	if err != nil {
 		return nil, err
 	}
-	tp := kafka.TopicPartition{Topic: topic, Partition: in.GetPartition()}
+	tp := record.TopicPartition{Topic: topic, Partition: in.GetPartition()}
 	low, end, err := s.bounds(ctx, tp)
 	if err != nil {
 		return nil, err
@@ -83,7 +84,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	defer reader.Close()
 	out := &adminv1.ReadRecordsResponse{}
 	decoder, left, next := NewDecoder(s.Types), max(in.GetCount(), 1), int64(-1)
-	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r kafka.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, in.GetOffset(), end, func(r record.Record) error {
 		if next < 0 && r.Offset != in.GetOffset() && left == 1 {
 			next = r.Offset
 			return errEnough
@@ -110,7 +111,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 }
 
 // bounds returns where a partition begins and ends.
-func (s *Service) bounds(ctx context.Context, tp kafka.TopicPartition) (low, end int64, err error) {
+func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, end int64, err error) {
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return 0, 0, err
@@ -126,11 +127,11 @@ func (s *Service) bounds(ctx context.Context, tp kafka.TopicPartition) (low, end
 	case n > 0 && int(tp.Partition) >= n:
 		return 0, 0, txn.Errorf(errcode.NotFound, "topic %s has the partitions 0 to %d", tp.Topic, n-1)
 	}
-	lows, err := admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
 		return 0, 0, unavailable(err)
 	}
-	ends, err := admin.EndOffsets(ctx, []kafka.TopicPartition{tp})
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
 	if err != nil {
 		return 0, 0, unavailable(err)
 	}
@@ -195,10 +196,10 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	if in.GetOnce() {
 		send, flush = inOrder(out.Send)
 	}
-	take := func(batch []kafka.Record) error {
+	take := func(batch []record.Record) error {
 		byTime(batch)
 		for _, r := range batch {
-			next[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
+			next[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r.Next()
 			if _, _, _, kind, _, _ := topology.ParseTopic(r.Topic); kind != topology.KindState && !once.Take(&r) {
 				continue
 			}
@@ -279,12 +280,12 @@ func (s *Service) whilePublished(ctx context.Context, config *rkcyv1.PlatformCon
 
 // moveOn makes next, which says where every partition goes on, one of the topics that
 // are published now: new ones from their beginning. What is left of others comes first.
-func (s *Service) moveOn(ctx context.Context, in *adminv1.WatchRecordsRequest, reader *kafka.Reader, next map[kafka.TopicPartition]int64, take func([]kafka.Record) error) error {
-	watched := map[kafka.TopicPartition]bool{}
+func (s *Service) moveOn(ctx context.Context, in *adminv1.WatchRecordsRequest, reader *kafka.Reader, next map[record.TopicPartition]int64, take func([]record.Record) error) error {
+	watched := map[record.TopicPartition]bool{}
 	for _, tp := range s.watched(in) {
 		watched[tp] = true
 	}
-	left := map[kafka.TopicPartition]int64{}
+	left := map[record.TopicPartition]int64{}
 	for tp, at := range next {
 		if !watched[tp] {
 			left[tp] = at
@@ -317,12 +318,12 @@ func (s *Service) moveOn(ctx context.Context, in *adminv1.WatchRecordsRequest, r
 
 // byTime sorts records by time, and leaves those of one partition in order even
 // where their clocks differ.
-func byTime(batch []kafka.Record) {
-	latest := map[kafka.TopicPartition]time.Time{}
+func byTime(batch []record.Record) {
+	latest := map[record.TopicPartition]time.Time{}
 	times := make(map[int]time.Time, len(batch))
 	order := make([]int, len(batch))
 	for i, r := range batch {
-		tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		t := r.Time
 		if latest[tp].After(t) {
 			t = latest[tp]
@@ -330,7 +331,7 @@ func byTime(batch []kafka.Record) {
 		latest[tp], times[i], order[i] = t, t, i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return times[a].Compare(times[b]) })
-	sorted := make([]kafka.Record, len(batch))
+	sorted := make([]record.Record, len(batch))
 	for i, at := range order {
 		sorted[i] = batch[at]
 	}
@@ -338,7 +339,7 @@ func byTime(batch []kafka.Record) {
 }
 
 // span returns where partitions were at a time, the zero time being now, and where they end.
-func (s *Service) span(ctx context.Context, tps []kafka.TopicPartition, since time.Time) (from, until map[kafka.TopicPartition]int64, err error) {
+func (s *Service) span(ctx context.Context, tps []record.TopicPartition, since time.Time) (from, until map[record.TopicPartition]int64, err error) {
 	admin, err := kafka.NewAdmin(s.Log)
 	if err != nil {
 		return nil, nil, err
@@ -358,14 +359,14 @@ func (s *Service) span(ctx context.Context, tps []kafka.TopicPartition, since ti
 	return from, until, nil
 }
 
-func (s *Service) watched(in *adminv1.WatchRecordsRequest) []kafka.TopicPartition {
-	var tps []kafka.TopicPartition
+func (s *Service) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {
+	var tps []record.TopicPartition
 	add := func(kind topology.Kind, topic string, partitions int32) {
 		if len(in.GetKinds()) > 0 && !slices.Contains(in.GetKinds(), string(kind)) {
 			return
 		}
 		for p := range partitions {
-			tps = append(tps, kafka.TopicPartition{Topic: topic, Partition: p})
+			tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
 		}
 	}
 	p, names := s.Router.Config(), s.Router.Names()

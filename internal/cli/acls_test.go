@@ -31,6 +31,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -367,8 +368,8 @@ func (g *guardedKafka) lengthenPlatform(n int) (beginsAt func() (int64, error)) 
 	}
 	g.t.Cleanup(admin.Close)
 	return func() (int64, error) {
-		tp := kafka.TopicPartition{Topic: topic}
-		low, err := admin.LowWatermarks(g.t.Context(), []kafka.TopicPartition{tp})
+		tp := record.TopicPartition{Topic: topic}
+		low, err := admin.LowWatermarks(g.t.Context(), []record.TopicPartition{tp})
 		return low[tp], err
 	}
 }

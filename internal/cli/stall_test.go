@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -83,7 +84,7 @@ func TestStatusReportsFailingRestoreAndStorageGap(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	if _, err := producer.Deliver(t.Context(), []kafka.Record{
+	if _, err := producer.Deliver(t.Context(), []record.Record{
 		{Topic: names.StateTopic("player"), Partition: 1, Key: []byte("h"), Value: []byte{0xff}, Sequence: 1 << 60},
 		{Topic: names.StorageTopic("character"), Partition: 0, Key: []byte("c"), Value: []byte{}, Sequence: 7},
 	}).Wait(t.Context()); err != nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -25,7 +26,7 @@ func TestDecodePacked(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	var records []kafka.Record
+	var records []record.Record
 	var ids []string
 	for range 3 {
 		id := txn.NewID()
@@ -34,9 +35,9 @@ func TestDecodePacked(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		records = append(records, kafka.Record{Topic: cfg.Names().ResponseTopic(), Key: id[:], Value: value, Packs: len(ids) < 3})
+		records = append(records, record.Record{Topic: cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: len(ids) < 3})
 	}
-	if _, err := producer.Deliver(t.Context(), kafka.Pack(records)).Wait(t.Context()); err != nil {
+	if _, err := producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s.want(t, 0, ids[:2], "decode", "response", "0", "0")

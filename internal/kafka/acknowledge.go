@@ -8,6 +8,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // librdkafka can report a record as delivered although no broker wrote it (confluent-kafka-go#921).
@@ -59,7 +60,7 @@ type firstRecord struct {
 	err  error         // the outcome; valid once done is closed
 }
 
-func (f *firstRecord) report(tp TopicPartition, offset int64, err error) {
+func (f *firstRecord) report(tp record.TopicPartition, offset int64, err error) {
 	if err != nil {
 		f.producer.firstMu.Lock()
 		delete(f.producer.first, tp) // the next record takes its place
@@ -113,7 +114,7 @@ func (i *idempotent) produce(ctx context.Context, m *kafka.Message, sender repor
 // produceFirst queues m as the first record of its partition. If the partition already has a first
 // record, produceFirst returns that record and does not queue m.
 func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *firstRecord, err error) {
-	tp := TopicPartition{*m.TopicPartition.Topic, m.TopicPartition.Partition}
+	tp := record.TopicPartition{Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition}
 	i.firstMu.Lock()
 	defer i.firstMu.Unlock()
 	if f := i.first[tp]; f != nil {
@@ -128,7 +129,7 @@ func (i *idempotent) produceFirst(m *kafka.Message, sender reporter) (earlier *f
 }
 
 // isNew reports whether the next record for a partition would be its first.
-func (i *idempotent) isNew(tp TopicPartition) bool {
+func (i *idempotent) isNew(tp record.TopicPartition) bool {
 	i.firstMu.Lock()
 	defer i.firstMu.Unlock()
 	return i.first[tp] == nil

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Admin manages topics and looks at offsets. Safe for concurrent use.
@@ -204,7 +206,7 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 }
 
 // DeleteRecordsBefore deletes the records below an offset of each partition.
-func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[TopicPartition]int64) (err error) {
+func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) (err error) {
 	defer func() {
 		if err != nil {
 			a.forgetLeaders(slices.Collect(maps.Keys(before)))
@@ -231,12 +233,12 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[TopicPartiti
 }
 
 // EndOffsets returns the high watermarks.
-func (a *Admin) EndOffsets(ctx context.Context, tps []TopicPartition) (map[TopicPartition]int64, error) {
+func (a *Admin) EndOffsets(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.LatestOffsetSpec)
 }
 
 // LowWatermarks returns the offsets of the first records that the log has.
-func (a *Admin) LowWatermarks(ctx context.Context, tps []TopicPartition) (map[TopicPartition]int64, error) {
+func (a *Admin) LowWatermarks(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.EarliestOffsetSpec)
 }
 
@@ -255,7 +257,7 @@ const coordinatorTimeout = time.Hour
 // locate makes the library learn the leaders of topics, once. Requests to
 // leaders look them up by themselves, but while the client is young the answer
 // may go unnoticed, and the library then waits for a timer of 3 s.
-func (a *Admin) locate(ctx context.Context, tps []TopicPartition) error {
+func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
 	for _, tp := range tps {
@@ -288,7 +290,7 @@ func (a *Admin) locate(ctx context.Context, tps []TopicPartition) error {
 
 // forgetLeaders makes the next call of locate refresh the leaders of these partitions. After a failed
 // admin request, the library would keep using the old leader until its next periodic refresh.
-func (a *Admin) forgetLeaders(tps []TopicPartition) {
+func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, tp := range tps {
@@ -296,7 +298,7 @@ func (a *Admin) forgetLeaders(tps []TopicPartition) {
 	}
 }
 
-func (a *Admin) offsets(ctx context.Context, tps []TopicPartition, spec kafka.OffsetSpec) (map[TopicPartition]int64, error) {
+func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec) (map[record.TopicPartition]int64, error) {
 	ask := map[kafka.TopicPartition]kafka.OffsetSpec{}
 	for _, tp := range theirPartitions(tps) {
 		ask[tp] = spec
@@ -334,17 +336,17 @@ func leaderMoves(e kafka.Error) bool {
 	}
 }
 
-func (a *Admin) offsetsOnce(ctx context.Context, ask map[kafka.TopicPartition]kafka.OffsetSpec) (map[TopicPartition]int64, error) {
+func (a *Admin) offsetsOnce(ctx context.Context, ask map[kafka.TopicPartition]kafka.OffsetSpec) (map[record.TopicPartition]int64, error) {
 	results, err := a.a.ListOffsets(ctx, ask, kafka.SetAdminRequestTimeout(leaderTimeout))
 	if err != nil {
 		return nil, err
 	}
-	out := map[TopicPartition]int64{}
+	out := map[record.TopicPartition]int64{}
 	for tp, info := range results.ResultInfos {
 		if info.Error.Code() != kafka.ErrNoError {
 			return nil, fmt.Errorf("%s[%d]: %w", *tp.Topic, tp.Partition, info.Error)
 		}
-		out[TopicPartition{*tp.Topic, tp.Partition}] = int64(info.Offset)
+		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = int64(info.Offset)
 	}
 	return out, nil
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // GroupMember is one member of a consumer group.
@@ -17,7 +19,7 @@ type GroupMember struct {
 	// the address that it comes from.
 	ID, ClientID, Host string
 	// Partitions that it was given.
-	Partitions []TopicPartition
+	Partitions []record.TopicPartition
 }
 
 // GroupInfo is what the brokers know of a consumer group. A group that does not
@@ -86,9 +88,9 @@ func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 	for _, m := range d.Members {
 		member := GroupMember{ID: m.ConsumerID, ClientID: m.ClientID, Host: m.Host}
 		for _, tp := range m.Assignment.TopicPartitions {
-			member.Partitions = append(member.Partitions, TopicPartition{*tp.Topic, tp.Partition})
+			member.Partitions = append(member.Partitions, record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition})
 		}
-		slices.SortFunc(member.Partitions, func(a, b TopicPartition) int {
+		slices.SortFunc(member.Partitions, func(a, b record.TopicPartition) int {
 			return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 		})
 		info.Members = append(info.Members, member)
@@ -151,7 +153,7 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 // OffsetsSince returns the offset of the first record of each partition that is
 // not older than at, as far as the producers' clocks tell; where there is none,
 // the high watermark.
-func (a *Admin) OffsetsSince(ctx context.Context, tps []TopicPartition, at time.Time) (map[TopicPartition]int64, error) {
+func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, at time.Time) (map[record.TopicPartition]int64, error) {
 	// The ends come first: a record that is appended between the two questions
 	// must not be passed over.
 	ends, err := a.EndOffsets(ctx, tps)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // groupView looks at the offsets of one group without being a member.
@@ -34,7 +36,7 @@ func newGroupView(cfg Config, group string) (*groupView, error) {
 }
 
 // positions asks until there is an answer or ctx ends.
-func (g *groupView) positions(ctx context.Context, tps []TopicPartition) (map[TopicPartition]Position, error) {
+func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
 		got, err := g.c.Committed(theirPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))
 		g.drain()
@@ -79,12 +81,12 @@ func (g *groupView) close() {
 }
 
 // GroupOffsets is GroupPositions without notes.
-func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []TopicPartition) (map[TopicPartition]int64, error) {
+func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	at, err := a.GroupPositions(ctx, group, tps)
 	if err != nil {
 		return nil, err
 	}
-	out := map[TopicPartition]int64{}
+	out := map[record.TopicPartition]int64{}
 	for tp, p := range at {
 		out[tp] = p.Offset
 	}
@@ -94,9 +96,9 @@ func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []TopicParti
 // GroupPositions returns the committed positions of a group, with the offset -1 where there is
 // none. It asks again until it has an answer or ctx ends. The connection that
 // it needs per group stays until Close, with which it must not be concurrent.
-func (a *Admin) GroupPositions(ctx context.Context, group string, tps []TopicPartition) (map[TopicPartition]Position, error) {
+func (a *Admin) GroupPositions(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	if len(tps) == 0 {
-		return map[TopicPartition]Position{}, nil
+		return map[record.TopicPartition]Position{}, nil
 	}
 	a.mu.Lock()
 	g, ok := a.groups[group]

@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Who asks when the time is nearly up gets an answer or the end of the context. The
@@ -21,15 +22,15 @@ func TestOffsetsAtTheLastMoment(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
-	tps := []kafka.TopicPartition{b.tp(0)}
-	must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
+	tps := []record.TopicPartition{b.tp(0)}
+	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for i := range 50 {
 				short, cancel := context.WithTimeout(ctx, time.Duration(i%5)*time.Millisecond/2)
 				_, ends := b.admin.EndOffsets(short, tps)
-				deletes := b.admin.DeleteRecordsBefore(short, map[kafka.TopicPartition]int64{tps[0]: 0})
+				deletes := b.admin.DeleteRecordsBefore(short, map[record.TopicPartition]int64{tps[0]: 0})
 				cancel()
 				for _, err := range []error{ends, deletes} {
 					if err != nil && !errors.Is(err, context.DeadlineExceeded) {
@@ -40,7 +41,7 @@ func TestOffsetsAtTheLastMoment(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
+	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
 }
 
 func TestOffsetsFollowALeaderMove(t *testing.T) {
@@ -53,7 +54,7 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	b.write(ctx, t, b.record(0, "v"))
 	for _, leader := range []int32{0, 1, 0} {
 		mustNot(t, cluster.MoveTopicPartition(b.topic, 0, leader))
-		if ends := must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
+		if ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
 			t.Errorf("leader %d: end offsets %v, want 1", leader, ends)
 		}
 	}
@@ -91,12 +92,12 @@ func TestOffsetsOfWhatDoesNotExist(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
 	ctx := within(t, time.Minute)
-	must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0)}))
+	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
 	mustNot(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
-	for _, tp := range []kafka.TopicPartition{b.tp(0), {Topic: kafkatest.Name("nowhere")}} {
+	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name("nowhere")}} {
 		var err error
 		await(ctx, t, "an error", func() bool { // a broker hears of a deletion a moment later
-			_, err = b.admin.EndOffsets(ctx, []kafka.TopicPartition{tp})
+			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
 			return err != nil
 		})
 		if e, ok := errors.AsType[confluent.Error](err); !ok || e.Code() != confluent.ErrUnknownTopicOrPart || !strings.Contains(err.Error(), tp.Topic) {

@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // fill writes n records of 200 bytes to partition 0.
@@ -15,7 +16,7 @@ func (b *bed) fill(tb testing.TB, n int) {
 	tb.Helper()
 	value := string(make([]byte, 200))
 	for n > 0 {
-		records := make([]kafka.Record, min(n, 5000))
+		records := make([]record.Record, min(n, 5000))
 		for i := range records {
 			records[i] = b.record(0, value)
 		}
@@ -33,13 +34,13 @@ func BenchmarkPoll(b *testing.B) {
 	defer func() { mustNot(b, g.Close()) }()
 	ctx := within(b, 5*time.Minute)
 	for len(m.owned) == 0 {
-		must[[]kafka.Record](b)(g.Poll(ctx, 1, 50*time.Millisecond))
+		must[[]record.Record](b)(g.Poll(ctx, 1, 50*time.Millisecond))
 	}
 	mustNot(b, g.Start(bed.tp(0), 0))
 	b.ReportAllocs()
 	b.ResetTimer()
 	for n := 0; n < b.N; {
-		records := must[[]kafka.Record](b)(g.Poll(ctx, 1000, time.Second))
+		records := must[[]record.Record](b)(g.Poll(ctx, 1000, time.Second))
 		n += len(records)
 	}
 }

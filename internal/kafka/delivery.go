@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Delivery is a number of records on their way to the brokers.
@@ -19,26 +21,26 @@ type Delivery struct {
 	mu   sync.Mutex
 	left int
 	err  error
-	last map[TopicPartition]int64
+	last map[record.TopicPartition]int64
 }
 
 func newDelivery(records int) *Delivery {
 	// The sender holds one extra count until it has queued all records.
-	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[TopicPartition]int64{}}
+	return &Delivery{done: make(chan struct{}), left: records + 1, last: map[record.TopicPartition]int64{}}
 }
 
 // Deliver sends records, each partition's in order. It blocks only while the queue is full, or while
 // the producer's first record for one of the partitions is in flight. It does not retry: a record
 // that cannot be written is an error of the Delivery, and later records may still arrive, so readers
 // must check sequence numbers. Records must not be changed until the Delivery has ended.
-func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
+func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Delivery {
 	cur, err := p.current()
 	if err != nil {
 		d := newDelivery(0)
 		d.finish(1, err)
 		return d
 	}
-	records := cur.sendOrder(byPartition(lists))
+	records := cur.sendOrder(record.ByPartition(lists))
 	d := newDelivery(len(records))
 	defer d.finish(1, nil)
 	for i, r := range records {
@@ -63,33 +65,14 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]Record) *Delivery {
 
 // sendOrder flattens groups of records, one group per partition. Records that must wait for a
 // partition's first record go to the end, so that all first records are in flight together.
-func (i *idempotent) sendOrder(groups [][]*Record) []*Record {
-	var waiting [][]*Record
+func (i *idempotent) sendOrder(groups [][]*record.Record) []*record.Record {
+	var waiting [][]*record.Record
 	for n, g := range groups {
-		if i.isNew(TopicPartition{g[0].Topic, g[0].Partition}) {
+		if i.isNew(record.TopicPartition{Topic: g[0].Topic, Partition: g[0].Partition}) {
 			groups[n], waiting = g[:1], append(waiting, g[1:])
 		}
 	}
 	return slices.Concat(append(groups, waiting...)...)
-}
-
-// byPartition groups records by partition, so that the library sends each group in one request.
-func byPartition(lists [][]Record) [][]*Record {
-	var groups [][]*Record
-	index := map[TopicPartition]int{}
-	for _, list := range lists {
-		for i := range list {
-			r := &list[i]
-			tp := TopicPartition{r.Topic, r.Partition}
-			at, known := index[tp]
-			if !known {
-				at = len(groups)
-				index[tp], groups = at, append(groups, nil)
-			}
-			groups[at] = append(groups[at], r)
-		}
-	}
-	return groups
 }
 
 // queue is produce, but waits while the queue is full.
@@ -107,7 +90,7 @@ func (i *idempotent) queue(ctx context.Context, m *kafka.Message, sender reporte
 	}
 }
 
-func (d *Delivery) report(tp TopicPartition, offset int64, err error) {
+func (d *Delivery) report(tp record.TopicPartition, offset int64, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err == nil {
@@ -134,7 +117,7 @@ func (d *Delivery) finish(n int, err error) {
 
 // Wait waits until every in-sync replica has all records, and returns the offset of the last
 // one in each partition. After an error some may have been written, and others not.
-func (d *Delivery) Wait(ctx context.Context) (map[TopicPartition]int64, error) {
+func (d *Delivery) Wait(ctx context.Context) (map[record.TopicPartition]int64, error) {
 	select {
 	case <-d.done:
 	case <-ctx.Done():

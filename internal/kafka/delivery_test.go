@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -16,29 +17,29 @@ import (
 func TestDeliver(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 2), within(t, time.Minute)
-	numbers := []kafka.Record{
+	numbers := []record.Record{
 		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Sequence: 1},
-		{Topic: b.topic, Key: []byte("k"), Headers: []kafka.Header{{Key: "h", Value: []byte("v")}}, Sequence: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
+		{Topic: b.topic, Key: []byte("k"), Headers: []record.Header{{Key: "h", Value: []byte("v")}}, Sequence: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
 		{Topic: b.topic, Partition: 1, Value: []byte("b")},
 	}
-	last := must[map[kafka.TopicPartition]int64](t)(b.p.Deliver(ctx, numbers).Wait(ctx))
+	last := must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, numbers).Wait(ctx))
 	if len(last) != 2 || last[b.tp(0)] != 1 || last[b.tp(1)] != 0 {
 		t.Errorf("last offsets %v", last)
 	}
-	if last = must[map[kafka.TopicPartition]int64](t)(b.p.Deliver(ctx, nil).Wait(ctx)); len(last) != 0 {
+	if last = must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, nil).Wait(ctx)); len(last) != 0 {
 		t.Errorf("last offsets %v of nothing", last)
 	}
-	var got []kafka.Record
+	var got []record.Record
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
-	must[int64](t)(r.ReadTo(ctx, b.tp(0), 0, func(rec kafka.Record) error { got = append(got, rec); return nil }))
+	must[int64](t)(r.ReadTo(ctx, b.tp(0), 0, func(rec record.Record) error { got = append(got, rec); return nil }))
 	if len(got) != 2 {
 		t.Fatalf("read %v", got)
 	}
 	for i := range got {
 		want := numbers[i]
 		if got[i].Sequence != want.Sequence || got[i].Writer != want.Writer || !bytes.Equal(got[i].Value, want.Value) || (got[i].Value == nil) != (want.Value == nil) ||
-			!slices.EqualFunc(got[i].Headers, want.Headers, func(a, b kafka.Header) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) }) {
+			!slices.EqualFunc(got[i].Headers, want.Headers, func(a, b record.Header) bool { return a.Key == b.Key && bytes.Equal(a.Value, b.Value) }) {
 			t.Errorf("read %+v, want %+v", got[i], want)
 		}
 	}
@@ -52,14 +53,14 @@ func TestDeliveryFails(t *testing.T) {
 	b.cfg.MaxMessageBytes = 100_000
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
-	for name, broken := range map[string]kafka.Record{
+	for name, broken := range map[string]record.Record{
 		"too large":    b.record(0, strings.Repeat("x", 200_000)),
 		"no partition": b.record(7, "nowhere"),
 	} {
-		if _, err := p.Deliver(ctx, []kafka.Record{b.record(0, "before"), broken}).Wait(ctx); err == nil || !strings.Contains(err.Error(), b.topic) {
+		if _, err := p.Deliver(ctx, []record.Record{b.record(0, "before"), broken}).Wait(ctx); err == nil || !strings.Contains(err.Error(), b.topic) {
 			t.Errorf("%s: %v", name, err)
 		}
-		must[map[kafka.TopicPartition]int64](t)(p.Deliver(ctx, []kafka.Record{b.record(0, "after")}).Wait(ctx))
+		must[map[record.TopicPartition]int64](t)(p.Deliver(ctx, []record.Record{b.record(0, "after")}).Wait(ctx))
 	}
 	b.wantValues(ctx, t, "before", "after", "before", "after")
 }
@@ -72,11 +73,11 @@ func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
 	want := numbered(5000)
-	records := make([]kafka.Record, len(want))
+	records := make([]record.Record, len(want))
 	for i, v := range want {
 		records[i] = b.record(0, v)
 	}
-	must[map[kafka.TopicPartition]int64](t)(p.Deliver(ctx, records).Wait(ctx))
+	must[map[record.TopicPartition]int64](t)(p.Deliver(ctx, records).Wait(ctx))
 	b.wantValues(ctx, t, want...)
 }
 
@@ -96,7 +97,7 @@ func TestDeliveryAfterAFatalError(t *testing.T) {
 func TestDeliveryOfAClosedProducer(t *testing.T) {
 	t.Parallel()
 	p := must[*kafka.Producer](t)(kafka.NewProducer(kafka.Config{Bootstrap: "127.0.0.1:1"}))
-	record := []kafka.Record{{Topic: "t", Value: []byte("v")}}
+	record := []record.Record{{Topic: "t", Value: []byte("v")}}
 	under := p.Deliver(t.Context(), record)
 	short, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // What nobody is in has no members, and topics show replicas and settings.
@@ -63,7 +64,7 @@ func TestFollowMany(t *testing.T) {
 		send(0, fmt.Sprint("a", i))
 		send(1, fmt.Sprint("b", i))
 	}
-	tps := []kafka.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}, {Topic: topic, Partition: 2}}
+	tps := []record.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}, {Topic: topic, Partition: 2}}
 	ends, err := admin.EndOffsets(t.Context(), tps)
 	if err != nil {
 		t.Fatal(err)
@@ -74,13 +75,13 @@ func TestFollowMany(t *testing.T) {
 	}
 	defer reader.Close()
 	got := map[int32][]string{}
-	take := func(batch []kafka.Record) error {
+	take := func(batch []record.Record) error {
 		for _, r := range batch {
 			got[r.Partition] = append(got[r.Partition], string(r.Value))
 		}
 		return nil
 	}
-	from := map[kafka.TopicPartition]int64{tps[0]: 7, tps[1]: 0, tps[2]: 0}
+	from := map[record.TopicPartition]int64{tps[0]: 7, tps[1]: 0, tps[2]: 0}
 	if err := reader.FollowMany(t.Context(), from, ends, take); err != nil {
 		t.Fatal(err)
 	}
@@ -90,14 +91,14 @@ func TestFollowMany(t *testing.T) {
 	// Without ends it goes on until the context ends, and an error ends it.
 	ctx, cancel := context.WithCancel(t.Context())
 	send(2, "late")
-	if err := reader.FollowMany(ctx, map[kafka.TopicPartition]int64{tps[2]: 0}, nil, func(batch []kafka.Record) error {
+	if err := reader.FollowMany(ctx, map[record.TopicPartition]int64{tps[2]: 0}, nil, func(batch []record.Record) error {
 		cancel()
 		return take(batch)
 	}); err != nil || len(got[2]) != 1 {
 		t.Errorf("%v, %v", got[2], err)
 	}
 	enough := errors.New("enough")
-	if err := reader.FollowMany(t.Context(), from, nil, func([]kafka.Record) error { return enough }); !errors.Is(err, enough) {
+	if err := reader.FollowMany(t.Context(), from, nil, func([]record.Record) error { return enough }); !errors.Is(err, enough) {
 		t.Errorf("%v, want %v", err, enough)
 	}
 }

@@ -11,7 +11,7 @@
 //	// Committed. What follows from it is sent, and sent again after a crash.
 //	delivery := producer.Deliver(ctx, output)
 //
-// What may be sent again has numbers, and a Sequence tells a reader which records
+// What may be sent again has numbers, and a record.Sequence tells a reader which records
 // count.
 //
 // The package imports pkg/txn for its error type only. It must not know what

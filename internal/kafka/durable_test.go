@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // careless are settings with which a producer is answered before the other
@@ -81,7 +82,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	loose.Extra = careless()
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
-	journal := must[*journal.Journal](t)(journal.Claim(within(t, time.Minute), cfg, p, kafka.TopicPartition{Topic: topic}))
+	journal := must[*journal.Journal](t)(journal.Claim(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
 	// acknowledged returns how many partitions take a record.
 	acknowledged := func(p *kafka.Producer, patience time.Duration) (n int64) {
 		var g sync.WaitGroup

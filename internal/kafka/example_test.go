@@ -6,12 +6,13 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // All code finds the partition of a key by the same function.
 func ExamplePartitionFor() {
 	for _, key := range []string{"alice", "bob", "carol"} {
-		fmt.Println(key, kafka.PartitionFor([]byte(key), 4))
+		fmt.Println(key, record.PartitionFor([]byte(key), 4))
 	}
 	// Output:
 	// alice 1
@@ -54,7 +55,7 @@ func ExampleReader() {
 		return
 	}
 	defer reader.Close()
-	end, err := reader.ReadTo(ctx, kafka.TopicPartition{Topic: "orders"}, kafka.OffsetBeginning, func(r kafka.Record) error {
+	end, err := reader.ReadTo(ctx, record.TopicPartition{Topic: "orders"}, kafka.OffsetBeginning, func(r record.Record) error {
 		fmt.Printf("%s: %s\n", r.Key, r.Value)
 		return nil
 	})

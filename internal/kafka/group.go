@@ -13,6 +13,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -22,10 +23,10 @@ import (
 type Listener interface {
 	// Assigned gives partitions, paused; none if the group has more members than
 	// partitions. Call Group.Start when one is ready to be read.
-	Assigned(tps []TopicPartition)
+	Assigned(tps []record.TopicPartition)
 	// Revoked takes partitions away. lost says that others may own them
 	// already; it can be wrong either way, so let the brokers decide.
-	Revoked(tps []TopicPartition, lost bool)
+	Revoked(tps []record.TopicPartition, lost bool)
 }
 
 // GroupConfig configures a member of a consumer group.
@@ -56,9 +57,9 @@ type Group struct {
 	listener Listener
 	owned    []kafka.TopicPartition
 	// revoked are partitions that went away, for the Poll that is under way.
-	revoked []TopicPartition
+	revoked []record.TopicPartition
 	closing bool
-	polled  []Record // what the last Poll returned; the next one reuses it
+	polled  []record.Record // what the last Poll returned; the next one reuses it
 	// resumed: partitions were resumed, and the library may not have noticed.
 	resumed atomic.Bool
 	// refused is since when the group does not take this member, which assigns
@@ -209,15 +210,15 @@ func (g *Group) unassign(tps []kafka.TopicPartition) error {
 	return g.c.Unassign()
 }
 
-func ourPartitions(in []kafka.TopicPartition) []TopicPartition {
-	out := make([]TopicPartition, len(in))
+func ourPartitions(in []kafka.TopicPartition) []record.TopicPartition {
+	out := make([]record.TopicPartition, len(in))
 	for i, tp := range in {
-		out[i] = TopicPartition{*tp.Topic, tp.Partition}
+		out[i] = record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}
 	}
 	return out
 }
 
-func theirPartitions(in []TopicPartition) []kafka.TopicPartition {
+func theirPartitions(in []record.TopicPartition) []kafka.TopicPartition {
 	out := make([]kafka.TopicPartition, len(in))
 	for i := range in {
 		out[i] = kafka.TopicPartition{Topic: &in[i].Topic, Partition: in[i].Partition}
@@ -233,7 +234,7 @@ const pollBytes = 16 << 20
 // log come together. If partitions are revoked meanwhile,
 // none of their records is returned after the Listener was told. Errors are
 // those from which the member cannot recover. The next call overwrites the slice, but not what its records refer to.
-func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Record, error) {
+func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]record.Record, error) {
 	clear(g.polled)
 	records := g.polled[:0]
 	defer func() { g.polled = records }()
@@ -258,8 +259,8 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 		}
 		event := g.c.Poll(timeout)
 		if g.revoked != nil {
-			records = slices.DeleteFunc(records, func(r Record) bool {
-				return slices.Contains(g.revoked, TopicPartition{r.Topic, r.Partition})
+			records = slices.DeleteFunc(records, func(r record.Record) bool {
+				return slices.Contains(g.revoked, record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 			})
 			g.revoked = nil
 		}
@@ -269,7 +270,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]Re
 				return records, nil
 			}
 		case *kafka.Message:
-			records = record(e).UnpackTo(records)
+			records = recordOf(e).SplitTo(records)
 			size += len(e.Key) + len(e.Value)
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
@@ -296,7 +297,7 @@ type Position struct {
 }
 
 // Committed returns the committed positions. It tries until ctx ends.
-func (g *Group) Committed(ctx context.Context, tps []TopicPartition) (map[TopicPartition]Position, error) {
+func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
 		if err := g.enter(); err != nil {
 			return nil, fmt.Errorf("kafka: committed offsets: %w", err)
@@ -319,8 +320,8 @@ func (g *Group) Committed(ctx context.Context, tps []TopicPartition) (map[TopicP
 }
 
 // Start begins to read a partition at an offset.
-func (g *Group) Start(tp TopicPartition, offset int64) error {
-	at := theirPartitions([]TopicPartition{tp})
+func (g *Group) Start(tp record.TopicPartition, offset int64) error {
+	at := theirPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(offset)
 	for deadline := time.Now().Add(5 * time.Second); ; {
 		results, err := g.c.SeekPartitions(at)
@@ -341,7 +342,7 @@ func (g *Group) Start(tp TopicPartition, offset int64) error {
 }
 
 // Pause stops reading partitions, if there are any; what was fetched is dropped.
-func (g *Group) Pause(tps ...TopicPartition) error {
+func (g *Group) Pause(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -352,7 +353,7 @@ func (g *Group) Pause(tps ...TopicPartition) error {
 }
 
 // Resume goes on reading partitions, if there are any.
-func (g *Group) Resume(tps ...TopicPartition) error {
+func (g *Group) Resume(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
@@ -371,8 +372,8 @@ func (g *Group) wake() {
 	_ = g.c.SetSaslCredentials(user, password) // at worst it sleeps on
 }
 
-func positions(asked []TopicPartition, got []kafka.TopicPartition) map[TopicPartition]Position {
-	out := map[TopicPartition]Position{}
+func positions(asked []record.TopicPartition, got []kafka.TopicPartition) map[record.TopicPartition]Position {
+	out := map[record.TopicPartition]Position{}
 	for _, tp := range asked {
 		out[tp] = Position{Offset: -1}
 	}
@@ -384,14 +385,14 @@ func positions(asked []TopicPartition, got []kafka.TopicPartition) map[TopicPart
 		if tp.Metadata != nil {
 			at.Note = *tp.Metadata
 		}
-		out[TopicPartition{*tp.Topic, tp.Partition}] = at
+		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = at
 	}
 	return out
 }
 
 // Commit notes positions. The group refuses it from a member that others have replaced. Without
 // an answer within the session time-out it is an error, too; it may still take effect then.
-func (g *Group) Commit(at map[TopicPartition]Position) error {
+func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 	if len(at) == 0 {
 		return nil
 	}
@@ -418,7 +419,7 @@ func (g *Group) Commit(at map[TopicPartition]Position) error {
 	return nil
 }
 
-func offsetsOf(at map[TopicPartition]Position) []kafka.TopicPartition {
+func offsetsOf(at map[record.TopicPartition]Position) []kafka.TopicPartition {
 	tps := make([]kafka.TopicPartition, 0, len(at))
 	for tp, p := range at {
 		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(p.Offset), Metadata: &p.Note})
@@ -438,8 +439,8 @@ func (g *Group) commit(tps []kafka.TopicPartition) error {
 }
 
 // CommitOffsets is Commit without notes.
-func (g *Group) CommitOffsets(offsets map[TopicPartition]int64) error {
-	at := map[TopicPartition]Position{}
+func (g *Group) CommitOffsets(offsets map[record.TopicPartition]int64) error {
+	at := map[record.TopicPartition]Position{}
 	for tp, offset := range offsets {
 		at[tp] = Position{Offset: offset}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -33,8 +34,8 @@ func TestGroupStartsPaused(t *testing.T) {
 	m := &member{}
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}}, m))
 	defer func() { mustNot(t, m.Close()) }()
-	poll := func() []kafka.Record {
-		return must[[]kafka.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
+	poll := func() []record.Record {
+		return must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
 	}
 	for len(m.owned) == 0 {
 		if got := poll(); len(got) > 0 {
@@ -98,7 +99,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	await(ctx, t, "they share", func() bool { return len(first.owns()) == 2 && len(second.owns()) == 2 })
 	want := numbered(perPartition)
 	for _, v := range want {
-		var batch []kafka.Record
+		var batch []record.Record
 		for p := range int32(partitions) {
 			batch = append(batch, b.record(p, v))
 		}
@@ -253,9 +254,9 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	group := kafkatest.Name("g")
 	first := b.join(t, group, true)
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
-	commit := func(tp kafka.TopicPartition, offset int64) {
+	commit := func(tp record.TopicPartition, offset int64) {
 		t.Helper()
-		mustNot(t, first.CommitOffsets(map[kafka.TopicPartition]int64{tp: offset}))
+		mustNot(t, first.CommitOffsets(map[record.TopicPartition]int64{tp: offset}))
 	}
 	commit(b.tp(0), 1)
 	second := b.join(t, group, true)
@@ -271,7 +272,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 			t.Errorf("partition %d was taken away, and stayed", tp.Partition)
 		}
 	}
-	if got := must[map[kafka.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 || got[kept[1]].Offset != 3 {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 || got[kept[1]].Offset != 3 {
 		t.Errorf("committed %v", got)
 	}
 }
@@ -309,18 +310,18 @@ func TestPositions(t *testing.T) {
 	m := b.join(t, group, true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
 	mustNot(t, m.Commit(nil))
-	mustNot(t, m.Commit(map[kafka.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "first"}, b.tp(1): {Offset: 4, Note: strings.Repeat("é", 1000)}}))
-	mustNot(t, m.CommitOffsets(map[kafka.TopicPartition]int64{b.tp(1): 5}))
-	mustNot(t, m.Commit(map[kafka.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}}))
-	tps := []kafka.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
-	want := map[kafka.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
-	if got := must[map[kafka.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
+	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "first"}, b.tp(1): {Offset: 4, Note: strings.Repeat("é", 1000)}}))
+	mustNot(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
+	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}}))
+	tps := []record.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
+	want := map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
+	if got := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
 		t.Errorf("the member sees %v, want %v", got, want)
 	}
-	if got := must[map[kafka.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, tps)); !maps.Equal(got, want) {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, tps)); !maps.Equal(got, want) {
 		t.Errorf("others see %v, want %v", got, want)
 	}
-	if got := must[map[kafka.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name("none"), tps[:1])); got[b.tp(0)] != -1 {
+	if got := must[map[record.TopicPartition]int64](t)(b.admin.GroupOffsets(ctx, kafkatest.Name("none"), tps[:1])); got[b.tp(0)] != -1 {
 		t.Errorf("offset %v of a group that does not exist", got)
 	}
 }
@@ -342,8 +343,8 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
 	first := short.join(t, group, true)
 	await(ctx, t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
-	at := func(offset int64, note string) map[kafka.TopicPartition]kafka.Position {
-		return map[kafka.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Note: note}}
+	at := func(offset int64, note string) map[record.TopicPartition]kafka.Position {
+		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Note: note}}
 	}
 	mustNot(t, first.Commit(at(5, "first")))
 	first.stop() // polls no more, so it does not learn that it lost the partition
@@ -352,7 +353,7 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(6, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position")
 	}
-	if got := must[map[kafka.TopicPartition]kafka.Position](t)(second.Committed(ctx, []kafka.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
 		t.Errorf("committed %v, want that of the owner", got)
 	}
 	mustNot(t, second.Commit(at(7, "second")))
@@ -362,7 +363,7 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	if err := first.Commit(at(8, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position once the group was empty")
 	}
-	if got := must[map[kafka.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, []kafka.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
+	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
 		t.Errorf("committed %v, want that of the last owner", got)
 	}
 }
@@ -381,7 +382,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	admin.Close()
 	m := b.join(t, "g", true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 1 })
-	commit := func(offset int64) error { return m.CommitOffsets(map[kafka.TopicPartition]int64{b.tp(0): offset}) }
+	commit := func(offset int64) error { return m.CommitOffsets(map[record.TopicPartition]int64{b.tp(0): offset}) }
 	mustNot(t, commit(1))
 	links.Hold("")
 	if err := commit(2); err == nil {
@@ -394,7 +395,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	if err := commit(4); err == nil {
 		t.Error("committed after the end")
 	}
-	if _, err := m.Committed(ctx, []kafka.TopicPartition{b.tp(0)}); err == nil || ctx.Err() != nil {
+	if _, err := m.Committed(ctx, []record.TopicPartition{b.tp(0)}); err == nil || ctx.Err() != nil {
 		t.Errorf("asked after the end: %v", err)
 	}
 }
@@ -418,7 +419,7 @@ func TestAdmin(t *testing.T) {
 		t.Error("a topic with more replicas than brokers was created")
 	}
 	b.write(ctx, t, b.record(0, "v"))
-	if end := must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
+	if end := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)})); end[b.tp(0)] != 1 || end[b.tp(1)] != 0 {
 		t.Errorf("ends %v", end)
 	}
 }
@@ -477,7 +478,7 @@ func TestPartitionFor(t *testing.T) {
 		"a-little-bit-longer-string": -1486304829, "lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8": -58897971, "abc": 479470107,
 	} {
 		for _, n := range []int32{1, 2, 3, 7, 16, 1000} {
-			if got := kafka.PartitionFor([]byte(key), n); got != (want&0x7fffffff)%n {
+			if got := record.PartitionFor([]byte(key), n); got != (want&0x7fffffff)%n {
 				t.Errorf("%q of %d: %d, want %d", key, n, got, (want&0x7fffffff)%n)
 			}
 		}

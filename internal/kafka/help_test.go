@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -65,18 +66,18 @@ func newBedOn(t testing.TB, cfg kafka.Config, partitions int) *bed {
 	return b
 }
 
-func (b *bed) tp(partition int32) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: b.topic, Partition: partition}
+func (b *bed) tp(partition int32) record.TopicPartition {
+	return record.TopicPartition{Topic: b.topic, Partition: partition}
 }
 
-func (b *bed) record(partition int32, value string) kafka.Record {
-	return kafka.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
+func (b *bed) record(partition int32, value string) record.Record {
+	return record.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
 }
 
 // write appends records, and returns when they are there.
-func (b *bed) write(ctx context.Context, t testing.TB, records ...kafka.Record) {
+func (b *bed) write(ctx context.Context, t testing.TB, records ...record.Record) {
 	t.Helper()
-	must[map[kafka.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
+	must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
 }
 
 // values reads partition 0 from an offset to its end, and returns the values
@@ -86,7 +87,7 @@ func (b *bed) values(ctx context.Context, t testing.TB, from int64) ([]string, i
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	var out []string
-	next := must[int64](t)(r.ReadTo(ctx, b.tp(0), from, func(rec kafka.Record) error {
+	next := must[int64](t)(r.ReadTo(ctx, b.tp(0), from, func(rec record.Record) error {
 		out = append(out, string(rec.Value))
 		return nil
 	}))
@@ -107,46 +108,46 @@ type member struct {
 	manual bool
 
 	mu      sync.Mutex
-	owned   []kafka.TopicPartition
-	fresh   []kafka.TopicPartition // of owned, not started yet
-	taken   []kafka.TopicPartition // all that were ever revoked
-	records []kafka.Record
+	owned   []record.TopicPartition
+	fresh   []record.TopicPartition // of owned, not started yet
+	taken   []record.TopicPartition // all that were ever revoked
+	records []record.Record
 	lost    bool
 	busy    time.Duration // how long it takes to give partitions up, once
 
 	stop func()
 }
 
-func (m *member) Assigned(tps []kafka.TopicPartition) {
+func (m *member) Assigned(tps []record.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.owned, m.fresh = append(m.owned, tps...), append(m.fresh, tps...)
 }
 
-func (m *member) Revoked(tps []kafka.TopicPartition, lost bool) {
+func (m *member) Revoked(tps []record.TopicPartition, lost bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	time.Sleep(m.busy)
 	m.busy = 0
-	isTaken := func(tp kafka.TopicPartition) bool { return slices.Contains(tps, tp) }
+	isTaken := func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) }
 	m.owned, m.fresh = slices.DeleteFunc(m.owned, isTaken), slices.DeleteFunc(m.fresh, isTaken)
 	m.taken = append(m.taken, tps...)
 	m.lost = m.lost || lost
 }
 
-func (m *member) owns() []kafka.TopicPartition {
+func (m *member) owns() []record.TopicPartition {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.owned)
 }
 
-func (m *member) lostOnce(tp kafka.TopicPartition) bool {
+func (m *member) lostOnce(tp record.TopicPartition) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Contains(m.taken, tp)
 }
 
-func (m *member) got() []kafka.Record {
+func (m *member) got() []record.Record {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.records)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
@@ -93,7 +94,7 @@ func TestEndOfTheWriterIsDeleted(t *testing.T) {
 	} {
 		frozen := b.claim(ctx, t)
 		must[int64](t)(frozen.Append(ctx, []byte("frozen")))
-		mustNot(t, admin.DeleteRecordsBefore(ctx, map[kafka.TopicPartition]int64{b.tp(0): end(frozen)}))
+		mustNot(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): end(frozen)}))
 		wantLost(t, frozen, "late")
 	}
 }

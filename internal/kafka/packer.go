@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -17,7 +18,7 @@ import (
 // Owner takes a record without the log, where somebody who reads the partition does. Once it returns nil
 // the record has its effect, and the log gets a copy of its visits. An error that is not ErrNotTaken says that it may
 // have been taken or not.
-type Owner func(ctx context.Context, r Record) error
+type Owner func(ctx context.Context, r record.Record) error
 
 // ErrNotTaken is of an Owner that has not taken a record, and will not.
 var ErrNotTaken = errors.New("kafka: the record belongs into the log")
@@ -43,7 +44,7 @@ type Packer struct {
 	owner Owner
 
 	mu    sync.Mutex
-	lanes map[TopicPartition]*lane
+	lanes map[record.TopicPartition]*lane
 	wg    sync.WaitGroup
 }
 
@@ -62,33 +63,26 @@ type lane struct {
 
 // parcel is a record that waits for its lane: one request, or a pack of several.
 type parcel struct {
-	Record
-	load packLoad
-	done chan struct{}
-	err  error
+	records record.Builder
+	done    chan struct{}
+	err     error
 }
 
 // add numbers a request and appends it to the last parcel, or to a new one if that is full.
 // It returns the parcel.
-func (l *lane) add(r *Record) *parcel {
-	if n := len(l.waiting); n > 0 && l.waiting[n-1].load.add(r.Key, r.Value) {
-		w := l.waiting[n-1]
-		if w.load.records == 2 {
-			w.Value = appendPacked(make([]byte, 0, min(l.size+l.size/4, packBytes)), &w.Record)
-			w.Key, w.Headers = []byte(packKey), nil
-		}
+func (l *lane) add(r *record.Record) *parcel {
+	r.Sequence = l.number + 1
+	if n := len(l.waiting); n > 0 && l.waiting[n-1].records.Add(r) {
 		l.number++
-		r.Sequence = l.number
-		w.Value = appendPacked(w.Value, r)
-		return w
+		return l.waiting[n-1]
 	}
 	if now := time.Now(); now.After(l.expires) {
 		l.writer, l.expires, l.number = writerid.Edge(now), now.Add(laneLife), 0
 	}
 	l.number++
 	r.Writer, r.Sequence = l.writer, l.number
-	w := &parcel{Record: *r, done: make(chan struct{})}
-	w.load.add(r.Key, r.Value)
+	w := &parcel{records: record.Builder{SizeHint: l.size + l.size/4}, done: make(chan struct{})}
+	w.records.Add(r)
 	l.waiting = append(l.waiting, w)
 	return w
 }
@@ -100,16 +94,16 @@ func NewPacker(cfg Config, owner Owner) (*Packer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Packer{p: p, owner: owner, lanes: map[TopicPartition]*lane{}}, nil
+	return &Packer{p: p, owner: owner, lanes: map[record.TopicPartition]*lane{}}, nil
 }
 
 // Send implements txnclient.Sender, as Producer.Send does.
 func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
-	r := Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
+	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	if value == nil { // a pack cannot hold a tombstone
 		return p.p.send(ctx, r)
 	}
-	tp := TopicPartition{topic, partition}
+	tp := record.TopicPartition{Topic: topic, Partition: partition}
 	p.mu.Lock()
 	l := p.lanes[tp]
 	if l == nil {
@@ -141,18 +135,18 @@ func (p *Packer) drain(l *lane) {
 			return
 		}
 		w := l.waiting[0]
-		l.waiting, l.size = slices.Delete(l.waiting, 0, 1), len(w.Value)
+		l.waiting, l.size = slices.Delete(l.waiting, 0, 1), len(w.records.Record().Value)
 		p.mu.Unlock()
-		w.err = p.send(l, w.Record)
+		w.err = p.send(l, w.records.Record())
 		close(w.done)
 	}
 }
 
 // send offers a record to the owner of its partition, and appends it to the log if the owner does
 // not confirm it. The sequence numbers are the same on both paths, so each request runs once.
-func (p *Packer) send(l *lane, r Record) error {
+func (p *Packer) send(l *lane, r record.Record) error {
 	ctx := context.Background() // for SendTimeout at most
-	if p.owner == nil || len(r.Value) > packBytes || time.Now().Before(l.paused) {
+	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.paused) {
 		return p.p.send(ctx, r)
 	}
 	switch err := p.owner(ctx, r); {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -37,7 +38,7 @@ func TestPacker(t *testing.T) {
 	sending.Wait()
 	packer.Close()
 
-	ends := must[map[kafka.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []kafka.TopicPartition{b.tp(0), b.tp(1)}))
+	ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)}))
 	if in := ends[b.tp(0)] + ends[b.tp(1)]; in >= senders {
 		t.Errorf("%d records take %d in the log", senders, in)
 	}
@@ -47,7 +48,7 @@ func TestPacker(t *testing.T) {
 	for p := range int32(2) {
 		var next int64
 		var number uint64
-		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r kafka.Record) error {
+		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r record.Record) error {
 			if r.Offset != next {
 				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
 			}
@@ -64,7 +65,7 @@ func TestPacker(t *testing.T) {
 	for _, r := range m.got() {
 		seen[string(r.Value)]++
 	}
-	mustNot(t, reader.FollowMany(ctx, map[kafka.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends, func(batch []kafka.Record) error {
+	mustNot(t, reader.FollowMany(ctx, map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends, func(batch []record.Record) error {
 		for _, r := range batch {
 			seen[string(r.Value)]++
 		}
@@ -102,7 +103,7 @@ func TestPackerOutcomeIsUnknownAfterUnansweredOwner(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
 	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, func(context.Context, kafka.Record) error { return ownerErr }))
+		packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
 		packer.Close() // every write to the log now fails without effect
 		err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {

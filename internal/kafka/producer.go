@@ -9,6 +9,7 @@ import (
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -39,7 +40,7 @@ type idempotent struct {
 	gone bool // nothing may be produced any more
 
 	firstMu sync.Mutex
-	first   map[TopicPartition]*firstRecord // in flight or acknowledged
+	first   map[record.TopicPartition]*firstRecord // in flight or acknowledged
 }
 
 // NewProducer returns a producer. It does not fail while the brokers are away.
@@ -67,7 +68,7 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kafka: producer: %w", err)
 	}
-	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[TopicPartition]*firstRecord{}}
+	i := &idempotent{cfg: cfg, p: p, done: make(chan struct{}), first: map[record.TopicPartition]*firstRecord{}}
 	i.wg.Go(i.events)
 	i.wg.Go(func() { connect(p) })
 	return i, nil
@@ -83,13 +84,13 @@ func connect(p *kafka.Producer) {
 
 // reporter receives the outcome of a record. The offset is valid only if err is nil.
 type reporter interface {
-	report(tp TopicPartition, offset int64, err error)
+	report(tp record.TopicPartition, offset int64, err error)
 }
 
 // sendReport is for a single record.
 type sendReport chan error
 
-func (r sendReport) report(_ TopicPartition, _ int64, err error) { r <- err }
+func (r sendReport) report(_ record.TopicPartition, _ int64, err error) { r <- err }
 
 // events hands each delivery report to whoever waits for it.
 func (i *idempotent) events() {
@@ -102,7 +103,7 @@ func (i *idempotent) events() {
 				tp := &e.TopicPartition
 				err := acks.outcome(tp)
 				if r, ok := e.Opaque.(reporter); ok {
-					r.report(TopicPartition{*tp.Topic, tp.Partition}, int64(tp.Offset), err)
+					r.report(record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}, int64(tp.Offset), err)
 				}
 			case kafka.Error:
 				i.cfg.Logger.Info("producer", "error", e)
@@ -181,10 +182,10 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 // txnclient.Sender: an error without errdetail.OutcomeUnknown means that the record was not
 // written.
 func (p *Producer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
-	return p.send(ctx, Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)})
+	return p.send(ctx, record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)})
 }
 
-func (p *Producer) send(ctx context.Context, r Record) error {
+func (p *Producer) send(ctx context.Context, r record.Record) error {
 	cur, err := p.current()
 	if err != nil {
 		return err

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Special offsets to read from.
@@ -66,11 +68,11 @@ func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 }
 
 // end returns the high watermark of a partition.
-func (r *Reader) end(ctx context.Context, tp TopicPartition) (int64, error) {
+func (r *Reader) end(ctx context.Context, tp record.TopicPartition) (int64, error) {
 	if err := r.open(); err != nil {
 		return 0, err
 	}
-	ends, err := r.admin.EndOffsets(ctx, []TopicPartition{tp})
+	ends, err := r.admin.EndOffsets(ctx, []record.TopicPartition{tp})
 	return ends[tp], err
 }
 
@@ -90,12 +92,12 @@ func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
 // A former leader that has not heard of the next one yet can tell a high watermark that is
 // past. Who must not miss anything writes a record first, which only a leader acknowledges, or
 // knows from the writer where the partition ends, and uses ReadPast.
-func (r *Reader) ReadTo(ctx context.Context, tp TopicPartition, from int64, fn func(Record) error) (int64, error) {
+func (r *Reader) ReadTo(ctx context.Context, tp record.TopicPartition, from int64, fn func(record.Record) error) (int64, error) {
 	return r.ReadPast(ctx, tp, from, 0, fn)
 }
 
 // ReadPast is ReadTo, but the end is not below an offset that is known.
-func (r *Reader) ReadPast(ctx context.Context, tp TopicPartition, from, least int64, fn func(Record) error) (int64, error) {
+func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, least int64, fn func(record.Record) error) (int64, error) {
 	end, err := r.end(ctx, tp)
 	if err != nil {
 		return 0, err
@@ -104,7 +106,7 @@ func (r *Reader) ReadPast(ctx context.Context, tp TopicPartition, from, least in
 }
 
 // ReadUntil is ReadTo with an end that is known.
-func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int64, fn func(Record) error) (int64, error) {
+func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) (int64, error) {
 	if end == 0 || from >= end {
 		return end, nil
 	}
@@ -112,7 +114,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 		return 0, err
 	}
 	if from == OffsetBeginning { // see firstOffset
-		if err := r.admin.locate(ctx, []TopicPartition{tp}); err != nil {
+		if err := r.admin.locate(ctx, []record.TopicPartition{tp}); err != nil {
 			return 0, err
 		}
 	}
@@ -120,8 +122,8 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 		return 0, err
 	}
 	defer func() { _ = r.c.Unassign() }()
-	var records []Record // of one message, mostly a single one
-	var trouble error    // the last, which tells more than a context that ended
+	var records []record.Record // of one message, mostly a single one
+	var trouble error           // the last, which tells more than a context that ended
 	for {
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, trouble))
@@ -132,7 +134,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp TopicPartition, from, end int
 			if at >= end {
 				return at, nil
 			}
-			records = record(e).UnpackTo(records[:0])
+			records = recordOf(e).SplitTo(records[:0])
 			for _, rec := range records {
 				if err := fn(rec); err != nil {
 					return 0, err
@@ -164,8 +166,8 @@ func firstOffset(from int64) int64 {
 	return from
 }
 
-func assign(c *kafka.Consumer, tp TopicPartition, from int64) error {
-	at := theirPartitions([]TopicPartition{tp})
+func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
+	at := theirPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
 	if err := c.Assign(at); err != nil {
 		return fmt.Errorf("kafka: assign %s[%d]: %w", tp.Topic, tp.Partition, err)
@@ -176,7 +178,7 @@ func assign(c *kafka.Consumer, tp TopicPartition, from int64) error {
 // Follow gives fn every record of a partition from offset from on
 // until ctx ends. started, if not nil, is called once the position is known:
 // whatever is written after that will be seen.
-func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, started func(), fn func(Record)) error {
+func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
 	if from == OffsetEnd {
 		end, err := r.end(ctx, tp)
 		if err != nil {
@@ -195,11 +197,11 @@ func (r *Reader) Follow(ctx context.Context, tp TopicPartition, from int64, star
 	if started != nil {
 		started()
 	}
-	var records []Record
+	var records []record.Record
 	for ctx.Err() == nil {
 		switch e := c.Poll(100).(type) {
 		case *kafka.Message:
-			records = record(e).UnpackTo(records[:0])
+			records = recordOf(e).SplitTo(records[:0])
 			for _, rec := range records {
 				fn(rec)
 			}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 const (
@@ -21,7 +23,7 @@ const (
 // ctx has ended or, with until, when every partition in it has come that far.
 // An offset that the log no longer has counts as OffsetBeginning. It has one
 // connection to each broker, for as long as it runs.
-func (c Config) Live(ctx context.Context, from, until map[TopicPartition]int64, fn func([]Record) error) error {
+func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	r, err := NewReader(c)
 	if err != nil {
 		return err
@@ -31,7 +33,7 @@ func (c Config) Live(ctx context.Context, from, until map[TopicPartition]int64, 
 }
 
 // FollowMany is Live with the clients of r. Without until, it gathers records for a moment before it gives them on.
-func (r *Reader) FollowMany(ctx context.Context, from, until map[TopicPartition]int64, fn func([]Record) error) error {
+func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	if until != nil {
 		return r.readMany(ctx, from, until, 0, fn)
 	}
@@ -43,10 +45,10 @@ type reading struct {
 	r *Reader
 	c *kafka.Consumer
 	// left are the ends that are not reached yet, nil where there is none to reach.
-	left map[TopicPartition]int64
+	left map[record.TopicPartition]int64
 }
 
-func (r *Reader) readMany(ctx context.Context, from, until map[TopicPartition]int64, gather time.Duration, fn func([]Record) error) error {
+func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicPartition]int64, gather time.Duration, fn func([]record.Record) error) error {
 	g := &reading{r: r, left: maps.Clone(until)}
 	for tp, offset := range from {
 		g.reached(tp, offset)
@@ -88,7 +90,7 @@ func (r *Reader) readMany(ctx context.Context, from, until map[TopicPartition]in
 	return nil
 }
 
-func (g *reading) reached(tp TopicPartition, position int64) {
+func (g *reading) reached(tp record.TopicPartition, position int64) {
 	if end, ok := g.left[tp]; ok && position >= end {
 		delete(g.left, tp)
 	}
@@ -97,19 +99,19 @@ func (g *reading) reached(tp TopicPartition, position int64) {
 func (g *reading) done() bool { return g.left != nil && len(g.left) == 0 }
 
 // batch waits for a record, and takes what else is there, or comes within a time.
-func (g *reading) batch(gather time.Duration) (batch []Record, err error) {
+func (g *reading) batch(gather time.Duration) (batch []record.Record, err error) {
 	wait, deadline := 100*time.Millisecond, time.Time{}
 	for len(batch) < liveRecords && !g.done() {
 		switch e := g.c.Poll(int(wait.Milliseconds())).(type) {
 		case *kafka.Message:
-			batch = record(e).UnpackTo(batch)
-			g.reached(TopicPartition{*e.TopicPartition.Topic, e.TopicPartition.Partition}, int64(e.TopicPartition.Offset)+1)
+			batch = recordOf(e).SplitTo(batch)
+			g.reached(record.TopicPartition{Topic: *e.TopicPartition.Topic, Partition: e.TopicPartition.Partition}, int64(e.TopicPartition.Offset)+1)
 			if deadline.IsZero() {
 				deadline = time.Now().Add(gather)
 			}
 			wait = max(time.Until(deadline), 0)
 		case kafka.PartitionEOF:
-			g.reached(TopicPartition{*e.Topic, e.Partition}, int64(e.Offset))
+			g.reached(record.TopicPartition{Topic: *e.Topic, Partition: e.Partition}, int64(e.Offset))
 		case kafka.Error:
 			if e.IsFatal() || IsDenied(e) {
 				return batch, fmt.Errorf("kafka: follow: %w", denied(e))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func TestReadToEnds(t *testing.T) {
@@ -26,7 +27,7 @@ func TestReadToEnds(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	var got []string
-	take := func(rec kafka.Record) error { got = append(got, string(rec.Value)); return nil }
+	take := func(rec record.Record) error { got = append(got, string(rec.Value)); return nil }
 	if next := must[int64](t)(r.ReadUntil(ctx, b.tp(0), 1, 2, take)); next != 2 || !slices.Equal(got, []string{"b"}) {
 		t.Errorf("from 1 until 2: %q to %d", got, next)
 	}
@@ -42,11 +43,11 @@ func TestReadToEnds(t *testing.T) {
 		t.Errorf("past 4: %q", got)
 	}
 	// The beginning of the log is deleted, up to the end.
-	mustNot(t, b.admin.DeleteRecordsBefore(ctx, map[kafka.TopicPartition]int64{b.tp(0): 4}))
+	mustNot(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 4}))
 	if got, next := b.values(ctx, t, 2); got != nil || next != 4 {
 		t.Errorf("all records deleted: %q to %d", got, next)
 	}
-	if low := must[map[kafka.TopicPartition]int64](t)(b.admin.LowWatermarks(ctx, []kafka.TopicPartition{b.tp(0)})); low[b.tp(0)] != 4 {
+	if low := must[map[record.TopicPartition]int64](t)(b.admin.LowWatermarks(ctx, []record.TopicPartition{b.tp(0)})); low[b.tp(0)] != 4 {
 		t.Errorf("low watermark %d", low[b.tp(0)])
 	}
 }
@@ -59,14 +60,14 @@ func TestReadToPassesOnErrors(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	n := 0
-	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(kafka.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // itself
+	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // itself
 		t.Errorf("got %v after %d records", err, n)
 	}
-	if _, err := r.ReadTo(within(t, 5*time.Second), kafka.TopicPartition{Topic: kafkatest.Name("none")}, 0, nil); err == nil {
+	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name("none")}, 0, nil); err == nil {
 		t.Error("a topic that does not exist was read")
 	}
 	// And it is as good as new.
-	if _, err := r.ReadTo(ctx, b.tp(0), 1, func(kafka.Record) error { n++; return nil }); err != nil || n != 3 {
+	if _, err := r.ReadTo(ctx, b.tp(0), 1, func(record.Record) error { n++; return nil }); err != nil || n != 3 {
 		t.Errorf("got %v and %d records", err, n)
 	}
 }
@@ -82,7 +83,7 @@ func TestFollow(t *testing.T) {
 		follow, stop := context.WithCancel(ctx)
 		started, seen, done := make(chan struct{}), make(chan string, 10), make(chan error, 1)
 		go func() {
-			done <- r.Follow(follow, b.tp(0), from, func() { close(started) }, func(rec kafka.Record) { seen <- string(rec.Value) })
+			done <- r.Follow(follow, b.tp(0), from, func() { close(started) }, func(rec record.Record) { seen <- string(rec.Value) })
 		}()
 		<-started
 		if from == 0 {

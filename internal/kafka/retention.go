@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Retention deletes old records of a topic that consumer groups read. The brokers'
@@ -26,9 +28,9 @@ func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) er
 	if len(r.Groups) == 0 && !r.Unread {
 		return nil
 	}
-	tps := make([]TopicPartition, r.Partitions)
+	tps := make([]record.TopicPartition, r.Partitions)
 	for i := range tps {
-		tps[i] = TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // below Partitions
+		tps[i] = record.TopicPartition{Topic: r.Topic, Partition: int32(i)} //nolint:gosec // below Partitions
 	}
 	ends, err := admin.OffsetsSince(ctx, tps, before)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Transactor appends records to topics of other programs, and commits the position up to which a group has
@@ -45,7 +46,7 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 }
 
 // Commit appends records, to partitions by their keys, and commits positions of a member's partitions.
-func (t *Transactor) Commit(ctx context.Context, records []Record, g *Group, at map[TopicPartition]Position) error {
+func (t *Transactor) Commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
 	if err := t.p.BeginTransaction(); err != nil {
 		return fmt.Errorf("kafka: transaction: %w", err)
 	}
@@ -56,7 +57,7 @@ func (t *Transactor) Commit(ctx context.Context, records []Record, g *Group, at 
 	return nil
 }
 
-func (t *Transactor) commit(ctx context.Context, records []Record, g *Group, at map[TopicPartition]Position) error {
+func (t *Transactor) commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
 	d := newDelivery(len(records))
 	for i := range records {
 		m := message(&records[i])

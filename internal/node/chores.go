@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -49,7 +50,7 @@ type chores struct {
 	// checkpoints tell which journal records are still needed.
 	checkpoints processor.Checkpoints
 	// journalEnds are the end offsets of the journals in the previous round.
-	journalEnds map[kafka.TopicPartition]int64
+	journalEnds map[record.TopicPartition]int64
 }
 
 // steward returns a service that acts as who does the chores.
@@ -131,14 +132,14 @@ func (c *chores) compact(ctx context.Context) {
 
 // resolveLocks releases overdue locks whose transactions have a recorded outcome.
 func (c *chores) resolveLocks(ctx context.Context) {
-	var overdue []kafka.TopicPartition
+	var overdue []record.TopicPartition
 	for _, m := range c.presence.state.Load().Members() {
 		for _, s := range m.GetStalls() {
 			if s.GetReason() != processor.StallLockOverdue {
 				continue
 			}
 			for _, p := range s.GetPartitions() {
-				if tp := (kafka.TopicPartition{Topic: c.router.Names().ProcessTopic(s.GetConcern()), Partition: p}); !slices.Contains(overdue, tp) {
+				if tp := (record.TopicPartition{Topic: c.router.Names().ProcessTopic(s.GetConcern()), Partition: p}); !slices.Contains(overdue, tp) {
 					overdue = append(overdue, tp)
 				}
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -120,10 +121,10 @@ func isFurther(
 	if !own.GetAll() && own.GetSinceMs() > r.GetTimeMs() {
 		return true, nil
 	}
-	var later []kafka.TopicPartition
+	var later []record.TopicPartition
 	add := func(generation uint32, partitions int32) {
 		for i := range partitions {
-			later = append(later, kafka.TopicPartition{Topic: names.Of(c.GetName(), topology.KindStorage, generation), Partition: i})
+			later = append(later, record.TopicPartition{Topic: names.Of(c.GetName(), topology.KindStorage, generation), Partition: i})
 		}
 	}
 	for _, l := range c.GetRetired() {

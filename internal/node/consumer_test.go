@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -189,7 +190,7 @@ func TestConsumerIsKept(t *testing.T) {
 	}
 	defer admin.Close()
 	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
-	tps := []kafka.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
+	tps := []record.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
 	look := n.Chores(admin, router)
 	eventually(t, "it has a position that brokers keep", func() bool {
 		look(t.Context())

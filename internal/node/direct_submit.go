@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -25,7 +26,7 @@ type submits struct {
 }
 
 // take implements kafka.Owner.
-func (s *submits) take(ctx context.Context, r kafka.Record) error {
+func (s *submits) take(ctx context.Context, r record.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, submitWait)
 	defer cancel()
 	if p := s.node.processors.get(); p != nil {
@@ -59,7 +60,7 @@ func (s *submits) deliver(answer []byte) {
 }
 
 // TunnelRecord returns a record as another node is asked to take it.
-func TunnelRecord(r kafka.Record) *edgev1.TunnelRecord {
+func TunnelRecord(r record.Record) *edgev1.TunnelRecord {
 	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Sequence}
 	for _, h := range r.Headers {
 		in.Headers = append(in.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
@@ -73,13 +74,13 @@ func (a asked) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answ
 	if p == nil {
 		return nil, slices.Repeat([]bool{true}, len(in.GetRecords())), nil
 	}
-	records := make([]kafka.Record, len(in.GetRecords()))
+	records := make([]record.Record, len(in.GetRecords()))
 	for i, r := range in.GetRecords() {
-		records[i] = kafka.Record{
+		records[i] = record.Record{
 			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Sequence: r.GetNumber(),
 		}
 		for _, h := range r.GetHeaders() {
-			records[i].Headers = append(records[i].Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
+			records[i].Headers = append(records[i].Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})
 		}
 	}
 	return p.Submit(ctx, in.GetEdge(), records...)

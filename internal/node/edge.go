@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
@@ -121,7 +122,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, parts
 	following := make(chan struct{})
 	answers := answers{
 		cfg: &n.cfg, client: client, started: sync.OnceFunc(func() { close(following) }),
-		at: kafka.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: slot},
+		at: record.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: slot},
 	}
 	parts.Go(func() { supervise.Run(core, n.cfg.Logger, "answers", answers.follow) })
 
@@ -196,7 +197,7 @@ func newEdgeID() uint64 {
 type answers struct {
 	cfg     *Config
 	client  *txnclient.Client
-	at      kafka.TopicPartition
+	at      record.TopicPartition
 	known   bool
 	next    int64
 	started func()
@@ -208,7 +209,7 @@ func (a *answers) follow(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		ends, err := admin.EndOffsets(ctx, []kafka.TopicPartition{a.at})
+		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{a.at})
 		admin.Close()
 		if err != nil {
 			return err
@@ -220,7 +221,7 @@ func (a *answers) follow(ctx context.Context) error {
 		return err
 	}
 	defer reader.Close()
-	return reader.Follow(ctx, a.at, a.next, a.started, func(r kafka.Record) {
+	return reader.Follow(ctx, a.at, a.next, a.started, func(r record.Record) {
 		a.next = r.Next()
 		if err := a.client.Deliver(r.Value); err != nil {
 			a.cfg.Logger.Warn("a record of the response topic was skipped", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "error", err)

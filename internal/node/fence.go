@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -101,7 +102,7 @@ func (p *presence) watchLag(ctx context.Context, cfg *Config) error {
 	}
 	defer admin.Close()
 	detector := lagDetector{limit: max(3*cfg.SessionTimeout, minLag)}
-	topic := kafka.TopicPartition{Topic: cfg.Platform.Names().PlatformTopic()}
+	topic := record.TopicPartition{Topic: cfg.Platform.Names().PlatformTopic()}
 	tick := time.NewTicker(cfg.SessionTimeout / 2)
 	defer tick.Stop()
 	for {
@@ -111,7 +112,7 @@ func (p *presence) watchLag(ctx context.Context, cfg *Config) error {
 		case <-tick.C:
 		}
 		asking, cancel := context.WithTimeout(ctx, cfg.SessionTimeout)
-		ends, err := admin.EndOffsets(asking, []kafka.TopicPartition{topic})
+		ends, err := admin.EndOffsets(asking, []record.TopicPartition{topic})
 		cancel()
 		if err != nil {
 			continue // not the node's fault

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -209,9 +210,9 @@ func isForwarded(ctx context.Context, admin *kafka.Admin, topics map[string]int,
 	if _, exists := topics[topic]; !exists {
 		return true, nil
 	}
-	tps := make([]kafka.TopicPartition, len(r.GetProcessEnds()))
+	tps := make([]record.TopicPartition, len(r.GetProcessEnds()))
 	for i := range tps {
-		tps[i] = kafka.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
+		tps[i] = record.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
 	}
 	committed, err := admin.GroupOffsets(ctx, names.ProcessGroup(), tps)
 	if err != nil {
@@ -240,9 +241,9 @@ func passedBy(
 	if _, exists := topics[topic]; !exists {
 		return true, nil
 	}
-	tps := make([]kafka.TopicPartition, r.GetPartitions())
+	tps := make([]record.TopicPartition, r.GetPartitions())
 	for i := range tps {
-		tps[i] = kafka.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
+		tps[i] = record.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
 	}
 	for _, t := range targets {
 		if own := topology.ConsumerOf(c, t); own != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // forgetOffsets makes the brokers forget what a group has committed of a topic, as they do
@@ -75,9 +76,9 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var tps []kafka.TopicPartition
+		var tps []record.TopicPartition
 		for i := range c.GetRetired()[0].GetPartitions() {
-			tps = append(tps, kafka.TopicPartition{Topic: feed(concern), Partition: i})
+			tps = append(tps, record.TopicPartition{Topic: feed(concern), Partition: i})
 		}
 		at, err := admin.GroupOffsets(t.Context(), names.StorageGroup(concern, "main"), tps)
 		if err != nil {

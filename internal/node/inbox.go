@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -113,7 +114,7 @@ func (in *inbox) open(ctx context.Context, parts *sync.WaitGroup) error {
 	following := make(chan struct{})
 	answers := answers{
 		cfg: &n.cfg, client: client, started: sync.OnceFunc(func() { close(following) }),
-		at: kafka.TopicPartition{Topic: in.router.Names().ResponseTopic(), Partition: slot},
+		at: record.TopicPartition{Topic: in.router.Names().ResponseTopic(), Partition: slot},
 	}
 	parts.Go(func() {
 		defer producer.Close()

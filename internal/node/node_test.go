@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -90,8 +91,8 @@ func TestHandlerPanic(t *testing.T) {
 	}
 	defer reader.Close()
 	reasons := map[string]string{}
-	at := kafka.TopicPartition{Topic: w.cfg.Names().ErrorTopic("character")}
-	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r kafka.Record) error {
+	at := record.TopicPartition{Topic: w.cfg.Names().ErrorTopic("character")}
+	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r record.Record) error {
 		q, step := &rkcyv1.DeadLetter{}, &rkcyv1.Step{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err

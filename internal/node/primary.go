@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -15,7 +16,7 @@ import (
 
 // Watermarks is the part of a storage.Target that tells how far it is.
 type Watermarks interface {
-	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error)
+	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error)
 }
 
 // PrimaryLacks returns what a storage target has to have before processors may read from it,

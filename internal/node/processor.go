@@ -8,8 +8,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -95,10 +95,10 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 				Storage: names.StorageTopic(name), Error: names.ErrorTopic(name), Journal: names.JournalTopic(name),
 			},
 			StorageGroup: names.StorageGroup(name, primary.GetName()),
-			Applied: func(ctx context.Context, partition int32) (kafka.Watermark, error) {
+			Applied: func(ctx context.Context, partition int32) (record.AppliedOffset, error) {
 				published, err := topology.ConcernOf(v.GetConfig(), name)
 				if err != nil {
-					return kafka.Watermark{}, err
+					return record.AppliedOffset{}, err
 				}
 				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
 				marks, err := r.targets[primary.GetName()].Watermarks(ctx, []storage.Partition{at})

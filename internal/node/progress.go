@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -30,7 +31,7 @@ type progressWatch struct {
 
 type groupPartition struct {
 	group string
-	tp    kafka.TopicPartition
+	tp    record.TopicPartition
 }
 
 type waitingPosition struct {
@@ -115,11 +116,11 @@ func (w *progressWatch) sample(ctx context.Context, admin *kafka.Admin) {
 	w.node.stalls.unmoved.Store(&stalls)
 }
 
-func (w *progressWatch) unpaused(g watchedGroup) (tps []kafka.TopicPartition) {
+func (w *progressWatch) unpaused(g watchedGroup) (tps []record.TopicPartition) {
 	state := w.node.presence.state.Load()
 	for p := range w.router.Partitions(g.concern) {
 		if g.target != "" || state == nil || state.Paused(g.concern, p) == nil {
-			tps = append(tps, kafka.TopicPartition{Topic: g.topic, Partition: p})
+			tps = append(tps, record.TopicPartition{Topic: g.topic, Partition: p})
 		}
 	}
 	return tps
@@ -134,7 +135,7 @@ func noProgress(g watchedGroup) *rkcyv1.Stall {
 }
 
 // backlogged returns the committed offsets of the partitions in which a group has records to read.
-func backlogged(ctx context.Context, admin *kafka.Admin, group string, tps []kafka.TopicPartition) (map[kafka.TopicPartition]int64, error) {
+func backlogged(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	if len(tps) == 0 {
 		return nil, nil
 	}
@@ -152,7 +153,7 @@ func backlogged(ctx context.Context, admin *kafka.Admin, group string, tps []kaf
 	if err != nil {
 		return nil, err
 	}
-	out := map[kafka.TopicPartition]int64{}
+	out := map[record.TopicPartition]int64{}
 	for _, tp := range tps {
 		if max(committed[tp], starts[tp]) < ends[tp] {
 			out[tp] = committed[tp]

@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -68,9 +69,9 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 
 	// A partition that has moved is healthy, although it has a backlog again.
 	_, stop := w.start(t, node.Roles{Processor: true})
-	tp := kafka.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
+	tp := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: 1}
 	eventually(t, "the record is processed", func() bool {
-		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []kafka.TopicPartition{tp})
+		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), []record.TopicPartition{tp})
 		return err == nil && at[tp] > 0
 	})
 	stop()

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -94,26 +95,26 @@ func (l *pushLog) Changes(concern, key string) (push.Partition, error) {
 	if err != nil {
 		return push.Partition{}, err
 	}
-	return push.Partition{Topic: l.router.Names().StorageTopic(concern), Index: kafka.PartitionFor([]byte(key), c.GetPartitions())}, nil
+	return push.Partition{Topic: l.router.Names().StorageTopic(concern), Index: record.PartitionFor([]byte(key), c.GetPartitions())}, nil
 }
 
-func theirs(list []push.Partition) []kafka.TopicPartition {
-	out := make([]kafka.TopicPartition, len(list))
+func theirs(list []push.Partition) []record.TopicPartition {
+	out := make([]record.TopicPartition, len(list))
 	for i, p := range list {
-		out[i] = kafka.TopicPartition{Topic: p.Topic, Partition: p.Index}
+		out[i] = record.TopicPartition{Topic: p.Topic, Partition: p.Index}
 	}
 	return out
 }
 
-func theirOffsets(m map[push.Partition]int64) map[kafka.TopicPartition]int64 {
-	out := make(map[kafka.TopicPartition]int64, len(m))
+func theirOffsets(m map[push.Partition]int64) map[record.TopicPartition]int64 {
+	out := make(map[record.TopicPartition]int64, len(m))
 	for p, offset := range m {
-		out[kafka.TopicPartition{Topic: p.Topic, Partition: p.Index}] = offset
+		out[record.TopicPartition{Topic: p.Topic, Partition: p.Index}] = offset
 	}
 	return out
 }
 
-func ours(m map[kafka.TopicPartition]int64) map[push.Partition]int64 {
+func ours(m map[record.TopicPartition]int64) map[push.Partition]int64 {
 	out := make(map[push.Partition]int64, len(m))
 	for tp, offset := range m {
 		out[push.Partition{Topic: tp.Topic, Index: tp.Partition}] = offset
@@ -140,8 +141,8 @@ func (l *pushLog) Bounds(ctx context.Context, list []push.Partition) (first, end
 	return ours(low), ours(ends), nil
 }
 
-func batches(fn func([]push.Record) error) func([]kafka.Record) error {
-	return func(batch []kafka.Record) error {
+func batches(fn func([]push.Record) error) func([]record.Record) error {
+	return func(batch []record.Record) error {
 		out := make([]push.Record, len(batch))
 		for i, r := range batch {
 			out[i] = push.Record{Partition: push.Partition{Topic: r.Topic, Index: r.Partition}, Offset: r.Offset, Next: r.Next(), Number: r.Sequence, Time: r.Time, Key: r.Key, Value: r.Value}

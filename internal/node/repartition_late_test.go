@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -41,8 +42,8 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 	following, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		at := kafka.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: 3}
-		err := reader.Follow(ctx, at, 0, func() { close(following) }, func(r kafka.Record) { _ = c.Deliver(r.Value) })
+		at := record.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: 3}
+		err := reader.Follow(ctx, at, 0, func() { close(following) }, func(r record.Record) { _ = c.Deliver(r.Value) })
 		if err != nil && !errors.Is(err, context.Canceled) {
 			t.Errorf("follow: %v", err)
 		}

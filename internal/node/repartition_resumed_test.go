@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -37,9 +38,9 @@ func TestRepartitionResumed(t *testing.T) {
 			t.Fatal(err)
 		}
 		names := topology.NewNames(p)
-		var tps []kafka.TopicPartition
+		var tps []record.TopicPartition
 		for i := range c.GetPartitions() {
-			tps = append(tps, kafka.TopicPartition{Topic: names.ProcessTopic(name), Partition: i})
+			tps = append(tps, record.TopicPartition{Topic: names.ProcessTopic(name), Partition: i})
 		}
 		at, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), tps)
 		if err != nil {

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -90,7 +91,7 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 
 func keyInPartition(prefix string, partition int32) string {
 	for i := 0; ; i++ {
-		if key := fmt.Sprint(prefix, i); kafka.PartitionFor([]byte(key), 2) == partition {
+		if key := fmt.Sprint(prefix, i); record.PartitionFor([]byte(key), 2) == partition {
 			return key
 		}
 	}
@@ -195,9 +196,9 @@ func (w *lossyWorld) resolve(id, choice, want string) {
 // deleteAll deletes the records of a topic.
 func (w *lossyWorld) deleteAll(topic string, partitions int32) {
 	w.t.Helper()
-	var tps []kafka.TopicPartition
+	var tps []record.TopicPartition
 	for p := range partitions {
-		tps = append(tps, kafka.TopicPartition{Topic: topic, Partition: p})
+		tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
 	}
 	ends, err := w.kafka.EndOffsets(w.t.Context(), tps)
 	if err == nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // retentionBehind is what a new owner of a partition reads before the watermark.
@@ -47,11 +48,11 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 		return err
 	}
 	names := c.router.Names()
-	var journals, states []kafka.TopicPartition
+	var journals, states []record.TopicPartition
 	add := func(name string, generation uint32, partitions int32) {
 		for i := range partitions {
-			at := func(kind topology.Kind) kafka.TopicPartition {
-				return kafka.TopicPartition{Topic: names.Of(name, kind, generation), Partition: i}
+			at := func(kind topology.Kind) record.TopicPartition {
+				return record.TopicPartition{Topic: names.Of(name, kind, generation), Partition: i}
 			}
 			if exist[at(topology.KindJournal).Topic] > 0 {
 				journals, states = append(journals, at(topology.KindJournal)), append(states, at(topology.KindState))
@@ -78,7 +79,7 @@ func (c *chores) deleteJournals(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	before := map[kafka.TopicPartition]int64{}
+	before := map[record.TopicPartition]int64{}
 	for _, tp := range journals {
 		end := ends[tp]
 		if from, needed := starts[tp]; needed {

@@ -26,6 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -152,21 +153,21 @@ func TestRetention(t *testing.T) {
 
 	// Two days later.
 	trim := func() { janitor.Trim(t.Context(), admin, router, time.Now().Add(48*time.Hour)) }
-	at := func(kind func(string) string) kafka.TopicPartition {
-		return kafka.TopicPartition{Topic: kind("character")}
+	at := func(kind func(string) string) record.TopicPartition {
+		return record.TopicPartition{Topic: kind("character")}
 	}
 	process, state, changes := at(names.ProcessTopic), at(names.StateTopic), at(names.StorageTopic)
-	lows := func() map[kafka.TopicPartition]int64 {
+	lows := func() map[record.TopicPartition]int64 {
 		t.Helper()
-		out, err := admin.LowWatermarks(t.Context(), []kafka.TopicPartition{process, state, changes})
+		out, err := admin.LowWatermarks(t.Context(), []record.TopicPartition{process, state, changes})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return out
 	}
-	ends := func() map[kafka.TopicPartition]int64 {
+	ends := func() map[record.TopicPartition]int64 {
 		t.Helper()
-		out, err := admin.EndOffsets(t.Context(), []kafka.TopicPartition{process, state, changes})
+		out, err := admin.EndOffsets(t.Context(), []record.TopicPartition{process, state, changes})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +194,7 @@ func TestRetention(t *testing.T) {
 	stopCopy()
 	copyAt := func() int64 {
 		t.Helper()
-		out, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "copy"), []kafka.TopicPartition{changes})
+		out, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "copy"), []record.TopicPartition{changes})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -253,7 +254,7 @@ func TestRetention(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	both := []kafka.TopicPartition{process, {Topic: process.Topic, Partition: 1}}
+	both := []record.TopicPartition{process, {Topic: process.Topic, Partition: 1}}
 	done, err := admin.GroupOffsets(t.Context(), names.ProcessGroup(), both)
 	if err != nil {
 		t.Fatal(err)
@@ -261,7 +262,7 @@ func TestRetention(t *testing.T) {
 	eventually(t, "the requests are in the log", func() bool {
 		n := 0 // of records, several of which may share an offset
 		for _, tp := range both {
-			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(kafka.Record) error { n++; return nil }); err != nil {
+			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(record.Record) error { n++; return nil }); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -382,7 +383,7 @@ func TestGroupOffsetsExpire(t *testing.T) {
 	}
 	defer admin.Close()
 	changes := names.StorageTopic("character")
-	applied, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "main"), []kafka.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
+	applied, err := admin.GroupOffsets(t.Context(), names.StorageGroup("character", "main"), []record.TopicPartition{{Topic: changes}, {Topic: changes, Partition: 1}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -418,10 +419,10 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	router := topology.NewRouter(current.GetConfig())
-	var journals []kafka.TopicPartition
+	var journals []record.TopicPartition
 	for _, c := range router.Config().GetConcerns() {
 		for i := range c.GetPartitions() {
-			journals = append(journals, kafka.TopicPartition{Topic: router.Names().JournalTopic(c.GetName()), Partition: i})
+			journals = append(journals, record.TopicPartition{Topic: router.Names().JournalTopic(c.GetName()), Partition: i})
 		}
 	}
 	load, stop := context.WithCancel(t.Context())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
@@ -81,11 +82,11 @@ func (g *gauges) ask(ctx context.Context, admin *kafka.Admin) error {
 	if p == nil {
 		return nil
 	}
-	keys := map[kafka.TopicPartition]lagKey{}
-	var process []kafka.TopicPartition
+	keys := map[record.TopicPartition]lagKey{}
+	var process []record.TopicPartition
 	for concern, numbers := range p.Owned() {
 		for _, n := range numbers {
-			tp := kafka.TopicPartition{Topic: names.ProcessTopic(concern), Partition: n}
+			tp := record.TopicPartition{Topic: names.ProcessTopic(concern), Partition: n}
 			keys[tp], process = lagKey{concern, n}, append(process, tp)
 		}
 	}
@@ -104,7 +105,7 @@ func (g *gauges) ask(ctx context.Context, admin *kafka.Admin) error {
 }
 
 // lagsOf returns how far a group is behind the ends of partitions, in offsets.
-func lagsOf(ctx context.Context, admin *kafka.Admin, group string, tps []kafka.TopicPartition) (map[kafka.TopicPartition]int64, error) {
+func lagsOf(ctx context.Context, admin *kafka.Admin, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	if len(tps) == 0 {
 		return nil, nil
 	}
@@ -116,7 +117,7 @@ func lagsOf(ctx context.Context, admin *kafka.Admin, group string, tps []kafka.T
 	if err != nil {
 		return nil, err
 	}
-	out := make(map[kafka.TopicPartition]int64, len(tps))
+	out := make(map[record.TopicPartition]int64, len(tps))
 	for _, tp := range tps {
 		out[tp] = max(ends[tp]-max(at[tp], 0), 0)
 	}
@@ -127,13 +128,13 @@ func lagsOf(ctx context.Context, admin *kafka.Admin, group string, tps []kafka.T
 func (g *gauges) askTargets(ctx context.Context, admin *kafka.Admin, names topology.Names) error {
 	out := map[[2]string]float64{}
 	for _, w := range g.node.StorageStatus() {
-		var tps []kafka.TopicPartition
+		var tps []record.TopicPartition
 		c, err := topology.ConcernOf(g.router.Config(), w.Concern)
 		if err != nil {
 			return err
 		}
 		for n := range c.GetPartitions() {
-			tps = append(tps, kafka.TopicPartition{Topic: names.StorageTopic(w.Concern), Partition: n})
+			tps = append(tps, record.TopicPartition{Topic: names.StorageTopic(w.Concern), Partition: n})
 		}
 		behind, err := lagsOf(ctx, admin, names.StorageGroup(w.Concern, w.Target), tps)
 		if err != nil {
@@ -161,9 +162,9 @@ func (g *gauges) askSources(ctx context.Context, admin *kafka.Admin, names topol
 	}
 	out := map[string]float64{}
 	for _, c := range sources {
-		var tps []kafka.TopicPartition
+		var tps []record.TopicPartition
 		for n := range topics[c.GetTopic()] {
-			tps = append(tps, kafka.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)}) //nolint:gosec // few
+			tps = append(tps, record.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)}) //nolint:gosec // few
 		}
 		behind, err := lagsOf(ctx, admin, names.SourceGroup(c.GetName()), tps)
 		if err != nil {

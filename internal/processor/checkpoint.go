@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,7 +27,7 @@ type checkpoint struct {
 	storageEnd      int64
 	moving          bool
 	writer          uint64
-	journal         kafka.TopicPartition
+	journal         record.TopicPartition
 	from            int64
 	crashes         uint32
 	suspects        []suspect
@@ -35,12 +36,12 @@ type checkpoint struct {
 // journalPosition is an offset in the journal of a writer. The zero value means that no journal is needed.
 type journalPosition struct {
 	writer  uint64
-	journal kafka.TopicPartition
+	journal record.TopicPartition
 	from    int64
 }
 
 // record returns the checkpoint as a record of a state partition.
-func (c checkpoint) record(state kafka.TopicPartition) kafka.Record {
+func (c checkpoint) record(state record.TopicPartition) record.Record {
 	suspects := make([]*rkcyv1.Suspect, len(c.suspects))
 	for i, s := range c.suspects {
 		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Undo: s.undo, Attempts: s.attempts, LastMs: s.lastMs}
@@ -50,25 +51,25 @@ func (c checkpoint) record(state kafka.TopicPartition) kafka.Record {
 		Writer: c.writer, JournalTopic: c.journal.Topic, JournalPartition: c.journal.Partition, JournalOffset: c.from,
 		Crashes: c.crashes, Suspects: suspects,
 	}}}))
-	return kafka.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
+	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
 }
 
 // read updates c with the next record of a state partition. The highest (epoch, sequence) is current.
 // Of equal ones the first is, which decides the race between two workers for an epoch.
-func (c *checkpoint) read(r kafka.Record) error {
+func (c *checkpoint) read(r record.Record) error {
 	if string(r.Key) != CheckpointKey {
 		return nil
 	}
-	record := &rkcyv1.StateRecord{}
-	err := proto.Unmarshal(r.Value, record)
-	m := record.GetCheckpoint()
+	rec := &rkcyv1.StateRecord{}
+	err := proto.Unmarshal(r.Value, rec)
+	m := rec.GetCheckpoint()
 	if err != nil || m == nil {
 		return txn.Errorf(errcode.DataLoss, "%s[%d]@%d is not a valid checkpoint; only processors may write to a state topic", r.Topic, r.Partition, r.Offset)
 	}
 	if cmp.Or(cmp.Compare(m.GetEpoch(), c.epoch), cmp.Compare(m.GetSequence(), c.sequence)) > 0 {
 		*c = checkpoint{
 			epoch: m.GetEpoch(), sequence: m.GetSequence(), next: m.GetNext(), changes: m.GetChanges(), storageEnd: m.GetStorageEnd(), moving: m.GetMoving(),
-			writer: m.GetWriter(), journal: kafka.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, from: m.GetJournalOffset(),
+			writer: m.GetWriter(), journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, from: m.GetJournalOffset(),
 			crashes: m.GetCrashes(),
 		}
 		for _, s := range m.GetSuspects() {
@@ -91,7 +92,7 @@ func (c checkpoint) tailStart() journalPosition { return journalPosition{c.write
 
 // follow advances the checkpoint to the end of its writer's tail. last has the offset of the last
 // record that the replay of the tail wrote to each partition.
-func (c checkpoint) follow(tp, storage kafka.TopicPartition, t *tail, last map[kafka.TopicPartition]int64) checkpoint {
+func (c checkpoint) follow(tp, storage record.TopicPartition, t *tail, last map[record.TopicPartition]int64) checkpoint {
 	if p, touched := t.parts[tp]; touched {
 		c.next, c.changes = max(c.next, p.next), max(c.changes, p.number)
 	}
@@ -112,7 +113,7 @@ func (c checkpoint) successor(j journalPosition) checkpoint {
 // bid is an attempt to begin a new epoch of a partition: a compare-and-set through the order of the
 // state partition. The bid wins if its checkpoint is the first of that epoch in the log.
 type bid struct {
-	state kafka.TopicPartition
+	state record.TopicPartition
 	first checkpoint
 	// read is the offset up to which the bidder has read the state partition.
 	read int64
@@ -126,11 +127,11 @@ type bid struct {
 
 // decide returns nil if the bid, which was acknowledged at b.offset, has won. scan reads a range of
 // the state partition; it is called only if other records precede the bid.
-func (b *bid) decide(scan func(from, end int64, fn func(kafka.Record) error) error) error {
+func (b *bid) decide(scan func(from, end int64, fn func(record.Record) error) error) error {
 	next := b.read
 	if next < b.offset {
 		var rival checkpoint
-		err := scan(next, b.offset, func(r kafka.Record) error {
+		err := scan(next, b.offset, func(r record.Record) error {
 			if r.Offset == next {
 				next++
 			}
@@ -162,8 +163,8 @@ func (p *partition) begin(b *bid) {
 	p.state.records++
 }
 
-func (p *partition) stateTP() kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: p.concern.topics.State, Partition: p.tp.Partition}
+func (p *partition) stateTP() record.TopicPartition {
+	return record.TopicPartition{Topic: p.concern.topics.State, Partition: p.tp.Partition}
 }
 
 // nextCheckpoint returns the next checkpoint of the current epoch. All effects up to at must have arrived.
@@ -178,9 +179,9 @@ func (p *partition) nextCheckpoint(at batchPart, j journalPosition) checkpoint {
 
 // arrived records that all effects of a batch have arrived. last has the offset of the last record in
 // each partition. Batches arrive in order.
-func (e *engine) arrived(last map[kafka.TopicPartition]int64) {
+func (e *engine) arrived(last map[record.TopicPartition]int64) {
 	for _, p := range e.order {
-		if at, ok := last[kafka.TopicPartition{Topic: p.concern.topics.Storage, Partition: p.tp.Partition}]; ok {
+		if at, ok := last[record.TopicPartition{Topic: p.concern.topics.Storage, Partition: p.tp.Partition}]; ok {
 			p.storageEnd = at + 1
 		}
 	}
@@ -192,8 +193,8 @@ const idleCheckpointMs = 5000
 
 // checkpoints returns the checkpoints to write, by process partition, once b and all earlier batches
 // have arrived. j is the position of the journal after b.
-func (e *engine) checkpoints(b *batch, j journalPosition) map[kafka.TopicPartition]checkpoint {
-	out := map[kafka.TopicPartition]checkpoint{}
+func (e *engine) checkpoints(b *batch, j journalPosition) map[record.TopicPartition]checkpoint {
+	out := map[record.TopicPartition]checkpoint{}
 	for _, at := range b.positions {
 		p := e.parts[at.tp]
 		if p == nil || p.epoch != at.epoch {
@@ -212,8 +213,8 @@ func (e *engine) checkpoints(b *batch, j journalPosition) map[kafka.TopicPartiti
 
 // finalCheckpoints returns checkpoints that need no journal, for partitions that are being released.
 // The last batch must have saved the state, and all its effects must have arrived.
-func (e *engine) finalCheckpoints(tps []kafka.TopicPartition) map[kafka.TopicPartition]checkpoint {
-	out := map[kafka.TopicPartition]checkpoint{}
+func (e *engine) finalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]checkpoint {
+	out := map[record.TopicPartition]checkpoint{}
 	for _, tp := range tps {
 		if p := e.parts[tp]; p != nil {
 			p.dropCallAttempts()
@@ -234,7 +235,7 @@ func (e *engine) journalBids(j journalPosition) []*bid {
 }
 
 // checkpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
-func (e *engine) checkpointWritten(tp kafka.TopicPartition, c checkpoint, offset int64) {
+func (e *engine) checkpointWritten(tp record.TopicPartition, c checkpoint, offset int64) {
 	if p := e.parts[tp]; p != nil && p.epoch == c.epoch && c.sequence >= p.suspectsSequence {
 		p.checkpointOffset = max(p.checkpointOffset, offset)
 	}

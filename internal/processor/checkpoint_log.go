@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -17,7 +18,7 @@ import (
 // placeBids writes the checkpoints of bids, at most one per partition, and sets the outcome of each.
 // A bid with an error may still be the current checkpoint, but its epoch must not be used.
 func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []*bid) {
-	records := make([]kafka.Record, len(bids))
+	records := make([]record.Record, len(bids))
 	for i, b := range bids {
 		records[i] = b.first.record(b.state)
 	}
@@ -31,7 +32,7 @@ func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []
 			continue
 		}
 		g.Go(func() error {
-			b.err = b.decide(func(from, end int64, fn func(kafka.Record) error) error {
+			b.err = b.decide(func(from, end int64, fn func(record.Record) error) error {
 				reader, err := kafka.NewReader(log)
 				if err != nil {
 					return err
@@ -50,7 +51,7 @@ func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []
 
 // checkRetained returns a DATA_LOSS error unless a partition can resume at c. low and end are the
 // bounds of its process partition, and used reports whether its state or storage partition has ever had a record.
-func (c checkpoint) checkRetained(tp kafka.TopicPartition, low, end int64, used bool) error {
+func (c checkpoint) checkRetained(tp record.TopicPartition, low, end int64, used bool) error {
 	switch {
 	case c.epoch == 0 && used:
 		return txn.Errorf(errcode.DataLoss, "%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
@@ -67,18 +68,18 @@ const dataLossRemedy = "records were deleted or the topic was recreated: see the
 // Checkpoints tracks the current checkpoints of state partitions, to decide how far journals can be
 // trimmed. The zero value is ready to use. It is not safe for concurrent use.
 type Checkpoints struct {
-	current map[kafka.TopicPartition]checkpoint
-	read    map[kafka.TopicPartition]int64 // offset of the next record to read
+	current map[record.TopicPartition]checkpoint
+	read    map[record.TopicPartition]int64 // offset of the next record to read
 }
 
 // Update reads the records that were appended to the state partitions since the last call, and drops
 // all other partitions. After an error the checkpoints may be out of date.
-func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []kafka.TopicPartition) error {
+func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error {
 	ends, err := admin.EndOffsets(ctx, states)
 	if err != nil {
 		return err
 	}
-	current, read := map[kafka.TopicPartition]checkpoint{}, map[kafka.TopicPartition]int64{}
+	current, read := map[record.TopicPartition]checkpoint{}, map[record.TopicPartition]int64{}
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
 		if ends[tp] < read[tp] { // the topic was recreated, or a former leader has answered
@@ -87,9 +88,9 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 		}
 	}
 	c.current, c.read = current, read
-	err = log.Live(ctx, maps.Clone(read), ends, func(records []kafka.Record) error {
+	err = log.Live(ctx, maps.Clone(read), ends, func(records []record.Record) error {
 		for _, r := range records {
-			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			at := current[tp]
 			if err := at.read(r); err != nil {
 				return err
@@ -102,7 +103,7 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 		return err
 	}
 	// A truncation has overtaken the read. The checkpoint that it left is after the end.
-	if i := slices.IndexFunc(states, func(tp kafka.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
+	if i := slices.IndexFunc(states, func(tp record.TopicPartition) bool { return read[tp] < ends[tp] }); i >= 0 {
 		return fmt.Errorf("%s[%d] was truncated before its checkpoint could be read", states[i].Topic, states[i].Partition)
 	}
 	return nil
@@ -110,8 +111,8 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 
 // JournalStarts returns the first offset of each journal partition that a checkpoint needs. Journals
 // that no checkpoint needs are absent.
-func (c *Checkpoints) JournalStarts() map[kafka.TopicPartition]int64 {
-	starts := map[kafka.TopicPartition]int64{}
+func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
+	starts := map[record.TopicPartition]int64{}
 	for _, at := range c.current {
 		if from, known := starts[at.journal]; at.writer != 0 && (!known || at.from < from) {
 			starts[at.journal] = at.from

@@ -17,32 +17,33 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
-	state := kafka.TopicPartition{Topic: "state"}
-	at := func(offset int64, epoch, sequence uint64) kafka.Record {
+	state := record.TopicPartition{Topic: "state"}
+	at := func(offset int64, epoch, sequence uint64) record.Record {
 		r := checkpoint{epoch: epoch, sequence: sequence}.record(state)
 		r.Offset = offset
 		return r
 	}
 	for name, c := range map[string]struct {
 		offset int64
-		gap    []kafka.Record
+		gap    []record.Record
 		wins   bool
 	}{
 		"directly after the read":              {10, nil, true},
-		"after a late checkpoint":              {11, []kafka.Record{at(10, 4, 9)}, true},
-		"after a rival":                        {11, []kafka.Record{at(10, 5, 0)}, false},
-		"after a later epoch":                  {11, []kafka.Record{at(10, 6, 3)}, false},
-		"after a record that was deleted":      {12, []kafka.Record{at(11, 4, 9)}, false},
+		"after a late checkpoint":              {11, []record.Record{at(10, 4, 9)}, true},
+		"after a rival":                        {11, []record.Record{at(10, 5, 0)}, false},
+		"after a later epoch":                  {11, []record.Record{at(10, 6, 3)}, false},
+		"after a record that was deleted":      {12, []record.Record{at(11, 4, 9)}, false},
 		"after only records that were deleted": {12, nil, false},
 		"before the end of the read":           {0, nil, false},
 	} {
 		b := &bid{state: state, first: checkpoint{epoch: 5}, read: 10, offset: c.offset}
-		err := b.decide(func(_, _ int64, fn func(kafka.Record) error) error {
+		err := b.decide(func(_, _ int64, fn func(record.Record) error) error {
 			for _, r := range c.gap {
 				if err := fn(r); err != nil {
 					return err
@@ -57,11 +58,11 @@ func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 }
 
 func TestLosingCheckpointIsNotCurrent(t *testing.T) {
-	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: kafka.TopicPartition{Topic: "journal", Partition: 1}, from: 9,
+	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: record.TopicPartition{Topic: "journal", Partition: 1}, from: 9,
 		crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1, true}, attempts: 2, lastMs: 3}}}
 	var got checkpoint
 	for _, c := range []checkpoint{{epoch: 4}, winner, {epoch: 5, writer: 2}, {epoch: 4, sequence: 9}} {
-		if err := got.read(c.record(kafka.TopicPartition{})); err != nil {
+		if err := got.read(c.record(record.TopicPartition{})); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -144,14 +145,14 @@ func (r *rig) run(cfg Config) (stop func()) {
 	})
 }
 
-func (r *rig) partitionsOf(kind string) (tps []kafka.TopicPartition) {
+func (r *rig) partitionsOf(kind string) (tps []record.TopicPartition) {
 	for i := range r.partitions {
-		tps = append(tps, kafka.TopicPartition{Topic: r.prefix + ".list." + kind, Partition: i})
+		tps = append(tps, record.TopicPartition{Topic: r.prefix + ".list." + kind, Partition: i})
 	}
 	return tps
 }
 
-func (r *crashRig) ends(kind string) map[kafka.TopicPartition]int64 {
+func (r *crashRig) ends(kind string) map[record.TopicPartition]int64 {
 	ends, err := r.admin.EndOffsets(r.t.Context(), r.partitionsOf(kind))
 	if err != nil {
 		r.t.Fatal(err)
@@ -169,7 +170,7 @@ func await(t *testing.T, what string, ok func() bool) {
 }
 
 // resetOffsets does what kafka-consumer-groups --reset-offsets does, once the group is empty.
-func (r *crashRig) resetOffsets(group string, offsets map[kafka.TopicPartition]int64) {
+func (r *crashRig) resetOffsets(group string, offsets map[record.TopicPartition]int64) {
 	c, err := kgo.NewClient(kgo.SeedBrokers(r.cfg.Bootstrap))
 	if err != nil {
 		r.t.Fatal(err)
@@ -300,20 +301,20 @@ func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.admin.Close()
-	tp := kafka.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
 	w.engine.add(newPartition(tp, w.p.served[tp.Topic]))
 	for range 6 {
 		if err := w.fast.Send(t.Context(), tp.Topic, 0, nil, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := w.checkFetched([]kafka.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
+	if err := w.checkFetched([]record.Record{{Topic: tp.Topic}, {Topic: tp.Topic, Offset: 2}}); err != nil {
 		t.Errorf("a gap without a deletion: %v", err)
 	}
-	if err := w.admin.DeleteRecordsBefore(t.Context(), map[kafka.TopicPartition]int64{tp: 5}); err != nil {
+	if err := w.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 5}); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.checkFetched([]kafka.Record{{Topic: tp.Topic, Offset: 5}}); err == nil || !strings.Contains(err.Error(), "offsets 3 to 4") {
+	if err := w.checkFetched([]record.Record{{Topic: tp.Topic, Offset: 5}}); err == nil || !strings.Contains(err.Error(), "offsets 3 to 4") {
 		t.Errorf("got %v, want an error about offsets 3 to 4", err)
 	}
 }

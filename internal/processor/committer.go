@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // How many batches may be on their way at once, and how large they may be together.
@@ -69,17 +70,17 @@ type sending struct {
 	// from is the offset of the journal behind the batch.
 	from     int64
 	bytes    int64
-	copies   []kafka.Record
+	copies   []record.Record
 	messages *kafka.Delivery
 	answered bool
 	// last has the last offsets of a round, for its last batch.
-	last map[kafka.TopicPartition]int64
+	last map[record.TopicPartition]int64
 }
 
 // answerQueue keeps answers in order on their way to the response topic.
 type answerQueue struct {
 	mu     sync.Mutex
-	unsent []kafka.Record
+	unsent []record.Record
 	sent   []*kafka.Delivery
 }
 
@@ -183,7 +184,7 @@ func (c *committer) respond(s *sending) {
 }
 
 // date keeps the wait for a round out of timelines, and out of the durations in the history.
-func date(lists ...[]kafka.Record) {
+func date(lists ...[]record.Record) {
 	now := time.Now()
 	for _, list := range lists {
 		for i := range list {
@@ -264,17 +265,17 @@ func (c *committer) collect() {
 
 // send returns once all effects of some answered batches have arrived, with the last offset in each
 // state and storage partition.
-func (c *committer) send(round []*sending) (map[kafka.TopicPartition]int64, error) {
+func (c *committer) send(round []*sending) (map[record.TopicPartition]int64, error) {
 	c.answers.mu.Lock()
 	c.sendAnswers()
 	answers := c.answers.sent
 	c.answers.sent = nil
 	c.answers.mu.Unlock()
-	lists := make([][]kafka.Record, 0, 3*len(round))
+	lists := make([][]record.Record, 0, 3*len(round))
 	for _, s := range round {
 		lists = append(lists, s.batch.changes)
 	}
-	lists = append(lists[:0], kafka.PackChanges(lists...))
+	lists = append(lists[:0], record.AggregateChanges(lists...))
 	for _, s := range round {
 		lists = append(lists, s.batch.saved)
 	}

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -53,7 +53,7 @@ type Found struct {
 // mirrors are the partitions that a processor serves direct reads of.
 type mirrors struct {
 	mu sync.RWMutex
-	of map[kafka.TopicPartition]*served
+	of map[record.TopicPartition]*served
 }
 
 // served is a partition whose mirror is complete.
@@ -62,22 +62,22 @@ type served struct {
 	worker *worker
 }
 
-func (m *mirrors) get(tp kafka.TopicPartition) *served {
+func (m *mirrors) get(tp record.TopicPartition) *served {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.of[tp]
 }
 
-func (m *mirrors) open(tp kafka.TopicPartition, s *served) {
+func (m *mirrors) open(tp record.TopicPartition, s *served) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.of == nil {
-		m.of = map[kafka.TopicPartition]*served{}
+		m.of = map[record.TopicPartition]*served{}
 	}
 	m.of[tp] = s
 }
 
-func (m *mirrors) close(tps ...kafka.TopicPartition) {
+func (m *mirrors) close(tps ...record.TopicPartition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, tp := range tps {
@@ -112,7 +112,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		if err != nil {
 			return nil, err
 		}
-		at := p.mirrors.get(kafka.TopicPartition{Topic: topic, Partition: partition})
+		at := p.mirrors.get(record.TopicPartition{Topic: topic, Partition: partition})
 		if at == nil {
 			found[i].Err = errNotOwner(r.Concern, key)
 			continue
@@ -135,7 +135,7 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 
 // ReadsDirectly returns the process partitions that Read answers from now. It may
 // have changed when the caller looks at it.
-func (p *Processor) ReadsDirectly() []kafka.TopicPartition {
+func (p *Processor) ReadsDirectly() []record.TopicPartition {
 	p.mirrors.mu.RLock()
 	defer p.mirrors.mu.RUnlock()
 	return slices.Collect(maps.Keys(p.mirrors.of))

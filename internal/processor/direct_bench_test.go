@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -32,7 +32,7 @@ func BenchmarkDirectRead(b *testing.B) {
 		keys[i] = fmt.Sprint("key-", i)
 		m.entries[keys[i]] = &entry{mirrored: mirrored{committed: &rkcyv1.Instance{Value: make([]byte, 200), Version: 1}}}
 	}
-	p.mirrors.open(kafka.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m, worker: w})
+	p.mirrors.open(record.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m, worker: w})
 	for _, size := range []int{1, 100} {
 		for _, session := range []bool{false, true} {
 			b.Run(fmt.Sprintf("keys=%d/session=%t", size, session), func(b *testing.B) {

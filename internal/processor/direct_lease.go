@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // lease says until when a worker knows that nobody else owns its partitions: the
@@ -61,13 +61,13 @@ func (w *worker) askForLease() {
 
 // leaseOf returns the partition of a state topic by which the lease for process
 // partitions is renewed. Those of former generations need no lease.
-func (p *Processor) leaseOf(owned []kafka.TopicPartition) (kafka.TopicPartition, bool) {
+func (p *Processor) leaseOf(owned []record.TopicPartition) (record.TopicPartition, bool) {
 	for _, tp := range owned {
 		if c := p.served[tp.Topic]; c.retired == nil {
-			return kafka.TopicPartition{Topic: c.topics.State, Partition: tp.Partition}, true
+			return record.TopicPartition{Topic: c.topics.State, Partition: tp.Partition}, true
 		}
 	}
-	return kafka.TopicPartition{}, false
+	return record.TopicPartition{}, false
 }
 
 // keepLease renews the worker's lease until ctx ends.

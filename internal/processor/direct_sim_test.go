@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -14,13 +14,13 @@ import (
 // wrote them knows. Whoever sees a response in them may read at once, from the
 // owner of each instance that the transaction wrote: it waits, or sees what was
 // written, or something later.
-func (s *sim) checkDirect(records []kafka.Record) {
+func (s *sim) checkDirect(records []record.Record) {
 	if s.moving.on { // it looks at the topics of one generation
 		return
 	}
-	var answers []kafka.Record
+	var answers []record.Record
 	for _, r := range records {
-		answers = append(answers, r.Unpack()...)
+		answers = append(answers, r.Split()...)
 	}
 	for _, r := range answers {
 		response := &rkcyv1.Response{}
@@ -42,7 +42,7 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 	if err != nil {
 		s.fail("%v", err)
 	}
-	tp := kafka.TopicPartition{Topic: topic, Partition: n}
+	tp := record.TopicPartition{Topic: topic, Partition: n}
 	for _, w := range s.workers {
 		p := w.engine.parts[tp]
 		if p == nil || w.generation != s.generation {
@@ -69,7 +69,7 @@ func (s *sim) checkDirectRead(id txn.ID, concern, key string) {
 		if value == nil {
 			value = s.database[concern+"/"+key]
 		}
-		changes := s.feed[kafka.TopicPartition{Topic: "storage." + concern, Partition: n}]
+		changes := s.feed[record.TopicPartition{Topic: "storage." + concern, Partition: n}]
 		at := -1
 		for i, c := range changes {
 			if c.GetKey() == key && txn.ID(c.GetTxnId()) == id {

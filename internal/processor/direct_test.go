@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -132,7 +132,7 @@ func TestDirectReadRefusals(t *testing.T) {
 	}
 	// A session waits for a transaction that holds the instance, and no longer than
 	// the caller.
-	at := p.mirrors.get(kafka.TopicPartition{Topic: r.prefix + ".list.process"})
+	at := p.mirrors.get(record.TopicPartition{Topic: r.prefix + ".list.process"})
 	id := txn.NewID()
 	at.mirror.hold("nobody", id)
 	gone, leave := context.WithCancel(ctx)
@@ -215,11 +215,11 @@ func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
 	p := &Processor{served: map[string]*servedConcern{
 		"process.1": {retired: &retired{}}, "process.2": {topics: Topics{State: "state.2"}},
 	}}
-	before, now := kafka.TopicPartition{Topic: "process.1", Partition: 1}, kafka.TopicPartition{Topic: "process.2", Partition: 2}
-	if at, owned := p.leaseOf([]kafka.TopicPartition{before, now}); !owned || at != (kafka.TopicPartition{Topic: "state.2", Partition: 2}) {
+	before, now := record.TopicPartition{Topic: "process.1", Partition: 1}, record.TopicPartition{Topic: "process.2", Partition: 2}
+	if at, owned := p.leaseOf([]record.TopicPartition{before, now}); !owned || at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
 		t.Errorf("%v, %v", at, owned)
 	}
-	if at, owned := p.leaseOf([]kafka.TopicPartition{before}); owned {
+	if at, owned := p.leaseOf([]record.TopicPartition{before}); owned {
 		t.Errorf("%v for a partition that nobody reads from", at)
 	}
 }
@@ -228,7 +228,7 @@ func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
 // changed it again.
 func TestMirrorShowsWhatHasLanded(t *testing.T) {
 	first, second, third := &rkcyv1.Instance{Version: 1}, &rkcyv1.Instance{Version: 2}, &rkcyv1.Instance{Version: 3}
-	p := newPartition(kafka.TopicPartition{}, nil)
+	p := newPartition(record.TopicPartition{}, nil)
 	m, en := p.mirror, &entry{part: p, key: "k", instance: second}
 	m.add(en)
 	m.set(en, first)

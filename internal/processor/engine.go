@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -31,7 +31,7 @@ type servedConcern struct {
 	commands     *commandSet
 	topics       Topics
 	storageGroup string
-	applied      func(ctx context.Context, partition int32) (kafka.Watermark, error) // see Served.Applied
+	applied      func(ctx context.Context, partition int32) (record.AppliedOffset, error) // see Served.Applied
 	generation   uint32
 	// retired is set for a process topic of a former generation.
 	retired *retired
@@ -69,7 +69,7 @@ type engineConfig struct {
 	// watchdog is told of handlers; nil: nobody is.
 	watchdog *watchdog
 	// saveCheckpoint writes a checkpoint and waits for it. It is called only for partitions with suspects.
-	saveCheckpoint func(kafka.TopicPartition, checkpoint)
+	saveCheckpoint func(record.TopicPartition, checkpoint)
 	// exclusive is held during a recorded attempt. The engines of a process share it, so that a crash has one suspect.
 	exclusive sync.Locker
 	// observer is told of steps; nil: nobody is.
@@ -94,7 +94,7 @@ type engineConfig struct {
 // can be built; begin may then be called for each part of it.
 type engine struct {
 	cfg   engineConfig
-	parts map[kafka.TopicPartition]*partition
+	parts map[record.TopicPartition]*partition
 	order []*partition // the same, sorted: output must not depend on map order
 	cache *cache
 	stats Stats
@@ -182,7 +182,7 @@ func newEngine(cfg engineConfig) *engine {
 		cfg.claimWindow = defaultClaimWindow
 	}
 	return &engine{
-		cfg: cfg, parts: map[kafka.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
+		cfg: cfg, parts: map[record.TopicPartition]*partition{}, cache: newCache(cfg.cacheBytes),
 		failed: map[instanceRef]error{}, parents: parentsOf(cfg.served), noResult: &rkcyv1.StepResult{},
 	}
 }
@@ -210,7 +210,7 @@ func (e *engine) add(p *partition) {
 	})
 }
 
-func (e *engine) drop(tp kafka.TopicPartition) {
+func (e *engine) drop(tp record.TopicPartition) {
 	if p := e.parts[tp]; p != nil {
 		p.mirror.close()
 		e.cache.drop(p)
@@ -225,7 +225,7 @@ func (e *engine) drop(tp kafka.TopicPartition) {
 // input is a record of a process topic, decoded.
 type input struct {
 	part   *partition
-	record kafka.Record
+	record record.Record
 	visit  *rkcyv1.Visit
 	txn    []byte // that of visit as it came; may be nil
 	marker *rkcyv1.Marker
@@ -244,8 +244,8 @@ type input struct {
 
 // decode reads a record. A record of a partition that is not owned any more
 // gives nil.
-func (e *engine) decode(r kafka.Record) *input {
-	p := e.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+func (e *engine) decode(r record.Record) *input {
+	p := e.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 	if p == nil {
 		return nil
 	}
@@ -581,7 +581,7 @@ func shift[T any](queue *[]T) (first T) {
 }
 
 // advance takes a new watermark: the storage records up to this number are in the primary target.
-func (e *engine) advance(tp kafka.TopicPartition, watermark uint64) {
+func (e *engine) advance(tp record.TopicPartition, watermark uint64) {
 	p := e.parts[tp]
 	if p == nil || watermark <= p.watermark {
 		return

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -124,7 +124,7 @@ func TestAcceptedWorkReachesCoordinatorLate(t *testing.T) {
 			x.now = x.now.Add(c.late)
 			x.restAll()
 			wantCode(t, s, c.want)
-			letters := x.read(kafka.TopicPartition{Topic: "error.alpha"}, 0)
+			letters := x.read(record.TopicPartition{Topic: "error.alpha"}, 0)
 			if (len(letters) == 1) != (c.want != 0) {
 				t.Errorf("%d dead letters", len(letters))
 			}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -27,7 +27,7 @@ func (p *partition) isTouched() bool { return p.touched || len(p.state.dirty.key
 type effects struct {
 	// changes are for storage topics, messages for process and error topics, answers for
 	// the response topic.
-	changes, messages, answers []kafka.Record
+	changes, messages, answers []record.Record
 	// replies are the answers once more, for edges that wait for them here.
 	replies []reply
 	// calls are made once the batch is in the journal.
@@ -42,21 +42,21 @@ type batch struct {
 	effects
 	parts []batchPart
 	// state is what became of holds and parked visits. It stays in the journal.
-	state []kafka.Record
+	state []record.Record
 	// saved is what the state topics lack, positions where all partitions are; only of a
 	// checkpoint.
-	saved     []kafka.Record
+	saved     []record.Record
 	positions []batchPart
 	// obsolete has, for each state partition that gets a snapshot, the offset before which records can be
 	// deleted once the batch has arrived.
-	obsolete map[kafka.TopicPartition]int64
+	obsolete map[record.TopicPartition]int64
 	// submitted are the records that came directly.
 	submitted []*submission
 }
 
 // batchPart is where a partition is after a batch.
 type batchPart struct {
-	tp            kafka.TopicPartition
+	tp            record.TopicPartition
 	next          int64
 	epoch, number uint64 // the owner's, and that of the last storage record
 }
@@ -83,7 +83,7 @@ func (e *engine) finish(checkpoint bool) *batch {
 		e.saveClaims(p)
 	}
 	b := &batch{number: e.building, effects: e.out}
-	b.answers = slices.Clone(kafka.Pack(e.out.answers))
+	b.answers = slices.Clone(record.Aggregate(e.out.answers))
 	clear(e.out.answers)
 	f := flight{number: e.building}
 	for _, p := range e.order {
@@ -105,13 +105,13 @@ func (e *engine) finish(checkpoint bool) *batch {
 			b.positions = append(b.positions, p.place())
 			if p.state.save(e.cfg.stateRecords, e.stateEmitter(p, &b.saved)) {
 				if b.obsolete == nil {
-					b.obsolete = map[kafka.TopicPartition]int64{}
+					b.obsolete = map[record.TopicPartition]int64{}
 				}
 				b.obsolete[p.stateTP()] = p.checkpointOffset
 			}
 		}
 	}
-	b.messages = kafka.Pack(b.messages)
+	b.messages = record.Aggregate(b.messages)
 	e.numberMessages(b.messages)
 	clear(e.failed)
 	e.cache.forgetAbsent()
@@ -127,11 +127,11 @@ func like[T any](last []T) []T { return make([]T, 0, min(len(last)+len(last)/4, 
 func (p *partition) place() batchPart { return batchPart{p.tp, p.next, p.epoch, p.changes} }
 
 // stateEmitter returns what makes state records of a partition.
-func (e *engine) stateEmitter(p *partition, to *[]kafka.Record) func(string, *rkcyv1.StateRecord) {
-	return func(key string, record *rkcyv1.StateRecord) {
-		r := kafka.Record{Topic: p.concern.topics.State, Partition: p.tp.Partition, Key: []byte(key), Sequence: p.stamp(e.building)}
-		if record != nil {
-			r.Value = e.marshal(record)
+func (e *engine) stateEmitter(p *partition, to *[]record.Record) func(string, *rkcyv1.StateRecord) {
+	return func(key string, rec *rkcyv1.StateRecord) {
+		r := record.Record{Topic: p.concern.topics.State, Partition: p.tp.Partition, Key: []byte(key), Sequence: p.stamp(e.building)}
+		if rec != nil {
+			r.Value = e.marshal(rec)
 		}
 		*to = append(*to, r)
 	}
@@ -151,8 +151,8 @@ func (e *engine) committed() {
 }
 
 // record makes a record of the batch being built.
-func (e *engine) record(topic string, partition int32, key, value []byte) kafka.Record {
-	r := kafka.Record{Topic: topic, Partition: partition, Key: key, Value: value}
+func (e *engine) record(topic string, partition int32, key, value []byte) record.Record {
+	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value}
 	if !e.isFull() { // a step can emit thousands of small records, and trace headers can be long
 		r.Headers = e.cause.headers()
 	}
@@ -161,7 +161,7 @@ func (e *engine) record(topic string, partition int32, key, value []byte) kafka.
 }
 
 // count adds a record to the size of the batch being built.
-func (e *engine) count(r *kafka.Record) {
+func (e *engine) count(r *record.Record) {
 	e.outBytes += len(r.Key) + len(r.Value) + recordOverhead
 	for _, h := range r.Headers {
 		e.outBytes += len(h.Key) + len(h.Value) + around
@@ -185,7 +185,7 @@ func (e *engine) pass(topic string, partition int32, key []byte, r *rkcyv1.Proce
 		return
 	}
 	m := e.record(topic, partition, key, e.marshal(r))
-	m.Packs = true
+	m.Aggregatable = true
 	e.out.messages = append(e.out.messages, m)
 }
 

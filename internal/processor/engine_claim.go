@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -322,8 +322,8 @@ func (e *engine) finishBlock(p *partition) {
 
 // blockRecord returns the storage record for a block. No instance key contains NUL.
 // The number is part of the key because the keys in an aggregated record must differ.
-func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) kafka.Record {
-	return kafka.Record{
+func blockRecord(topic string, partition int32, number uint64, block *rkcyv1.IdempotencyBlock) record.Record {
+	return record.Record{
 		Topic: topic, Partition: partition, Sequence: number, Key: binary.AppendUvarint([]byte("\x00keys"), number),
 		Value: serialized(wire.AppendChange(nil, &rkcyv1.Change{Idempotency: block})),
 	}
@@ -375,7 +375,7 @@ func (m *Mover) moveBlock(block *rkcyv1.IdempotencyBlock) error {
 		m.numbers[i]++
 		// The same time yields the same classification, so the old bounds still cover the keys.
 		r := blockRecord(m.move.To.Storage, i, m.numbers[i], builders[i].Finish(block.GetTimeMs(), block.GetWindowMs()))
-		r.Headers = []kafka.Header{{Key: kafka.Again}}
+		r.Headers = []record.Header{{Key: record.Again}}
 		m.blocks = append(m.blocks, r)
 		if err := m.grow(int64(len(r.Value))); err != nil {
 			return err

@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -354,7 +354,7 @@ func TestOutcomeStays(t *testing.T) {
 // claimOf returns the transaction of the last claim in the log of alpha.
 func (x *table) claimOf(s *simTxn) *rkcyv1.Transaction {
 	x.t.Helper()
-	for _, r := range x.read(kafka.TopicPartition{Topic: processTopic("alpha")}, 0) {
+	for _, r := range x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0) {
 		p := &rkcyv1.ProcessRecord{}
 		x.unmarshal(r.Value, p)
 		if p.GetVisit().GetCheckIdempotency() && txn.ID(p.GetVisit().GetTxn().GetId()) == s.id {
@@ -445,7 +445,7 @@ func TestKeyedReadDoesNotOvertakeAMarker(t *testing.T) {
 	for _, saga := range []bool{false, true} {
 		x := newTable(t)
 		w := x.engines["beta"]
-		home := kafka.TopicPartition{Topic: processTopic("beta"), Partition: 1}
+		home := record.TopicPartition{Topic: processTopic("beta"), Partition: 1}
 		x.partitions, x.home = 2, 1
 		w.owns = append(w.owns, home)
 		x.takeOver("beta")
@@ -500,7 +500,7 @@ func TestOneKeyInTwoConcerns(t *testing.T) {
 
 	x := newTable(t)
 	s := x.submitAs(keyed, "beta/k0 Append")
-	claim := x.read(kafka.TopicPartition{Topic: processTopic("alpha")}, 0)
+	claim := x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
 	claim[0].Topic = processTopic("beta")
 	x.hide("alpha")
 	x.show(claim)

@@ -3,7 +3,7 @@ package processor
 import (
 	"encoding/binary"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -45,7 +45,7 @@ func (e *engine) deferInput(in *input) {
 
 // restoreDeferred queues a message that a previous owner has deferred. Call it in the order of the state keys.
 func (e *engine) restoreDeferred(p *partition, d *rkcyv1.Deferred) {
-	in := e.decode(kafka.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: d.GetOffset(), Key: d.GetKey(), Value: d.GetValue()})
+	in := e.decode(record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: d.GetOffset(), Key: d.GetKey(), Value: d.GetValue()})
 	p.sequence = max(p.sequence, d.GetSequence())
 	p.deferred = append(p.deferred, &deferredInput{d.GetSequence(), *in})
 }

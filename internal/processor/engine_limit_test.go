@@ -8,8 +8,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -103,7 +103,7 @@ func TestMisplacedVisitIsRefused(t *testing.T) {
 	}
 	x.work("alpha")
 	wantCode(t, s, errcode.Internal)
-	if n := len(x.read(kafka.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
+	if n := len(x.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
 		t.Errorf("%d records in the error topic", n)
 	}
 }
@@ -194,7 +194,7 @@ func TestHeldBytesAreBounded(t *testing.T) {
 		x.restAll()
 		wantCode(t, s, c.want)
 		x.wantFree()
-		for _, r := range x.journals[kafka.TopicPartition{Topic: "journal.alpha"}] {
+		for _, r := range x.journals[record.TopicPartition{Topic: "journal.alpha"}] {
 			if len(r.value) > maxCommitBytes {
 				t.Errorf("%d instances: a commit of %d bytes", c.instances, len(r.value))
 			}

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -16,7 +16,7 @@ import (
 // quarantined returns what is in the error topic of a Concern.
 func (x *table) quarantined(concern string) (out []*rkcyv1.DeadLetter) {
 	x.t.Helper()
-	for _, r := range x.read(kafka.TopicPartition{Topic: x.served[processTopic(concern)].topics.Error}, 0) {
+	for _, r := range x.read(record.TopicPartition{Topic: x.served[processTopic(concern)].topics.Error}, 0) {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			x.t.Fatal(err)
@@ -92,13 +92,13 @@ func TestQuarantineOfSagas(t *testing.T) {
 func TestQuarantineOfRecords(t *testing.T) {
 	x := newTable(t)
 	topic := processTopic("alpha")
-	x.append([]kafka.Record{
+	x.append([]record.Record{
 		{Topic: topic, Value: []byte("\xff no message")},
 		{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Concern: "beta", Parent: "k0"}}})},
 	})
 	x.send(time.Hour, "beta/k0 Append")
 	v := proto.CloneOf(x.lastVisit("beta"))
-	x.append([]kafka.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
+	x.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 	x.restAll()
 	x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
 }
@@ -139,9 +139,9 @@ func TestMisplacedSagaIsUndone(t *testing.T) {
 	}
 	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
 	// Its home by the router of then.
-	for _, r := range x.read(kafka.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
+	for _, r := range x.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
 		r.Partition = 0
-		x.append([]kafka.Record{r})
+		x.append([]record.Record{r})
 	}
 	x.restAll()
 	wantCode(t, s, errcode.FailedPrecondition)

@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -64,7 +64,7 @@ func isKey(s string) bool { return txnplan.CheckKey(s) == nil }
 // log, which keeps the order: what was told before may still be on its way. It returns
 // the partitions that were told. Markers have to go to them behind it, also where they
 // are here, so that whoever waits for a hold on the parent sees it.
-func (e *engine) tellParents(related []*rkcyv1.Related) (told []kafka.TopicPartition) {
+func (e *engine) tellParents(related []*rkcyv1.Related) (told []record.TopicPartition) {
 	if len(related) > 0 {
 		// Who is on the way here has come before it, and may see what else was committed.
 		e.from = nil
@@ -79,7 +79,7 @@ func (e *engine) tellParents(related []*rkcyv1.Related) (told []kafka.TopicParti
 			continue
 		}
 		e.pass(topic, partition, []byte(r.GetParent()), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: r}})
-		told = append(told, kafka.TopicPartition{Topic: topic, Partition: partition})
+		told = append(told, record.TopicPartition{Topic: topic, Partition: partition})
 	}
 	return told
 }

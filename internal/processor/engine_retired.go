@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -37,10 +37,10 @@ func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys
 // number of partitions. What is not about one instance goes everywhere: where it
 // is not expected it does nothing. A record that cannot be read goes by its own
 // key, to be quarantined there.
-func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.Record {
-	one := func(key string) []kafka.Record {
-		return []kafka.Record{{
-			Topic: topic, Partition: kafka.PartitionFor([]byte(key), partitions), Key: r.Key, Value: r.Value, Headers: r.Headers,
+func rerouted(r record.Record, concern, topic string, partitions int32) []record.Record {
+	one := func(key string) []record.Record {
+		return []record.Record{{
+			Topic: topic, Partition: record.PartitionFor([]byte(key), partitions), Key: r.Key, Value: r.Value, Headers: r.Headers,
 		}}
 	}
 	pr := &rkcyv1.ProcessRecord{}
@@ -65,9 +65,9 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 	case *rkcyv1.ProcessRecord_Related:
 		return one(k.Related.GetParent())
 	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
-		all := make([]kafka.Record, partitions)
+		all := make([]record.Record, partitions)
 		for i := range all {
-			all[i] = kafka.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // below partitions
+			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // below partitions
 		}
 		return all
 	default:
@@ -78,7 +78,7 @@ func rerouted(r kafka.Record, concern, topic string, partitions int32) []kafka.R
 // passOn forwards a record from a retired topic to the current one. A request keeps its sequence
 // number, because the current partitions have inherited the numbers that the retired ones accepted.
 // A message from another partition is a duplicate: all had arrived before the topic was retired.
-func (e *engine) passOn(p *partition, r kafka.Record) {
+func (e *engine) passOn(p *partition, r record.Record) {
 	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
 		e.stats.Duplicates++
 		return

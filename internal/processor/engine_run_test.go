@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -91,7 +91,7 @@ func TestConditions(t *testing.T) {
 				x.persist(true) // versions are without a gap
 				for _, concern := range simConcerns {
 					x.takeOver(concern)
-					if x.end(kafka.TopicPartition{Topic: processTopic(concern)}) > 0 {
+					if x.end(record.TopicPartition{Topic: processTopic(concern)}) > 0 {
 						x.again(concern)
 					}
 				}

@@ -9,9 +9,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -63,7 +63,7 @@ func TestSagaIsUndone(t *testing.T) {
 				s := x.submitAs(request{saga: true}, sagaThatFails...)
 				for turn := range 12 {
 					c := simConcerns[turn%2]
-					if turn == at && x.end(kafka.TopicPartition{Topic: processTopic(c)}) > 0 {
+					if turn == at && x.end(record.TopicPartition{Topic: processTopic(c)}) > 0 {
 						for _, f := range strings.Split(fault, " and ") {
 							switch f {
 							case "takeover":
@@ -107,7 +107,7 @@ func TestUndoIsInReverse(t *testing.T) {
 	x.submitAs(request{saga: true}, sagaThatFails...)
 	x.restAll()
 	for _, c := range simConcerns {
-		for _, r := range x.read(kafka.TopicPartition{Topic: processTopic(c)}, 0) {
+		for _, r := range x.read(record.TopicPartition{Topic: processTopic(c)}, 0) {
 			p := &rkcyv1.ProcessRecord{}
 			x.unmarshal(r.Value, p)
 			if v := p.GetVisit(); protocol.Undoing(v) {
@@ -206,8 +206,8 @@ func TestSagaEndsWhileParked(t *testing.T) {
 					holder = x.send(time.Hour, "beta/k0 Append", "alpha/k0 Append <0")
 					// The order of the log puts the holder behind the saga: give
 					// the hold first.
-					tp := kafka.TopicPartition{Topic: processTopic("beta")}
-					var records []kafka.Record
+					tp := record.TopicPartition{Topic: processTopic("beta")}
+					var records []record.Record
 					records = append(records, x.log[tp]...)
 					x.unnumber("beta", records)
 					n := len(records)
@@ -346,7 +346,7 @@ func TestSagaIsStuck(t *testing.T) {
 	if why := s.response.GetError().GetDetails()[errdetail.Refusal]; !strings.Contains(why, "not now") {
 		t.Errorf("refused since %q", why)
 	}
-	for x.start[kafka.TopicPartition{Topic: "state.alpha"}] == 0 {
+	for x.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.restAll()
 	}
@@ -510,7 +510,7 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	x.work("alpha")
 	waits := x.send(time.Hour, "alpha/k0 Append")
 	x.work("alpha")
-	tp := kafka.TopicPartition{Topic: processTopic("beta")}
+	tp := record.TopicPartition{Topic: processTopic("beta")}
 	held := x.log[tp]
 	x.log[tp] = nil // front does not go on yet
 	saga := x.submitAs(request{saga: true}, "beta/k1 Append", "alpha/k1 Append <0")
@@ -519,7 +519,7 @@ func TestSagaInTheMiddleIsNotShed(t *testing.T) {
 	if saga.answers > 0 {
 		t.Fatalf("the saga was shed: %v", saga.response)
 	}
-	records := []kafka.Record{}
+	records := []record.Record{}
 	for _, r := range held {
 		if r.Topic != "control" {
 			records = append(records, r)

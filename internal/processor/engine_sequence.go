@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -20,13 +20,13 @@ type outbound struct {
 	// epoch is the epoch of source in which counts started.
 	epoch uint64
 	// counts has the number of messages sent to each partition.
-	counts map[kafka.TopicPartition]uint64
+	counts map[record.TopicPartition]uint64
 }
 
 // numberMessages assigns sequence numbers. Forwarded requests keep the ones they have. An engine
 // that owns only retired partitions has no source and needs none, because the other records that
 // it forwards are idempotent.
-func (e *engine) numberMessages(messages []kafka.Record) {
+func (e *engine) numberMessages(messages []record.Record) {
 	o := &e.outbound
 	if len(messages) == 0 {
 		return
@@ -40,13 +40,13 @@ func (e *engine) numberMessages(messages []kafka.Record) {
 		*o = outbound{source: p, writer: writerid.Partition(p.tp.Topic, p.tp.Partition)}
 	}
 	if o.counts == nil || o.epoch != o.source.epoch {
-		o.epoch, o.counts = o.source.epoch, map[kafka.TopicPartition]uint64{}
+		o.epoch, o.counts = o.source.epoch, map[record.TopicPartition]uint64{}
 	}
 	for i := range messages {
 		if m := &messages[i]; m.Writer == 0 {
-			to := kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+			to := record.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 			o.counts[to]++
-			m.Writer, m.Sequence = o.writer, kafka.SequenceNumber(o.epoch, o.counts[to])
+			m.Writer, m.Sequence = o.writer, record.SequenceNumber(o.epoch, o.counts[to])
 		}
 	}
 }
@@ -65,7 +65,7 @@ func (e *engine) accept(in *input) bool {
 	}
 	p.touched, e.cause = true, noCause()
 	if lost != nil {
-		e.deadLetter(&input{part: p, record: kafka.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: in.record.Offset, Time: in.record.Time}},
+		e.deadLetter(&input{part: p, record: record.Record{Topic: p.tp.Topic, Partition: p.tp.Partition, Offset: in.record.Offset, Time: in.record.Time}},
 			rkcyv1.Disposition_DISPOSITION_LOST, fmt.Sprintf("%v from %s were not processed because the log lost the first of them", lost, e.writerName(lost.writer)))
 	}
 	switch {
@@ -81,8 +81,8 @@ func (e *engine) accept(in *input) bool {
 }
 
 // repeats reports whether r is a duplicate that can be skipped without being decoded.
-func (e *engine) repeats(r *kafka.Record) bool {
-	p := e.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+func (e *engine) repeats(r *record.Record) bool {
+	p := e.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 	return p != nil && p.inbound.isDuplicate(r)
 }
 

@@ -3,8 +3,8 @@ package processor
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -78,7 +78,7 @@ func (e *engine) rejectSaga(p *partition, v *rkcyv1.Visit, failure *txn.Error) {
 // settle tells the participants and the submitter how a transaction ended, or
 // that this attempt of it did: those of some partitions through the log, behind what
 // it has there.
-func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...kafka.TopicPartition) {
+func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...record.TopicPartition) {
 	e.about(v)
 	marker := func() *rkcyv1.Marker { // one that stays here is not allocated
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, ReadEpoch: e.cut}
@@ -125,7 +125,7 @@ func (e *engine) reply(to *rkcyv1.ReplyTo, r *rkcyv1.Response, t *rkcyv1.Transac
 	}
 	logged = e.use(logged, err)
 	a := e.record(e.cfg.responseTopic, to.GetPartition(), r.GetTxnId(), logged)
-	a.Packs = true
+	a.Aggregatable = true
 	e.out.answers = append(e.out.answers, a)
 	e.out.replies = append(e.out.replies, reply{to.GetEdge(), logged[:size:size]})
 }

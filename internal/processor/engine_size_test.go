@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -44,10 +44,10 @@ func (x *table) packUnread() {
 	p := x.part("alpha")
 	records := x.read(p.tp, p.next)
 	for i := range records {
-		records[i].Packs = true
+		records[i].Aggregatable = true
 	}
 	x.log[p.tp] = x.log[p.tp][:p.next]
-	x.append(kafka.Pack(records))
+	x.append(record.Aggregate(records))
 }
 
 // restWithTakeovers gives the partition of alpha a new owner after each batch.
@@ -190,7 +190,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 		x.work("alpha")
 	}
 	for i := range bulkKeys {
-		x.append([]kafka.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
+		x.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
 			Concern: "alpha", Parent: bulkKey(i), Child: &rkcyv1.RelatedInstance{Concern: "beta", Key: "child", Value: make([]byte, 8000)},
 		}}})}})
 	}
@@ -198,7 +198,7 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 	x.restWithTakeovers()
 	wantCode(t, s, 0)
 	children := map[string]int{}
-	for _, c := range x.feed[kafka.TopicPartition{Topic: "storage.alpha"}] {
+	for _, c := range x.feed[record.TopicPartition{Topic: "storage.alpha"}] {
 		children[c.GetKey()] = len(c.GetAfter().GetRelated())
 	}
 	for i := range bulkKeys {
@@ -210,9 +210,9 @@ func TestRelationUpdatesGrowLocks(t *testing.T) {
 
 func TestDeadLetterOmitsLargeValue(t *testing.T) {
 	x := newSmallTable(t, 0)
-	x.append([]kafka.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
+	x.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
 	x.rest()
-	letters, q := x.read(kafka.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
+	letters, q := x.read(record.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
 	if len(letters) != 1 || proto.Unmarshal(letters[0].Value, q) != nil || !strings.Contains(q.GetReason(), "omitted") {
 		t.Errorf("%d dead letters: %v", len(letters), q)
 	}

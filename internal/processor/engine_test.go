@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -40,7 +40,7 @@ func newTable(t *testing.T) *table {
 			}
 			x.database[c+"/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
 		}
-		w := &simWorker{owns: []kafka.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
+		w := &simWorker{owns: []record.TopicPartition{{Topic: processTopic(c)}}, out: &simOutbox{}}
 		x.engines[c] = w
 		x.workers = append(x.workers, w)
 		x.restore(w)
@@ -150,14 +150,14 @@ func (x *table) deliver(v *rkcyv1.Visit) {
 		concern, key = x.IdempotencyHome(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	topic, partition, _ := x.Route(concern, key)
-	x.append([]kafka.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
+	x.append([]record.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
 }
 
 // tell appends a record to the process partitions of both Concerns.
 func (x *table) tell(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
-		x.append([]kafka.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
+		x.append([]record.Record{{Topic: processTopic(c), Value: x.marshal(r)}})
 	}
 }
 
@@ -175,7 +175,7 @@ func (x *table) retry(s *simTxn) {
 // more, if it is of a processor: edges send nothing twice.
 func (x *table) again(concern string) {
 	x.t.Helper()
-	records := x.read(kafka.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
 	if len(records) == 0 {
 		x.t.Fatal("the log is empty")
 	}
@@ -231,7 +231,7 @@ func (x *table) wantPaths(s *simTxn, want int, at ...string) {
 // lastVisit returns the newest visit in the log of a Concern.
 func (x *table) lastVisit(concern string) *rkcyv1.Visit {
 	x.t.Helper()
-	records := x.read(kafka.TopicPartition{Topic: processTopic(concern)}, 0)
+	records := x.read(record.TopicPartition{Topic: processTopic(concern)}, 0)
 	for _, r := range slices.Backward(records) {
 		p := &rkcyv1.ProcessRecord{}
 		if err := proto.Unmarshal(r.Value, p); err != nil {
@@ -249,7 +249,7 @@ func (x *table) work(concern string)     { x.batch(x.engines[concern], true) }
 func (x *table) takeOver(concern string) { x.restore(x.engines[concern]) }
 
 func (x *table) part(concern string) *partition {
-	return x.engines[concern].engine.parts[kafka.TopicPartition{Topic: processTopic(concern)}]
+	return x.engines[concern].engine.parts[record.TopicPartition{Topic: processTopic(concern)}]
 }
 
 func (x *table) rest() {
@@ -285,7 +285,7 @@ func (x *table) forget() {
 // batchOf lets an engine work on the next n records only.
 func (x *table) batchOf(concern string, n int) {
 	w := x.engines[concern]
-	tp := kafka.TopicPartition{Topic: processTopic(concern)}
+	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
 	whole := x.log[tp]
 	seen := 0
@@ -325,13 +325,13 @@ func TestFaultyVisitEndsItsTransaction(t *testing.T) {
 	v := x.lastVisit("beta")
 	v.Txn.Mode = 99
 	v.Participants = append(v.Participants, &rkcyv1.Participant{}) // leads nowhere
-	tp := kafka.TopicPartition{Topic: processTopic("beta")}
+	tp := record.TopicPartition{Topic: processTopic("beta")}
 	x.log[tp] = nil
 	x.deliver(v)
 	x.rest()
 	wantCode(t, s, errcode.Internal)
 	x.wantFree()
-	if n := len(x.read(kafka.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
+	if n := len(x.read(record.TopicPartition{Topic: "error.beta"}, 0)); n != 1 {
 		t.Errorf("%d records in the error topic", n)
 	}
 }
@@ -354,7 +354,7 @@ func TestParkedVisitOfAnotherProgram(t *testing.T) {
 				x.work("alpha")
 				s := x.send(time.Minute, "alpha/k0 Append")
 				x.work("alpha")
-				state := x.log[kafka.TopicPartition{Topic: "state.alpha"}]
+				state := x.log[record.TopicPartition{Topic: "state.alpha"}]
 				for i := range state {
 					record := &rkcyv1.StateRecord{}
 					if err := proto.Unmarshal(state[i].Value, record); err != nil {
@@ -390,21 +390,21 @@ func TestParkedVisitOfAnotherProgram(t *testing.T) {
 
 func TestStateRecordsAreCheckedOnReading(t *testing.T) {
 	x := newTable(t)
-	for _, record := range []*rkcyv1.StateRecord{
+	for _, rec := range []*rkcyv1.StateRecord{
 		{},
 		{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: []byte("short")}}},
 		{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{}}},
 	} {
-		raw, err := proto.Marshal(record)
+		raw, err := proto.Marshal(rec)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r := newRestorer(newPartition(kafka.TopicPartition{}, x.served[processTopic("alpha")]), 0)
+		r := newRestorer(newPartition(record.TopicPartition{}, x.served[processTopic("alpha")]), 0)
 		if len(raw) == 0 {
 			raw = []byte{0xf8, 1, 0} // an unknown field
 		}
-		if r.stateRecord(kafka.Record{Key: []byte("k"), Value: raw}) == nil {
-			t.Errorf("%v is accepted", record)
+		if r.stateRecord(record.Record{Key: []byte("k"), Value: raw}) == nil {
+			t.Errorf("%v is accepted", rec)
 		}
 	}
 }
@@ -454,7 +454,7 @@ func TestSecondVisitToAnInstanceIsRemembered(t *testing.T) {
 	if second.GetVisit() != 2 {
 		t.Fatalf("visit %d", second.GetVisit())
 	}
-	records := x.read(kafka.TopicPartition{Topic: processTopic("alpha")}, 0)
+	records := x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)
 	again := records[len(records)-1:]
 	x.work("alpha")
 	x.append(again)
@@ -485,7 +485,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 	x := newTable(t)
 	stuck := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
 	x.work("alpha")
-	state := kafka.TopicPartition{Topic: "state.alpha"}
+	state := record.TopicPartition{Topic: "state.alpha"}
 	seen := x.read(state, 0) // the reader is here
 	x.rest()
 	wantCode(t, stuck, 0)
@@ -496,7 +496,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 	if x.start[state] <= seen[len(seen)-1].Offset {
 		t.Fatal("nothing was deleted")
 	}
-	tp := kafka.TopicPartition{Topic: processTopic("alpha")}
+	tp := record.TopicPartition{Topic: processTopic("alpha")}
 	r := newRestorer(newPartition(tp, x.served[tp.Topic]), 0)
 	for _, rec := range append(seen, x.read(state, seen[len(seen)-1].Offset+1)...) {
 		if err := r.stateRecord(rec); err != nil {
@@ -512,7 +512,7 @@ func TestRestoreOvertakenByTruncation(t *testing.T) {
 // what the snapshots before them have replaced.
 func TestTruncationGoesOnAfterTakeovers(t *testing.T) {
 	x := newTable(t)
-	state := kafka.TopicPartition{Topic: "state.alpha"}
+	state := record.TopicPartition{Topic: "state.alpha"}
 	for range 4 * x.stateRecords {
 		x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
 		x.rest()
@@ -536,7 +536,7 @@ func TestLoneReadsLeaveNothing(t *testing.T) {
 			t.Errorf("%s: %d answers", step, s.answers)
 		}
 	}
-	for _, r := range x.read(kafka.TopicPartition{Topic: "state.alpha"}, 0) {
+	for _, r := range x.read(record.TopicPartition{Topic: "state.alpha"}, 0) {
 		if string(r.Key) != CheckpointKey {
 			t.Errorf("the state topic has a record with the key %q", r.Key)
 		}
@@ -549,7 +549,7 @@ func TestStaleRecordIsIgnored(t *testing.T) {
 	x := newTable(t)
 	s := x.send(time.Hour, "alpha/k0 Look")
 	e := x.engines["alpha"].engine
-	stale := e.decode(x.read(kafka.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
+	stale := e.decode(x.read(record.TopicPartition{Topic: processTopic("alpha")}, 0)[0])
 	x.rest()
 	next := x.part("alpha").next
 	e.begin(x.now, nil)
@@ -619,10 +619,10 @@ func FuzzEngine(f *testing.F) {
 			Process: processTopic("alpha"), State: "state", Storage: "storage", Error: "error",
 		}}
 		e := newEngine(engineConfig{served: x.served, responseTopic: "response", router: fixedRoute{}, overlayBytes: 1 << 20, stateRecords: 10, logger: slog.New(slog.DiscardHandler)})
-		tp := kafka.TopicPartition{Topic: processTopic("alpha")}
+		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		newRestorer(newPartition(tp, x.served[tp.Topic]), 0).finish(e, 0)
 		for offset := range int64(2) { // the second time it is a duplicate
-			in := e.decode(kafka.Record{Topic: tp.Topic, Offset: offset, Value: raw})
+			in := e.decode(record.Record{Topic: tp.Topic, Offset: offset, Value: raw})
 			if key, ok := e.missing(in); ok {
 				e.loaded(in.part, key, nil)
 			}
@@ -630,11 +630,11 @@ func FuzzEngine(f *testing.F) {
 			e.process(in)
 			e.expire()
 			b := e.finish(true)
-			if in.fault != nil && !slices.ContainsFunc(b.messages, func(r kafka.Record) bool { return r.Topic == "error" }) {
+			if in.fault != nil && !slices.ContainsFunc(b.messages, func(r record.Record) bool { return r.Topic == "error" }) {
 				t.Fatalf("%v is not in the error topic", in.fault)
 			}
 			e.committed()
-			e.arrived(map[kafka.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
+			e.arrived(map[record.TopicPartition]int64{{Topic: "state"}: offset, {Topic: "storage"}: offset})
 		}
 	})
 }
@@ -649,8 +649,8 @@ func (fixedRoute) IdempotencyHome() string { return "alpha" }
 
 // hide takes what an engine has not read yet out of its log, and nobody waits for it before
 // later records count. show puts records at the log's end.
-func (x *table) hide(concern string) (hidden []kafka.Record) {
-	tp := kafka.TopicPartition{Topic: processTopic(concern)}
+func (x *table) hide(concern string) (hidden []record.Record) {
+	tp := record.TopicPartition{Topic: processTopic(concern)}
 	next := x.part(concern).next
 	hidden = x.read(tp, next)
 	x.log[tp] = x.log[tp][:min(next, x.end(tp))]
@@ -659,7 +659,7 @@ func (x *table) hide(concern string) (hidden []kafka.Record) {
 }
 
 // unnumber makes records count wherever they stand in the log, and later ones without them.
-func (x *table) unnumber(concern string, records []kafka.Record) {
+func (x *table) unnumber(concern string, records []record.Record) {
 	w := x.engines[concern]
 	for i := range records {
 		x.part(concern).inbound.receive(&records[i], maxEdges, maxRanges)
@@ -670,7 +670,7 @@ func (x *table) unnumber(concern string, records []kafka.Record) {
 	x.land(w, true)
 }
 
-func (x *table) show(records []kafka.Record) {
+func (x *table) show(records []record.Record) {
 	if len(records) > 0 {
 		x.append(records)
 	}

@@ -6,9 +6,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -502,7 +502,7 @@ func (e *engine) forward(v *rkcyv1.Visit) {
 		e.lost(v, txn.AsError(err).With(errdetail.Concern, concern))
 		return
 	}
-	p := e.parts[kafka.TopicPartition{Topic: topic, Partition: partition}]
+	p := e.parts[record.TopicPartition{Topic: topic, Partition: partition}]
 	if p != nil && e.isCached(p, v, protocol.PlanIndex(v)) && (!e.parents[concern] || e.from == p && txnplan.IsLarge(v.GetTxn())) && !e.isFull() && !e.wouldBeStale(p, v, key) {
 		e.stats.LocalVisits++
 		next := localVisit{part: p, visit: v, from: e.from}
@@ -544,7 +544,7 @@ func (e *engine) lookAhead(v *rkcyv1.Visit) {
 	for i := int(v.GetVisit()) + 1; i < len(v.GetTxn().GetVisits()); i++ {
 		s := v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[i].GetSteps()[0]]
 		topic, partition, err := e.cfg.router.Route(s.GetConcern(), s.GetKey())
-		p := e.parts[kafka.TopicPartition{Topic: topic, Partition: partition}]
+		p := e.parts[record.TopicPartition{Topic: topic, Partition: partition}]
 		if err != nil || p == nil {
 			return
 		}

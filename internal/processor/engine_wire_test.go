@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -74,7 +74,7 @@ func TestNewerTransactionUnderWayIsKept(t *testing.T) {
 	}
 	failpoint.Disable(failpoint.WireCheck) // the upgrade
 	t.Cleanup(failpoint.Reset)
-	x.append([]kafka.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
+	x.append([]record.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
 	x.restAll()
 	wantCode(t, s, 0)
 	wantCode(t, waits, 0)
@@ -93,10 +93,10 @@ func TestNewerTransactionInTheState(t *testing.T) {
 		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Key: "k0"}}}
 	}
 	r := x.restorer("alpha", 0, 0)
-	if err := r.stateRecord(kafka.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
+	if err := r.stateRecord(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
 		t.Error(err)
 	}
-	if err := r.stateRecord(kafka.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
+	if err := r.stateRecord(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
 		t.Error(err)
 	}
 }
@@ -119,7 +119,7 @@ func TestUnreadMarkerLeavesHold(t *testing.T) {
 		}
 		broken := marker[0]
 		broken.Value = append([]byte{0xff, 0xff}, broken.Value...)
-		x.show([]kafka.Record{broken})
+		x.show([]record.Record{broken})
 		waits := x.send(time.Hour, "alpha/k0 Append")
 		x.restAll()
 		x.takeOver("alpha")

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -50,14 +50,14 @@ func FuzzRestore(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		tp := kafka.TopicPartition{Topic: processTopic("alpha")}
+		tp := record.TopicPartition{Topic: processTopic("alpha")}
 		served := &servedConcern{commands: set, topics: Topics{Process: tp.Topic, State: "state", Storage: "storage", Error: "error"}}
 		e := newEngine(engineConfig{
 			served: map[string]*servedConcern{tp.Topic: served}, responseTopic: "response", router: fixedRoute{}, overlayBytes: 1 << 20, stateRecords: 10,
 			logger: slog.New(slog.DiscardHandler),
 		})
 		r := newRestorer(newPartition(tp, served), 0)
-		if r.stateRecord(kafka.Record{Key: key, Value: state}) != nil || len(change) > 0 && r.change(kafka.Record{Key: []byte("k"), Value: change}) != nil {
+		if r.stateRecord(record.Record{Key: key, Value: state}) != nil || len(change) > 0 && r.change(record.Record{Key: []byte("k"), Value: change}) != nil {
 			return
 		}
 		r.finish(e, 0)
@@ -69,7 +69,7 @@ func FuzzRestore(f *testing.F) {
 			e.expire()
 			e.finish(true)
 			e.committed()
-			e.arrived(map[kafka.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
+			e.arrived(map[record.TopicPartition]int64{{Topic: "state"}: turn, {Topic: "storage"}: turn})
 		}
 	})
 }

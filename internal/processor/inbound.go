@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -33,7 +33,7 @@ type inbound struct {
 
 // stream is the position in the messages from one partition.
 type stream struct {
-	sequence kafka.Sequence
+	sequence record.Sequence
 	// highest is the highest number that has arrived. If it was not accepted, there is a gap.
 	highest uint64
 }
@@ -71,8 +71,8 @@ type gap struct {
 }
 
 func (g *gap) String() string {
-	epoch, to := kafka.SplitSequenceNumber(g.highest)
-	_, from := kafka.SplitSequenceNumber(max(g.last, kafka.SequenceNumber(epoch, 0)))
+	epoch, to := record.SplitSequenceNumber(g.highest)
+	_, from := record.SplitSequenceNumber(max(g.last, record.SequenceNumber(epoch, 0)))
 	return fmt.Sprintf("messages %d to %d of epoch %d", from+1, to, epoch)
 }
 
@@ -80,12 +80,12 @@ func newInbound() *inbound {
 	return &inbound{streams: map[uint64]*stream{}, requests: map[uint64]*requestSet{}}
 }
 
-func isNumbered(r *kafka.Record) bool {
+func isNumbered(r *record.Record) bool {
 	return r.Sequence != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageNumbers)
 }
 
 // isDuplicate reports whether r was accepted before.
-func (in *inbound) isDuplicate(r *kafka.Record) bool {
+func (in *inbound) isDuplicate(r *record.Record) bool {
 	if !isNumbered(r) {
 		return false
 	}
@@ -99,7 +99,7 @@ func (in *inbound) isDuplicate(r *kafka.Record) bool {
 
 // receive decides whether r is to be processed. If r starts a new epoch of a stream that has a
 // gap, the missing messages will never arrive, and receive also returns that gap.
-func (in *inbound) receive(r *kafka.Record, edgeLimit, rangeLimit int) (v verdict, lost *gap) {
+func (in *inbound) receive(r *record.Record, edgeLimit, rangeLimit int) (v verdict, lost *gap) {
 	switch {
 	case !isNumbered(r):
 		return accepted, nil
@@ -111,10 +111,10 @@ func (in *inbound) receive(r *kafka.Record, edgeLimit, rangeLimit int) (v verdic
 		return duplicate, nil
 	}
 	in.markDirty(r.Writer)
-	epoch, _ := kafka.SplitSequenceNumber(r.Sequence)
-	if previous, _ := kafka.SplitSequenceNumber(s.highest); epoch > previous && s.hasGap() {
+	epoch, _ := record.SplitSequenceNumber(r.Sequence)
+	if previous, _ := record.SplitSequenceNumber(s.highest); epoch > previous && s.hasGap() {
 		lost = &gap{r.Writer, s.sequence.Last(), s.highest}
-		s.sequence.Begin(kafka.SequenceNumber(epoch, 0))
+		s.sequence.Begin(record.SequenceNumber(epoch, 0))
 	}
 	s.highest = max(s.highest, r.Sequence)
 	if !s.sequence.Take(r) {
@@ -145,7 +145,7 @@ func (in *inbound) gaps() (gaps []*gap) {
 	return gaps
 }
 
-func (in *inbound) receiveRequest(r *kafka.Record, edgeLimit, rangeLimit int) verdict {
+func (in *inbound) receiveRequest(r *record.Record, edgeLimit, rangeLimit int) verdict {
 	set := in.requests[r.Writer]
 	if set == nil {
 		if in.mayHaveEvicted(r.Writer) {

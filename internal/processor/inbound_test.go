@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -42,7 +42,7 @@ func (r *inboundRig) want(want verdict, writer, number uint64) *gap {
 	r.t.Helper()
 	in := r.inbound()
 	r.offset++
-	got, lost := in.receive(&kafka.Record{Writer: writer, Sequence: number, Offset: r.offset}, 3, 2)
+	got, lost := in.receive(&record.Record{Writer: writer, Sequence: number, Offset: r.offset}, 3, 2)
 	if got != want {
 		r.t.Errorf("record %d (writer %x, number %x): verdict %d, want %d", r.offset, writer, number, got, want)
 	}
@@ -105,7 +105,7 @@ func TestInheritedRequestsKeepFloors(t *testing.T) {
 }
 
 func TestGapClosesOrIsLostWithTheNextEpoch(t *testing.T) {
-	r, source, n := newInboundRig(t), writerid.Partition("p", 0), kafka.SequenceNumber
+	r, source, n := newInboundRig(t), writerid.Partition("p", 0), record.SequenceNumber
 	r.want(accepted, source, n(1, 1))
 	r.want(early, source, n(1, 3))
 	r.want(accepted, source, n(1, 2))
@@ -134,8 +134,8 @@ func TestOpenGapIsReported(t *testing.T) {
 	w := s.workers[0]
 	s.restore(w)
 	send := func(epoch, n uint64) {
-		s.append([]kafka.Record{{
-			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: kafka.SequenceNumber(epoch, n),
+		s.append([]record.Record{{
+			Topic: processTopic("alpha"), Writer: writerid.Partition(processTopic("beta"), 7), Sequence: record.SequenceNumber(epoch, n),
 			Value: s.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: &rkcyv1.Marker{TxnId: make([]byte, 16)}}}),
 		}})
 		s.rest()
@@ -175,7 +175,7 @@ func TestMarkerInBacklogSurvivesLongOutage(t *testing.T) {
 		alpha := x.engines["alpha"].engine
 		request := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16)}}}
 		alpha.begin(x.now, nil)
-		alpha.process(alpha.decode(kafka.Record{
+		alpha.process(alpha.decode(record.Record{
 			Topic: processTopic("alpha"), Offset: directOffset, Time: x.now, Writer: writerid.Edge(x.now), Sequence: 1, Value: x.marshal(request),
 		}))
 		x.rest()

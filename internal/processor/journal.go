@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -32,7 +32,7 @@ func (b *batch) marshal(to []byte) []byte {
 		w.Number(4, p.number)
 		w.End(start)
 	}
-	list := func(field protowire.Number, records []kafka.Record) {
+	list := func(field protowire.Number, records []record.Record) {
 		for i := range records {
 			r, start := &records[i], w.Begin(field)
 			w.Number(1, index(r.Topic))
@@ -67,20 +67,20 @@ func (b *batch) marshal(to []byte) []byte {
 // Whoever takes over a partition of that writer sends all of it again, also what belongs to
 // other partitions, and goes on once it has arrived. Receivers drop what they have.
 type tail struct {
-	from  int64                              // offset in the journal at which the tail begins
-	parts map[kafka.TopicPartition]batchPart // where partitions were last
+	from  int64                               // offset in the journal at which the tail begins
+	parts map[record.TopicPartition]batchPart // where partitions were last
 	effects
-	state []kafka.Record  // the newest of each key
+	state []record.Record // the newest of each key
 	at    map[stateAt]int // its index in state
 }
 
 type stateAt struct {
-	tp  kafka.TopicPartition
+	tp  record.TopicPartition
 	key string
 }
 
 func newTail(from int64) *tail {
-	return &tail{from: from, parts: map[kafka.TopicPartition]batchPart{}, at: map[stateAt]int{}}
+	return &tail{from: from, parts: map[record.TopicPartition]batchPart{}, at: map[stateAt]int{}}
 }
 
 // add takes the next record of the journal.
@@ -99,29 +99,29 @@ func (t *tail) add(value []byte) error {
 		}
 		return c.GetTopics()[i]
 	}
-	list := func(to []kafka.Record, records []*rkcyv1.CommittedRecord) []kafka.Record {
+	list := func(to []record.Record, records []*rkcyv1.CommittedRecord) []record.Record {
 		for _, r := range records {
-			out := kafka.Record{
+			out := record.Record{
 				Topic: topic(r.GetTopic()), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Sequence: r.GetSequence(), Writer: r.GetWriter(),
 			}
 			for _, h := range r.GetHeaders() {
-				out.Headers = append(out.Headers, kafka.Header{Key: h.GetKey(), Value: h.GetValue()})
+				out.Headers = append(out.Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})
 			}
 			to = append(to, out)
 		}
 		return to
 	}
 	for _, p := range c.GetPartitions() {
-		tp := kafka.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
+		tp := record.TopicPartition{Topic: topic(p.GetTopic()), Partition: p.GetPartition()}
 		// The client may have appended an earlier commit a second time.
 		t.parts[tp] = batchPart{tp: tp, next: max(t.parts[tp].next, p.GetNext()), number: max(t.parts[tp].number, p.GetChanges())}
 	}
 	for _, r := range list(nil, c.GetState()) {
-		at := stateAt{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
+		at := stateAt{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, string(r.Key)}
 		i, known := t.at[at]
 		if !known {
 			i = len(t.state)
-			t.at[at], t.state = i, append(t.state, kafka.Record{})
+			t.at[at], t.state = i, append(t.state, record.Record{})
 		}
 		if r.Sequence >= t.state[i].Sequence {
 			t.state[i] = r

@@ -8,22 +8,23 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // The replay of a tail moves the end of the storage partition only if it wrote there. Otherwise a new owner
 // would wait forever for a record that does not exist.
 func TestCheckpointAfterATail(t *testing.T) {
-	storage := kafka.TopicPartition{Topic: "storage"}
+	storage := record.TopicPartition{Topic: "storage"}
 	for name, c := range map[string]struct {
-		last       map[kafka.TopicPartition]int64
+		last       map[record.TopicPartition]int64
 		from, want int64
 	}{
 		"nothing":          {nil, 0, 0},
 		"nothing new":      {nil, 5, 5},
-		"the first record": {map[kafka.TopicPartition]int64{storage: 0}, 0, 1},
-		"an earlier one":   {map[kafka.TopicPartition]int64{storage: 2}, 5, 5},
+		"the first record": {map[record.TopicPartition]int64{storage: 0}, 0, 1},
+		"an earlier one":   {map[record.TopicPartition]int64{storage: 2}, 5, 5},
 	} {
-		if got := (checkpoint{storageEnd: c.from}).follow(kafka.TopicPartition{}, storage, newTail(0), c.last); got.storageEnd != c.want {
+		if got := (checkpoint{storageEnd: c.from}).follow(record.TopicPartition{}, storage, newTail(0), c.last); got.storageEnd != c.want {
 			t.Errorf("%s: the storage partition ends at %d, want %d", name, got.storageEnd, c.want)
 		}
 	}
@@ -52,7 +53,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	journal, err := journal.Claim(t.Context(), r.cfg, producer, kafka.TopicPartition{Topic: r.prefix + ".list.journal"})
+	journal, err := journal.Claim(t.Context(), r.cfg, producer, record.TopicPartition{Topic: r.prefix + ".list.journal"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,7 @@ func TestSettleSavesWhatWokeUp(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	var p *partition
 	for topic, served := range w.p.served {
-		p = newPartition(kafka.TopicPartition{Topic: topic}, served)
+		p = newPartition(record.TopicPartition{Topic: topic}, served)
 	}
 	p.epoch = 1
 	w.engine.add(p)
@@ -126,8 +127,8 @@ func TestRoundsKeepOrder(t *testing.T) {
 	answers := topics.Error // a client reads the response topic, and these are no responses
 	const batches, checkpoints = 600, 50
 	for i := range batches {
-		to := func(topic string) []kafka.Record {
-			return []kafka.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
+		to := func(topic string) []record.Record {
+			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
 		}
 		b := &batch{effects: effects{changes: to(topics.Storage), answers: to(answers), replies: []reply{{edge: 1}}}}
 		if i%7 != 0 {
@@ -149,7 +150,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 		t.Fatalf("%d batches have arrived: %v", len(arrived), c.failure())
 	}
 	for i := 0; i < batches; i += checkpoints {
-		if at, ok := arrived[i].last[kafka.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+		if at, ok := arrived[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
 			t.Errorf("the checkpoint of batch %d has the offsets %v", i, arrived[i].last)
 		}
 	}
@@ -160,7 +161,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 	defer reader.Close()
 	for _, topic := range []string{topics.Storage, answers} {
 		next := 0
-		_, err := reader.ReadTo(t.Context(), kafka.TopicPartition{Topic: topic}, 0, func(r kafka.Record) error {
+		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
 			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
 				t.Fatalf("%s has %q of %v in place of %d", topic, r.Value, r.Time, next)
 			}
@@ -175,7 +176,7 @@ func TestRoundsKeepOrder(t *testing.T) {
 
 // A record of another program may have any bytes as the key of a header. The next owner must still be able to read the commit.
 func TestCommitWithOddHeaderIsReadable(t *testing.T) {
-	b := &batch{effects: effects{messages: []kafka.Record{{Topic: "t", Value: []byte("v"), Headers: []kafka.Header{{Key: "\xff"}}}}}}
+	b := &batch{effects: effects{messages: []record.Record{{Topic: "t", Value: []byte("v"), Headers: []record.Header{{Key: "\xff"}}}}}}
 	left := newTail(0)
 	if err := left.add(b.marshal(nil)); err != nil || len(left.messages) != 1 || string(left.messages[0].Value) != "v" {
 		t.Errorf("%v, %v", left.messages, err)
@@ -187,7 +188,7 @@ func TestCommitWithOddHeaderIsReadable(t *testing.T) {
 func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
 	left := newTail(8)
 	for _, offset := range []int64{7, 8} {
-		b := &batch{offset: offset, state: []kafka.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
+		b := &batch{offset: offset, state: []record.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
 		if err := left.add(b.marshal(nil)); err != nil {
 			t.Fatal(err)
 		}

@@ -11,8 +11,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -24,10 +24,10 @@ import (
 type kin struct {
 	t          *testing.T
 	served     map[string]*servedConcern
-	log        map[kafka.TopicPartition][]kafka.Record
-	committed  map[kafka.TopicPartition]int64
+	log        map[record.TopicPartition][]record.Record
+	committed  map[record.TopicPartition]int64
 	database   map[string]*rkcyv1.Instance // concern/key
-	watermarks map[kafka.TopicPartition]int64
+	watermarks map[record.TopicPartition]int64
 	engines    map[string]*engine // by Concern
 	answers    map[txn.ID][]*rkcyv1.Response
 	now        time.Time
@@ -120,9 +120,9 @@ func inBothLayouts(t *testing.T, test func(k *kin)) {
 
 func newKin(t *testing.T, together bool) *kin {
 	k := &kin{
-		t: t, served: map[string]*servedConcern{}, log: map[kafka.TopicPartition][]kafka.Record{},
-		committed: map[kafka.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
-		watermarks: map[kafka.TopicPartition]int64{}, engines: map[string]*engine{},
+		t: t, served: map[string]*servedConcern{}, log: map[record.TopicPartition][]record.Record{},
+		committed: map[record.TopicPartition]int64{}, database: map[string]*rkcyv1.Instance{},
+		watermarks: map[record.TopicPartition]int64{}, engines: map[string]*engine{},
 		answers: map[txn.ID][]*rkcyv1.Response{}, now: time.UnixMilli(1_000_000), together: together,
 	}
 	for _, d := range kinDefinitions() {
@@ -149,7 +149,7 @@ func (k *kin) Route(concern, _ string) (string, int32, error) {
 // IdempotencyHome implements txnplan.Router.
 func (k *kin) IdempotencyHome() string { return kinConcerns[0] }
 
-func tpOfTopic(topic string) kafka.TopicPartition { return kafka.TopicPartition{Topic: topic} }
+func tpOfTopic(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic} }
 
 // takeOver throws engines away and makes them anew from the log.
 func (k *kin) takeOver(concerns ...string) {
@@ -239,11 +239,11 @@ func (k *kin) work(concern string, crash bool) bool {
 		k.takeOver(concern)
 		return true
 	}
-	last := map[kafka.TopicPartition]int64{}
+	last := map[record.TopicPartition]int64{}
 	for _, r := range slices.Concat(b.saved, b.changes, b.messages, b.answers) {
-		tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-		for _, one := range r.Unpack() {
-			out := kafka.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
+		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		for _, one := range r.Split() {
+			out := record.Record{Topic: one.Topic, Partition: one.Partition, Key: one.Key, Value: one.Value, Headers: one.Headers}
 			if r.Writer == 0 { // messages do not come twice here
 				out.Sequence = r.Sequence
 			}
@@ -259,9 +259,9 @@ func (k *kin) work(concern string, crash bool) bool {
 	return true
 }
 
-func (k *kin) append(r kafka.Record) {
+func (k *kin) append(r record.Record) {
 	k.t.Helper()
-	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	r.Offset = int64(len(k.log[tp]))
 	k.log[tp] = append(k.log[tp], r)
 	if r.Topic == "response" {
@@ -367,7 +367,7 @@ func (k *kin) submitTo(b *txn.Builder, fill func(b *txn.Builder)) txn.ID {
 	concern, key := protocol.Instance(v)
 	raw, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
 	k.must(err)
-	k.append(kafka.Record{Topic: "process." + concern, Key: []byte(key), Value: raw})
+	k.append(record.Record{Topic: "process." + concern, Key: []byte(key), Value: raw})
 	return id
 }
 
@@ -484,6 +484,6 @@ func (k *kin) consistent() {
 	}
 }
 
-func recordTo(topic string, value []byte) kafka.Record {
-	return kafka.Record{Topic: topic, Value: value}
+func recordTo(topic string, value []byte) record.Record {
+	return record.Record{Topic: topic, Value: value}
 }

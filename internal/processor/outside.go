@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -117,11 +117,11 @@ func (w *worker) makeCalls(calls []*outsideCall) {
 
 // stopCalls ends the calls of a partition, also those that are not made yet. Their outcomes do not
 // count.
-func (w *worker) stopCalls(tp kafka.TopicPartition) {
+func (w *worker) stopCalls(tp record.TopicPartition) {
 	w.scopeOf(tp).cancel()
 }
 
-func (w *worker) scopeOf(tp kafka.TopicPartition) callScope {
+func (w *worker) scopeOf(tp record.TopicPartition) callScope {
 	scope, ok := w.calls[tp]
 	if !ok {
 		scope.ctx, scope.cancel = context.WithCancel(w.base)

@@ -7,15 +7,15 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // partition is all that a worker knows of one process partition that it owns.
 type partition struct {
-	tp       kafka.TopicPartition
+	tp       record.TopicPartition
 	self     *rkcyv1.Participant // the same as tp
 	concern  *servedConcern
 	next     int64 // offset of the next record to process
@@ -100,7 +100,7 @@ func (p *partition) overlaid(number uint64, en *entry) {
 }
 
 // stamp orders what owners write to the state topic: by owner, and then by batch.
-func (p *partition) stamp(batch uint64) uint64 { return kafka.SequenceNumber(p.epoch, batch) }
+func (p *partition) stamp(batch uint64) uint64 { return record.SequenceNumber(p.epoch, batch) }
 
 // hold is what one transaction prepared on one instance.
 type hold struct {
@@ -156,7 +156,7 @@ type parked struct {
 	cause cause
 }
 
-func newPartition(tp kafka.TopicPartition, c *servedConcern) *partition {
+func newPartition(tp record.TopicPartition, c *servedConcern) *partition {
 	instances := map[string]*entry{}
 	return &partition{
 		tp:          tp,
@@ -255,6 +255,6 @@ func stateKey(kind byte, id txn.ID, attempt, visit uint32) string {
 	return string(b)
 }
 
-func tpOf(at *rkcyv1.Participant) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: at.GetTopic(), Partition: at.GetPartition()}
+func tpOf(at *rkcyv1.Participant) record.TopicPartition {
+	return record.TopicPartition{Topic: at.GetTopic(), Partition: at.GetPartition()}
 }

@@ -11,9 +11,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -38,7 +38,7 @@ type restorer struct {
 	truncated bool
 	// snapshots have the keys that are missing of each, by stamp.
 	snapshots map[uint64]*snapshotRead
-	changes   kafka.Sequence
+	changes   record.Sequence
 	last      rkcyv1.Change // reused
 	parked    []*parked
 	cancels   []*rkcyv1.Cancel
@@ -67,7 +67,7 @@ func (r *restorer) setApplied(number uint64) {
 }
 
 // checkComplete returns a DATA_LOSS error if state records before the offset end are missing.
-func (r *restorer) checkComplete(state kafka.TopicPartition, end int64) error {
+func (r *restorer) checkComplete(state record.TopicPartition, end int64) error {
 	if r.truncated || r.read < end {
 		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks records that no snapshot replaces; %s", state.Topic, state.Partition, dataLossRemedy)
 	}
@@ -83,7 +83,7 @@ func (r *restorer) reserve(instances int64) {
 
 // stateRecord takes one record of the state partition. Of one key the newest counts, in
 // whatever order they come: a former owner may have sent the others late.
-func (r *restorer) stateRecord(rec kafka.Record) error {
+func (r *restorer) stateRecord(rec record.Record) error {
 	s := r.p.state
 	s.records++
 	r.truncated, r.read = r.truncated || rec.Offset > r.read, rec.Offset+1
@@ -164,7 +164,7 @@ func checkState(record *rkcyv1.StateRecord) (err error) {
 }
 
 // change takes one record of the storage partition, in order.
-func (r *restorer) change(rec kafka.Record) error {
+func (r *restorer) change(rec record.Record) error {
 	if !r.changes.Take(&rec) {
 		return nil
 	}

@@ -9,15 +9,15 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // changesOf makes storage records, one per instance, the first at an offset.
-func changesOf(tb testing.TB, at int64, keys ...string) []kafka.Record {
+func changesOf(tb testing.TB, at int64, keys ...string) []record.Record {
 	tb.Helper()
-	records := make([]kafka.Record, len(keys))
+	records := make([]record.Record, len(keys))
 	for i, key := range keys {
 		var id txn.ID
 		binary.BigEndian.PutUint64(id[:], uint64(at)+uint64(i)) //nolint:gosec // positive
@@ -27,12 +27,12 @@ func changesOf(tb testing.TB, at int64, keys ...string) []kafka.Record {
 		if err != nil {
 			tb.Fatal(err)
 		}
-		records[i] = kafka.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw} //nolint:gosec // positive
+		records[i] = record.Record{Offset: at + int64(i), Sequence: uint64(at) + uint64(i) + 1, Key: []byte(key), Value: raw} //nolint:gosec // positive
 	}
 	return records
 }
 
-func feed(tb testing.TB, r *restorer, records []kafka.Record) {
+func feed(tb testing.TB, r *restorer, records []record.Record) {
 	tb.Helper()
 	for _, rec := range records {
 		if err := r.change(rec); err != nil {
@@ -50,7 +50,7 @@ func numbered(prefix string, n int) []string {
 }
 
 func (x *table) restorer(concern string, partition int32, watermark uint64) *restorer {
-	tp := kafka.TopicPartition{Topic: processTopic(concern), Partition: partition}
+	tp := record.TopicPartition{Topic: processTopic(concern), Partition: partition}
 	return newRestorer(newPartition(tp, x.served[tp.Topic]), watermark)
 }
 
@@ -150,6 +150,6 @@ func BenchmarkRestore(b *testing.B) {
 	records := changesOf(b, 0, numbered("00000000-0000-7000-8000-", 100_000)...)
 	b.ReportAllocs()
 	for b.Loop() {
-		feed(b, newRestorer(newPartition(kafka.TopicPartition{}, &servedConcern{commands: &commandSet{}}), 0), records)
+		feed(b, newRestorer(newPartition(record.TopicPartition{}, &servedConcern{commands: &commandSet{}}), 0), records)
 	}
 }

@@ -3,7 +3,7 @@ package processor
 import (
 	"maps"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -69,7 +69,7 @@ func (s *PauseSet) Has(concern string, partition int32) bool {
 	return s != nil && (s.concerns[concern] || s.partitions[pausedPartition{concern, partition}])
 }
 
-func (w *worker) isPaused(tp kafka.TopicPartition) bool {
+func (w *worker) isPaused(tp record.TopicPartition) bool {
 	return w.paused.Has(w.p.served[tp.Topic].commands.def.Name, tp.Partition)
 }
 
@@ -92,7 +92,7 @@ func (w *worker) applyPauses() {
 				w.cfg.Logger.Warn("a partition could not be paused", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 			}
 			w.cancelRestore(tp)
-			w.release([]kafka.TopicPartition{tp})
+			w.release([]record.TopicPartition{tp})
 			w.cfg.Logger.Info("partition paused", "topic", tp.Topic, "partition", tp.Partition)
 		case was && !is:
 			w.restore(tp)

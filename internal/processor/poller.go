@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // poller reads the process partitions of a worker on a goroutine of its own, since the client
@@ -23,7 +24,7 @@ type poller struct {
 }
 
 type polled struct {
-	records []kafka.Record
+	records []record.Record
 	more    bool
 	err     error
 }
@@ -51,7 +52,7 @@ func (p *poller) ask(maximum int) {
 }
 
 // take returns the records that count.
-func (p *poller) take(got polled) ([]kafka.Record, error) {
+func (p *poller) take(got polled) ([]record.Record, error) {
 	p.busy, p.behind = false, got.more
 	if p.stale {
 		return nil, got.err
@@ -88,11 +89,11 @@ func (p *poller) onWorker(f func()) {
 }
 
 // Assigned implements kafka.Listener.
-func (p *poller) Assigned(tps []kafka.TopicPartition) {
+func (p *poller) Assigned(tps []record.TopicPartition) {
 	p.onWorker(func() { p.worker.gain(tps) })
 }
 
 // Revoked implements kafka.Listener.
-func (p *poller) Revoked(tps []kafka.TopicPartition, lost bool) {
+func (p *poller) Revoked(tps []record.TopicPartition, lost bool) {
 	p.onWorker(func() { p.worker.lose(tps, lost) })
 }

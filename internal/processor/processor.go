@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -42,7 +43,7 @@ type Served struct {
 	StorageGroup string
 	// Applied, if not nil, reads the applied offset of a storage partition from the primary target.
 	// It is called when the offset of StorageGroup has expired or was reset.
-	Applied func(ctx context.Context, partition int32) (kafka.Watermark, error)
+	Applied func(ctx context.Context, partition int32) (record.AppliedOffset, error)
 	// Parent says that instances of other Concerns refer to this one. It is known without
 	// where those are served, too.
 	Parent bool

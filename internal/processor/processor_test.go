@@ -17,6 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -39,7 +40,7 @@ type rig struct {
 }
 
 // submit implements kafka.Owner: some records are given to their owner, which cannot always say so.
-func (r *rig) submit(ctx context.Context, record kafka.Record) error {
+func (r *rig) submit(ctx context.Context, record record.Record) error {
 	n, err := r.submitted.Add(1), kafka.ErrNotTaken
 	if n%4 == 0 {
 		return err
@@ -63,7 +64,7 @@ func (r *rig) submit(ctx context.Context, record kafka.Record) error {
 const rigEdge = 7
 
 func (r *rig) Route(concern, key string) (string, int32, error) {
-	return r.prefix + "." + concern + ".process", kafka.PartitionFor([]byte(key), r.partitions), nil
+	return r.prefix + "." + concern + ".process", record.PartitionFor([]byte(key), r.partitions), nil
 }
 
 func (r *rig) IdempotencyHome() string { return "list" }
@@ -119,7 +120,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	started := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		err := reader.Follow(ctx, kafka.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd, func() { close(started) }, func(rec kafka.Record) {
+		err := reader.Follow(ctx, record.TopicPartition{Topic: r.prefix + ".response"}, kafka.OffsetEnd, func() { close(started) }, func(rec record.Record) {
 			if err := r.client.Deliver(rec.Value); err != nil {
 				t.Error(err)
 			}

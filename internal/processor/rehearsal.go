@@ -13,9 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -44,10 +44,10 @@ type Rehearsal struct {
 	processes map[string]string
 	home      string
 	// ends of all topics, each of which has one partition.
-	ends map[kafka.TopicPartition]int64
+	ends map[record.TopicPartition]int64
 	// state is what the database has: by Concern and key.
 	state     map[string]map[string]*rkcyv1.Instance
-	waiting   []kafka.Record // in process topics, not worked on
+	waiting   []record.Record // in process topics, not worked on
 	config    *concern.ConfigSet
 	answers   []*called // of other services
 	responses [][]byte
@@ -77,7 +77,7 @@ func NewRehearsal(cfg RehearsalConfig) (*Rehearsal, error) {
 	}
 	r := &Rehearsal{
 		served: map[string]*servedConcern{}, processes: map[string]string{}, home: cfg.Concerns[0].Name,
-		ends: map[kafka.TopicPartition]int64{}, state: map[string]map[string]*rkcyv1.Instance{},
+		ends: map[record.TopicPartition]int64{}, state: map[string]map[string]*rkcyv1.Instance{},
 	}
 	var all []concern.Definition
 	for _, d := range cfg.Concerns {
@@ -103,7 +103,7 @@ func NewRehearsal(cfg RehearsalConfig) (*Rehearsal, error) {
 		}
 		r.served[c.topics.Process], r.state[d.Name] = c, map[string]*rkcyv1.Instance{}
 		r.processes[c.topics.Storage] = c.topics.Process
-		r.engine.add(newPartition(kafka.TopicPartition{Topic: c.topics.Process}, c))
+		r.engine.add(newPartition(record.TopicPartition{Topic: c.topics.Process}, c))
 	}
 	return r, nil
 }
@@ -121,7 +121,7 @@ func (r *Rehearsal) IdempotencyHome() string { return r.home }
 
 // Send implements txnclient.Sender. Run does the work.
 func (r *Rehearsal) Send(_ context.Context, topic string, partition int32, key, value []byte) error {
-	r.write(kafka.Record{Topic: topic, Partition: partition, Key: key, Value: value})
+	r.write(record.Record{Topic: topic, Partition: partition, Key: key, Value: value})
 	return nil
 }
 
@@ -132,7 +132,7 @@ func (r *Rehearsal) Put(concern, key string, instance *rkcyv1.Instance) error {
 	if err != nil {
 		return err
 	}
-	if r.engine.parts[kafka.TopicPartition{Topic: topic, Partition: partition}].instances[key] != nil {
+	if r.engine.parts[record.TopicPartition{Topic: topic, Partition: partition}].instances[key] != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%s %q is in use already", concern, key)
 	}
 	r.state[concern][key] = proto.CloneOf(instance)
@@ -230,12 +230,12 @@ func (r *Rehearsal) load(ref instanceRef) {
 // commit makes a batch count, and what it changed persistent.
 func (r *Rehearsal) commit(b *batch) error {
 	for _, rec := range slices.Concat(b.messages, b.answers) {
-		for _, one := range rec.Unpack() {
+		for _, one := range rec.Split() {
 			r.write(one)
 		}
 	}
 	for _, rec := range b.changes {
-		p := r.engine.parts[kafka.TopicPartition{Topic: r.processes[rec.Topic], Partition: rec.Partition}]
+		p := r.engine.parts[record.TopicPartition{Topic: r.processes[rec.Topic], Partition: rec.Partition}]
 		name, c := p.concern.commands.def.Name, &rkcyv1.Change{}
 		if err := proto.Unmarshal(rec.Value, c); err != nil {
 			return fmt.Errorf("rehearsal: change of %s: %w", name, err)
@@ -264,8 +264,8 @@ func (r *Rehearsal) commit(b *batch) error {
 }
 
 // write appends a record to its topic.
-func (r *Rehearsal) write(rec kafka.Record) {
-	tp := kafka.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
+func (r *Rehearsal) write(rec record.Record) {
+	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	rec.Offset = r.ends[tp]
 	r.ends[tp]++
 	rec.Sequence = 0 // nothing comes twice here

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -41,18 +42,18 @@ type Mover struct {
 	parts []movedPartition
 	// changes are the last storage records of the instances that the primary does
 	// not have yet, by key; order is that of their first one.
-	changes map[string]kafka.Record
+	changes map[string]record.Record
 	order   []string
 	// blocks are the new storage records for the unflushed idempotency records.
-	blocks  []kafka.Record
+	blocks  []record.Record
 	numbers []uint64 // of the last storage record, by new partition
 	bytes   int64
 }
 
 type movedPartition struct {
 	state   *restorer
-	changes kafka.Sequence
-	process []kafka.Record
+	changes record.Sequence
+	process []record.Record
 	// end is behind the last storage record that counts.
 	end int64
 	// number is the sequence number of that record.
@@ -61,13 +62,13 @@ type movedPartition struct {
 
 // NewMover returns a mover. watermarks has, for each old partition, the number of the last
 // storage record that the primary has, and the offset behind it.
-func NewMover(m Move, watermarks []kafka.Watermark) *Mover {
+func NewMover(m Move, watermarks []record.AppliedOffset) *Mover {
 	if m.MaxBytes == 0 {
 		m.MaxBytes = 256 << 20
 	}
-	mv := &Mover{move: m, changes: map[string]kafka.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
+	mv := &Mover{move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
 	for i := range mv.parts {
-		tp := kafka.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
 		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next, number: watermarks[i].Number}
 		mv.parts[i].changes.Begin(watermarks[i].Number)
 	}
@@ -75,14 +76,14 @@ func NewMover(m Move, watermarks []kafka.Watermark) *Mover {
 }
 
 func (m *Mover) partition(key string) int32 {
-	return kafka.PartitionFor([]byte(key), m.move.Partitions)
+	return record.PartitionFor([]byte(key), m.move.Partitions)
 }
 
 // State takes a state record, in the order of its partition.
-func (m *Mover) State(r kafka.Record) error { return m.parts[r.Partition].state.stateRecord(r) }
+func (m *Mover) State(r record.Record) error { return m.parts[r.Partition].state.stateRecord(r) }
 
 // Change takes a storage record, in the order of its partition, from the watermark on.
-func (m *Mover) Change(r kafka.Record) error {
+func (m *Mover) Change(r record.Record) error {
 	p := &m.parts[r.Partition]
 	if !p.changes.Take(&r) {
 		return nil
@@ -99,16 +100,16 @@ func (m *Mover) Change(r kafka.Record) error {
 	if !known {
 		m.order = append(m.order, c.GetKey())
 	}
-	m.changes[c.GetKey()] = kafka.Record{
+	m.changes[c.GetKey()] = record.Record{
 		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // not its whole pack
-		Headers: append(r.Headers, kafka.Header{Key: kafka.Again}),
+		Headers: append(r.Headers, record.Header{Key: record.Again}),
 	}
 	return m.grow(int64(len(r.Value) - len(old.Value)))
 }
 
 // Process takes a process record that was not worked on, in the order of its
 // partition.
-func (m *Mover) Process(r kafka.Record) error {
+func (m *Mover) Process(r record.Record) error {
 	p := &m.parts[r.Partition]
 	p.process = append(p.process, r)
 	return m.grow(int64(len(r.Value)))
@@ -136,7 +137,7 @@ func (m *Mover) StorageEnds() []int64 {
 // Check returns an error if state records or changes of an old partition are missing. Call it when all were given.
 func (m *Mover) Check(partition int32, s Settled) error {
 	p := &m.parts[partition]
-	if err := p.state.checkComplete(kafka.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
+	if err := p.state.checkComplete(record.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
 		return err
 	}
 	if p.number < s.Changes {
@@ -148,14 +149,14 @@ func (m *Mover) Check(partition int32, s Settled) error {
 
 // Checkpoints returns the first checkpoints of the new partitions, to be written after the result of
 // Records. last has the offset of the last of those records in each partition.
-func (m *Mover) Checkpoints(last map[kafka.TopicPartition]int64) []kafka.Record {
-	var out []kafka.Record
+func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Record {
+	var out []record.Record
 	for i := range m.move.Partitions {
 		c := checkpoint{epoch: 1, changes: m.numbers[i]}
-		if at, written := last[kafka.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
+		if at, written := last[record.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
 			c.storageEnd = at + 1
 		}
-		out = append(out, c.record(kafka.TopicPartition{Topic: m.move.To.State, Partition: i}))
+		out = append(out, c.record(record.TopicPartition{Topic: m.move.To.State, Partition: i}))
 	}
 	return out
 }
@@ -174,12 +175,12 @@ type Settled struct {
 // journals of their owners. The new epoch is marked as moving, so a processor that takes over a partition
 // later first checks for a new version of the platform.
 func Settle(
-	ctx context.Context, log kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]Topics, partitions []kafka.TopicPartition,
-) (map[kafka.TopicPartition]Settled, error) {
-	states, storages := make([]kafka.TopicPartition, len(partitions)), make([]kafka.TopicPartition, len(partitions))
+	ctx context.Context, log kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]Topics, partitions []record.TopicPartition,
+) (map[record.TopicPartition]Settled, error) {
+	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
 	for i, tp := range partitions {
-		states[i] = kafka.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
-		storages[i] = kafka.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
+		states[i] = record.TopicPartition{Topic: topics[tp.Topic].State, Partition: tp.Partition}
+		storages[i] = record.TopicPartition{Topic: topics[tp.Topic].Storage, Partition: tp.Partition}
 	}
 	var checkpoints Checkpoints
 	if err := checkpoints.Update(ctx, log, admin, states); err != nil {
@@ -200,7 +201,7 @@ func Settle(
 	if err != nil {
 		return nil, err
 	}
-	tails, bids, offsets := map[journalPosition]*leftTail{}, make([]*bid, len(partitions)), map[kafka.TopicPartition]kafka.Position{}
+	tails, bids, offsets := map[journalPosition]*leftTail{}, make([]*bid, len(partitions)), map[record.TopicPartition]kafka.Position{}
 	for i, tp := range partitions {
 		c, read := checkpoints.current[states[i]], checkpoints.read[states[i]]
 		if c.writer != 0 {
@@ -225,7 +226,7 @@ func Settle(
 		return nil, err
 	}
 	placeBids(ctx, log, producer, bids)
-	out := map[kafka.TopicPartition]Settled{}
+	out := map[record.TopicPartition]Settled{}
 	for i, b := range bids {
 		if b.err != nil {
 			return nil, b.err
@@ -241,21 +242,21 @@ type Moved struct {
 }
 
 // Records returns what has to be written, in order, and how much that is.
-func (m *Mover) Records() ([]kafka.Record, Moved, error) {
-	var out []kafka.Record
+func (m *Mover) Records() ([]record.Record, Moved, error) {
+	var out []record.Record
 	var n Moved
 	seq, cut := uint64(0), uint64(0)
 	bounds := &rkcyv1.IdempotencyBounds{}
 	var waiting []*rkcyv1.SuspendedVisit
-	var deferred []kafka.Record
+	var deferred []record.Record
 	var ghosts = map[*rkcyv1.SuspendedVisit]string{}
-	put := func(partition int32, key string, record *rkcyv1.StateRecord) error {
-		value, err := proto.Marshal(record)
+	put := func(partition int32, key string, rec *rkcyv1.StateRecord) error {
+		value, err := proto.Marshal(rec)
 		if err != nil {
 			return fmt.Errorf("state record: %w", err)
 		}
 		n.State++
-		out = append(out, kafka.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
+		out = append(out, record.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
 		return m.grow(int64(len(value)))
 	}
 	everywhere := func(key string, record *rkcyv1.StateRecord) (err error) {
@@ -267,26 +268,26 @@ func (m *Mover) Records() ([]kafka.Record, Moved, error) {
 	for _, p := range m.parts {
 		live := p.state.p.state.live
 		for _, key := range sortedKeys(live) {
-			record := live[key]
+			rec := live[key]
 			var err error
-			switch k := record.GetKind().(type) {
+			switch k := rec.GetKind().(type) {
 			case *rkcyv1.StateRecord_Lock:
-				err = put(m.partition(k.Lock.GetKey()), key, record)
+				err = put(m.partition(k.Lock.GetKey()), key, rec)
 			case *rkcyv1.StateRecord_SuspendedVisit:
 				waiting = append(waiting, k.SuspendedVisit)
 				ghosts[k.SuspendedVisit] = key
 			case *rkcyv1.StateRecord_IdempotencyRecord:
-				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, record)
+				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
 			case *rkcyv1.StateRecord_IdempotencyBounds:
 				idempotency.Extend(bounds, k.IdempotencyBounds)
 			case *rkcyv1.StateRecord_Related:
-				err = put(m.partition(k.Related.GetParent()), key, record)
+				err = put(m.partition(k.Related.GetParent()), key, rec)
 			case *rkcyv1.StateRecord_Received:
 				p.state.p.inbound.restore(k.Received)
 			case *rkcyv1.StateRecord_Deferred: // the keys are in order
-				deferred = append(deferred, kafka.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
+				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
 			case *rkcyv1.StateRecord_Cancel:
-				err = everywhere(key, record) // the transaction may come anywhere
+				err = everywhere(key, rec) // the transaction may come anywhere
 			case *rkcyv1.StateRecord_ReadEpoch:
 				cut = max(cut, k.ReadEpoch.GetNumber())
 			default:

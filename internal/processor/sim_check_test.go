@@ -16,7 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -372,8 +372,8 @@ func TestSimulationReplays(t *testing.T) {
 		}
 		a, b := run(), run()
 		// Values are compared by size, because protobuf writes maps in any order.
-		same := func(x, y kafka.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
-		if a.stats != b.stats || !maps.EqualFunc(a.log, b.log, func(x, y []kafka.Record) bool { return slices.EqualFunc(x, y, same) }) {
+		same := func(x, y record.Record) bool { return bytes.Equal(x.Key, y.Key) && len(x.Value) == len(y.Value) }
+		if a.stats != b.stats || !maps.EqualFunc(a.log, b.log, func(x, y []record.Record) bool { return slices.EqualFunc(x, y, same) }) {
 			t.Errorf("seed %d has two outcomes: something depends on the order of a map", 42+seed)
 		}
 	}

@@ -5,18 +5,18 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-func sortedPartitions[V any](m map[kafka.TopicPartition]V) []kafka.TopicPartition {
-	return slices.SortedFunc(maps.Keys(m), func(a, b kafka.TopicPartition) int {
+func sortedPartitions[V any](m map[record.TopicPartition]V) []record.TopicPartition {
+	return slices.SortedFunc(maps.Keys(m), func(a, b record.TopicPartition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 }
 
 // processPartitions returns all partitions that the group has assigned.
-func (s *sim) processPartitions() []kafka.TopicPartition {
-	all := map[kafka.TopicPartition]bool{}
+func (s *sim) processPartitions() []record.TopicPartition {
+	all := map[record.TopicPartition]bool{}
 	for _, tps := range s.deal {
 		for _, tp := range tps {
 			all[tp] = true
@@ -26,35 +26,35 @@ func (s *sim) processPartitions() []kafka.TopicPartition {
 }
 
 // checkpoint returns the current checkpoint of a process partition.
-func (s *sim) checkpoint(tp kafka.TopicPartition) (c checkpoint) {
-	for _, r := range s.read(kafka.TopicPartition{Topic: s.served[tp.Topic].topics.State, Partition: tp.Partition}, 0) {
+func (s *sim) checkpoint(tp record.TopicPartition) (c checkpoint) {
+	for _, r := range s.read(record.TopicPartition{Topic: s.served[tp.Topic].topics.State, Partition: tp.Partition}, 0) {
 		s.must(c.read(r))
 	}
 	return c
 }
 
 // sendLate lets a record whose send has timed out arrive later, or never.
-func (s *sim) sendLate(r kafka.Record) {
+func (s *sim) sendLate(r record.Record) {
 	if s.rng.IntN(2) == 0 {
-		s.zombies = append(s.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[kafka.TopicPartition]int64{}}}})
+		s.zombies = append(s.zombies, &simOutbox{items: []simItem{{Record: r, bulk: true, last: map[record.TopicPartition]int64{}}}})
 	}
 }
 
 // writeCheckpoints appends checkpoints. Nothing stops a worker that was removed from the group.
-func (s *sim) writeCheckpoints(w *simWorker, checkpoints map[kafka.TopicPartition]checkpoint) {
+func (s *sim) writeCheckpoints(w *simWorker, checkpoints map[record.TopicPartition]checkpoint) {
 	for _, tp := range sortedPartitions(checkpoints) {
 		c, state := checkpoints[tp], w.engine.parts[tp].stateTP()
 		if !s.table && s.rng.IntN(20) == 0 {
 			s.sendLate(c.record(state))
 			continue
 		}
-		w.engine.checkpointWritten(tp, c, s.append([]kafka.Record{c.record(state)})[state])
+		w.engine.checkpointWritten(tp, c, s.append([]record.Record{c.record(state)})[state])
 		s.commitOffset(w, tp, c)
 	}
 }
 
 // commitOffset commits a group offset, and reports whether the worker is still a member.
-func (s *sim) commitOffset(w *simWorker, tp kafka.TopicPartition, c checkpoint) bool {
+func (s *sim) commitOffset(w *simWorker, tp record.TopicPartition, c checkpoint) bool {
 	if w.generation == s.generation {
 		s.offsets[tp] = c
 	}
@@ -63,17 +63,17 @@ func (s *sim) commitOffset(w *simWorker, tp kafka.TopicPartition, c checkpoint) 
 
 // placeBid does what placeBids does, and reports whether the bid has won.
 func (s *sim) placeBid(b *bid, calm bool) bool {
-	record := b.first.record(b.state)
+	rec := b.first.record(b.state)
 	if !calm && s.rng.IntN(20) == 0 {
 		s.say("the bid for epoch %d of %s[%d] times out", b.first.epoch, b.state.Topic, b.state.Partition)
-		s.sendLate(record)
+		s.sendLate(rec)
 		return false
 	}
-	b.offset = s.append([]kafka.Record{record})[b.state]
+	b.offset = s.append([]record.Record{rec})[b.state]
 	if !calm && s.rng.IntN(2) == 0 {
 		s.truncate()
 	}
-	b.err = b.decide(func(from, end int64, fn func(kafka.Record) error) error {
+	b.err = b.decide(func(from, end int64, fn func(record.Record) error) error {
 		for _, r := range s.read(b.state, from) {
 			if r.Offset < end {
 				s.must(fn(r))

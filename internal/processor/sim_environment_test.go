@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,7 +22,7 @@ type simEnvironment struct {
 	// edgeSkew is how far the edge's clock is ahead.
 	edgeSkew time.Duration
 	// recent has all appended records, in order.
-	recent []kafka.Record
+	recent []record.Record
 
 	// trustAcks reintroduces a bug: an acknowledgement without an offset counts as success.
 	trustAcks bool
@@ -60,7 +60,7 @@ func (s *sim) disturb() {
 
 // falseAck decides whether the client reports r as delivered, without an offset, although no broker
 // wrote it. Later records for the same partition are written.
-func (s *sim) falseAck(r kafka.Record) bool {
+func (s *sim) falseAck(r record.Record) bool {
 	if s.table || s.rng.IntN(100) > 0 {
 		return false
 	}
@@ -77,7 +77,7 @@ func (s *sim) resend() {
 	}
 	if len(records) > 0 {
 		s.say("the client resends a record")
-		s.append([]kafka.Record{records[s.rng.IntN(len(records))]})
+		s.append([]record.Record{records[s.rng.IntN(len(records))]})
 	}
 }
 
@@ -170,12 +170,12 @@ func (s *sim) dropNumbers(e *engine, in *input) {
 	}
 }
 
-func (s *sim) forgetWriters(in *inbound, r *kafka.Record) {
+func (s *sim) forgetWriters(in *inbound, r *record.Record) {
 	if s.env.started == nil {
 		s.env.started = map[[2]uint64]time.Time{}
 	}
 	key := func(writer, number uint64) [2]uint64 {
-		epoch, _ := kafka.SplitSequenceNumber(number)
+		epoch, _ := record.SplitSequenceNumber(number)
 		return [2]uint64{writer, epoch}
 	}
 	at := r.Time
@@ -201,7 +201,7 @@ func (s *sim) checkSequences() (errs []error) {
 		}
 	}
 	for _, c := range simConcerns {
-		for _, r := range s.read(kafka.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
 			s.unmarshal(r.Value, q)
 			if slices.Contains([]rkcyv1.Disposition{rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN}, q.GetDisposition()) {

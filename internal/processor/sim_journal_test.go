@@ -3,7 +3,7 @@ package processor
 import (
 	"slices"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // journaled is a record of a journal.
@@ -22,16 +22,16 @@ type simOutbox struct {
 
 // simItem is a record on its way, or, without a topic, the end of a batch.
 type simItem struct {
-	kafka.Record
+	record.Record
 	answer bool
 	bulk   bool   // for a state or storage topic: answers need not wait for it
 	batch  *batch // of which this is the end
 	from   int64  // the journal's offset behind that batch
-	last   map[kafka.TopicPartition]int64
+	last   map[record.TopicPartition]int64
 }
 
 // counts reports whether a record of a writer at the end of a journal counts.
-func (s *sim) counts(journal kafka.TopicPartition, writer uint64) bool {
+func (s *sim) counts(journal record.TopicPartition, writer uint64) bool {
 	for _, r := range slices.Backward(s.journals[journal]) {
 		switch {
 		case r.kind == 'c':
@@ -94,8 +94,8 @@ func (s *sim) land(w *simWorker, calm bool) (lost bool) {
 
 // dispatch puts the effects of a batch on their way.
 func (s *sim) dispatch(w *simWorker, b *batch) {
-	last := map[kafka.TopicPartition]int64{}
-	for _, r := range slices.Concat(b.saved, kafka.PackChanges(b.changes), b.copies()) {
+	last := map[record.TopicPartition]int64{}
+	for _, r := range slices.Concat(b.saved, record.AggregateChanges(b.changes), b.copies()) {
 		w.out.items = append(w.out.items, simItem{Record: r, last: last, bulk: true})
 	}
 	for _, r := range b.messages {
@@ -138,7 +138,7 @@ func (s *sim) deliver(o *simOutbox, w *simWorker, n int) {
 		case n > 0 && s.falseAck(item.Record):
 			o.broken = o.broken || !s.env.trustAcks
 		default:
-			for tp, at := range s.append([]kafka.Record{item.Record}) {
+			for tp, at := range s.append([]record.Record{item.Record}) {
 				item.last[tp] = at
 			}
 		}
@@ -171,11 +171,11 @@ func (s *sim) rebalance(all bool) {
 		}
 	}
 	s.generation++
-	s.deal = map[*simWorker][]kafka.TopicPartition{}
+	s.deal = map[*simWorker][]record.TopicPartition{}
 	for _, c := range simConcerns {
 		for p := range s.count(c) {
 			w := s.workers[s.rng.IntN(len(s.workers))]
-			s.deal[w] = append(s.deal[w], kafka.TopicPartition{Topic: s.topic(c), Partition: p})
+			s.deal[w] = append(s.deal[w], record.TopicPartition{Topic: s.topic(c), Partition: p})
 		}
 	}
 	s.dealRetired()
@@ -289,7 +289,7 @@ func (s *sim) adopt(w *simWorker, calm bool) {
 // state and storage partitions are read.
 func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 	served := s.served[r.tp.Topic]
-	storage := kafka.TopicPartition{Topic: served.topics.Storage, Partition: r.tp.Partition}
+	storage := record.TopicPartition{Topic: served.topics.Storage, Partition: r.tp.Partition}
 	restorer := newRestorer(newPartition(r.tp, served), s.watermarks[storage].Number)
 	s.readState(restorer)
 	c := restorer.checkpoint
@@ -330,7 +330,7 @@ func (s *sim) takeOver(w *simWorker, r *simRestore, calm bool) {
 // claim gives a worker the journal of its first partition.
 func (s *sim) claim(w *simWorker) {
 	home := w.owns[0]
-	w.journal = kafka.TopicPartition{Topic: s.served[home.Topic].topics.Journal, Partition: home.Partition}
+	w.journal = record.TopicPartition{Topic: s.served[home.Topic].topics.Journal, Partition: home.Partition}
 	s.writers++
 	w.writer = uint64(s.now.Unix())<<32 | s.writers<<1 //nolint:gosec // positive
 	s.journals[w.journal] = append(s.journals[w.journal], journaled{kind: 'c', writer: w.writer})
@@ -358,7 +358,7 @@ func (s *sim) tail(c checkpoint) *tail {
 // readState gives a restorer the records of its state partition that it has not seen yet.
 func (s *sim) readState(r *restorer) {
 	stateTP := r.p.stateTP()
-	give := func(rec kafka.Record) {
+	give := func(rec record.Record) {
 		if s.snapshotMarkOff && string(rec.Key) == snapshotKey {
 			return
 		}

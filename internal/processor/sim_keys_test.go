@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -53,7 +53,7 @@ func (s *sim) newKey() string {
 }
 
 // storeKeys writes a block of a storage partition to the database.
-func (s *sim) storeKeys(tp kafka.TopicPartition, c *rkcyv1.Change) {
+func (s *sim) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
 	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first has no number
 	s.must(s.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, s.now))
 }
@@ -113,7 +113,7 @@ func (s *sim) lookupFailed(x *simTxn) bool {
 func (x *table) flushKeys() {
 	for _, c := range simConcerns {
 		for i := range x.partitions {
-			tp := kafka.TopicPartition{Topic: "storage." + c, Partition: i}
+			tp := record.TopicPartition{Topic: "storage." + c, Partition: i}
 			for _, r := range x.read(tp, x.watermarks[tp].Next) {
 				if r.Sequence != x.watermarks[tp].Number+1 {
 					continue
@@ -124,10 +124,10 @@ func (x *table) flushKeys() {
 				} else {
 					x.database[c+"/"+change.GetKey()] = change.GetAfter()
 				}
-				x.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
+				x.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range x.workers {
-				w.engine.advance(kafka.TopicPartition{Topic: processTopic(c), Partition: i}, x.watermarks[tp].Number)
+				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.watermarks[tp].Number)
 			}
 		}
 	}

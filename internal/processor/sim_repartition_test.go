@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -22,7 +22,7 @@ type simMoving struct {
 	// their partitions and ends.
 	former map[string][]simFormer
 	// copied is where the changes end that a new storage partition began with.
-	copied map[kafka.TopicPartition]int64
+	copied map[record.TopicPartition]int64
 	moves  int
 	// forget leaves a part out, to show that it is noticed.
 	forget string
@@ -39,7 +39,7 @@ type simFormer struct {
 func (s *sim) move() {
 	s.moving.on = true
 	s.moving.generations, s.moving.counts, s.moving.retired = map[string]int{}, map[string]int32{}, map[string]string{}
-	s.moving.former, s.moving.copied = map[string][]simFormer{}, map[kafka.TopicPartition]int64{}
+	s.moving.former, s.moving.copied = map[string][]simFormer{}, map[record.TopicPartition]int64{}
 }
 
 func (s *sim) suffix(concern string) string {
@@ -73,7 +73,7 @@ func (s *sim) countOf(storage, concern string) int32 {
 func (s *sim) persisting(concern string) (string, bool) {
 	for _, f := range s.moving.former[concern] {
 		for i, end := range f.ends {
-			if s.watermarks[kafka.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
+			if s.watermarks[record.TopicPartition{Topic: f.storage, Partition: int32(i)}].Next < end {
 				return f.storage, false
 			}
 		}
@@ -87,7 +87,7 @@ func (s *sim) dealRetired() {
 		for _, f := range s.moving.former[c] {
 			for p := range f.count {
 				w := s.workers[s.rng.IntN(len(s.workers))]
-				s.deal[w] = append(s.deal[w], kafka.TopicPartition{Topic: f.process, Partition: p})
+				s.deal[w] = append(s.deal[w], record.TopicPartition{Topic: f.process, Partition: p})
 			}
 		}
 	}
@@ -116,9 +116,9 @@ func (s *sim) repartition() {
 		Process: s.topic(c), State: "state." + c + s.suffix(c), Storage: "storage." + c + s.suffix(c), Error: from.topics.Error, Journal: "journal." + c + s.suffix(c),
 	}
 	partitions := int32(1 + s.rng.IntN(4))
-	watermarks := make([]kafka.Watermark, old.count)
-	at := func(topic string, i int32) kafka.TopicPartition {
-		return kafka.TopicPartition{Topic: topic, Partition: i}
+	watermarks := make([]record.AppliedOffset, old.count)
+	at := func(topic string, i int32) record.TopicPartition {
+		return record.TopicPartition{Topic: topic, Partition: i}
 	}
 	for i := range old.count {
 		watermarks[i] = s.watermarks[at(old.storage, i)]
@@ -177,7 +177,7 @@ func (s *sim) repartition() {
 }
 
 // receivedOf returns the Received of a state record, or nil.
-func receivedOf(r kafka.Record) *rkcyv1.Received {
+func receivedOf(r record.Record) *rkcyv1.Received {
 	state := &rkcyv1.StateRecord{}
 	if proto.Unmarshal(r.Value, state) != nil {
 		return nil
@@ -186,15 +186,15 @@ func receivedOf(r kafka.Record) *rkcyv1.Received {
 }
 
 // settleAll does what Settle does, and returns the checkpoints that begin the new epochs.
-func (s *sim) settleAll() map[kafka.TopicPartition]checkpoint {
-	settled := map[kafka.TopicPartition]checkpoint{}
+func (s *sim) settleAll() map[record.TopicPartition]checkpoint {
+	settled := map[record.TopicPartition]checkpoint{}
 	for _, tp := range s.processPartitions() {
 		topics := s.served[tp.Topic].topics
-		state := kafka.TopicPartition{Topic: topics.State, Partition: tp.Partition}
+		state := record.TopicPartition{Topic: topics.State, Partition: tp.Partition}
 		c, read := s.checkpoint(tp), s.end(state)
 		if c.writer != 0 {
 			t := s.tail(c)
-			c = c.follow(tp, kafka.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.append(slices.Concat(t.state, t.changes, t.messages, t.answers)))
+			c = c.follow(tp, record.TopicPartition{Topic: topics.Storage, Partition: tp.Partition}, t, s.append(slices.Concat(t.state, t.changes, t.messages, t.answers)))
 		}
 		b := &bid{state: state, first: c.successor(journalPosition{}), read: read}
 		if !s.placeBid(b, true) {

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -88,9 +88,9 @@ func (s *sim) checkSizes(b *batch, commit []byte) {
 	if len(commit) > limits.commit() {
 		s.fail("a commit has %d bytes; the limit is %d", len(commit), limits.commit())
 	}
-	for _, list := range [][]kafka.Record{b.state, b.saved, b.changes, b.messages, b.answers} {
+	for _, list := range [][]record.Record{b.state, b.saved, b.changes, b.messages, b.answers} {
 		for _, packed := range list {
-			for _, r := range packed.Unpack() { // packs have a limit of their own, which does not shrink
+			for _, r := range packed.Split() { // packs have a limit of their own, which does not shrink
 				if n := len(r.Key) + len(r.Value); n > limits.record*5/2 {
 					s.fail("a record for %s has %d bytes; the limit is %d", r.Topic, n, limits.record*5/2)
 				}

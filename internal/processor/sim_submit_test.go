@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -153,7 +153,7 @@ func (s *sim) send(x *simTxn) {
 		}
 	}
 	s.say("submit %v saga %v key %q %v", x.id, x.saga, x.key, t.Visits)
-	record := kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: s.marshal(
+	record := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: s.marshal(
 		&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: first}})}
 	if len(s.order)%4 == 0 {
 		record.Writer, record.Sequence = writerid.Redrive("error", int64(len(s.redriven)), 0)
@@ -165,13 +165,13 @@ func (s *sim) send(x *simTxn) {
 // simLane is what the edge sends to one partition directly, one record at a time.
 type simLane struct {
 	writer, number uint64
-	waiting        *kafka.Record
+	waiting        *record.Record
 }
 
 // give sends a first record to the owner of its partition, or to who takes himself for it, or appends it
 // to the log.
-func (s *sim) give(record kafka.Record) {
-	tp := kafka.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+func (s *sim) give(rec record.Record) {
+	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
 	l := s.lanes[tp]
 	if l == nil {
 		l = &simLane{}
@@ -181,35 +181,35 @@ func (s *sim) give(record kafka.Record) {
 		s.writers++
 		l.writer, l.number = writerid.Edge(s.edgeNow())>>32<<32|s.writers<<2|1, 0
 	}
-	redriven := record.Writer != 0
+	redriven := rec.Writer != 0
 	if !redriven && !s.table {
 		l.number++
-		record.Writer, record.Sequence = l.writer, l.number
+		rec.Writer, rec.Sequence = l.writer, l.number
 	}
 	owners := slices.DeleteFunc(slices.Clone(s.workers), func(w *simWorker) bool { return w.engine == nil || w.engine.parts[tp] == nil })
 	if s.indirect || l.waiting != nil || redriven || len(owners) == 0 || s.rng.IntN(3) == 0 {
-		s.append([]kafka.Record{record})
+		s.append([]record.Record{rec})
 		return
 	}
-	if record.Sequence == 0 {
+	if rec.Sequence == 0 {
 		l.number++
-		record.Writer, record.Sequence = l.writer, l.number
+		rec.Writer, rec.Sequence = l.writer, l.number
 	}
 	w := owners[s.rng.IntN(len(owners))]
-	direct := record
+	direct := rec
 	direct.Offset = directOffset
-	l.waiting, w.direct = &record, append(w.direct, direct)
+	l.waiting, w.direct = &rec, append(w.direct, direct)
 	s.say("directly, as %x %d", l.writer, l.number)
 }
 
 // giveUp appends what an edge has no word of to the log, all of it or some.
 func (s *sim) giveUp(all bool) {
-	for _, tp := range slices.SortedFunc(maps.Keys(s.lanes), func(a, b kafka.TopicPartition) int {
+	for _, tp := range slices.SortedFunc(maps.Keys(s.lanes), func(a, b record.TopicPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	}) {
 		l := s.lanes[tp]
 		if l.waiting != nil && (all || s.rng.IntN(10) == 0) {
-			s.append([]kafka.Record{*l.waiting})
+			s.append([]record.Record{*l.waiting})
 			l.waiting = nil
 		}
 	}
@@ -218,7 +218,7 @@ func (s *sim) giveUp(all bool) {
 // heed tells the edge that what came directly with a batch is committed. It may not hear of it.
 func (s *sim) heed(b *batch) {
 	for _, x := range b.submitted {
-		l := s.lanes[kafka.TopicPartition{Topic: x.record.Topic, Partition: x.record.Partition}]
+		l := s.lanes[record.TopicPartition{Topic: x.record.Topic, Partition: x.record.Partition}]
 		if l.waiting != nil && l.waiting.Writer == x.record.Writer && l.waiting.Sequence == x.record.Sequence && s.rng.IntN(5) > 0 {
 			l.waiting = nil
 		}
@@ -227,7 +227,7 @@ func (s *sim) heed(b *batch) {
 
 // simRedriven is a record that may be sent several times.
 type simRedriven struct {
-	kafka.Record
+	record.Record
 	concern, key string
 }
 
@@ -241,7 +241,7 @@ func (s *sim) redriveAgain() {
 		r.Topic, r.Partition, _ = s.Route(r.concern, r.key)
 	}
 	s.say("redriven again")
-	s.append([]kafka.Record{r.Record})
+	s.append([]record.Record{r.Record})
 }
 
 // interfere cancels one of the latest transactions, or asks for one to be
@@ -271,14 +271,14 @@ func (s *sim) interfere() {
 func (s *sim) tellAll(r *rkcyv1.ProcessRecord) {
 	for _, c := range simConcerns {
 		for p := range s.count(c) {
-			s.append([]kafka.Record{{Topic: s.topic(c), Partition: p, Value: s.marshal(r)}})
+			s.append([]record.Record{{Topic: s.topic(c), Partition: p, Value: s.marshal(r)}})
 		}
 	}
 }
 
 // simAsk is a question for the position of a partition.
 type simAsk struct {
-	tp     kafka.TopicPartition
+	tp     record.TopicPartition
 	clock  int
 	answer *rkcyv1.Response
 }
@@ -286,20 +286,20 @@ type simAsk struct {
 // askPosition tells one partition of a new cut. The others hear of it by what follows.
 func (s *sim) askPosition() {
 	c := simConcerns[s.rng.IntN(len(simConcerns))]
-	tp := kafka.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
+	tp := record.TopicPartition{Topic: s.topic(c), Partition: s.rng.Int32N(s.count(c))}
 	s.asks = append(s.asks, simAsk{tp: tp, clock: s.clock})
 	cut := uint64(len(s.asks))
 	ask := &rkcyv1.PositionRequest{Id: binary.BigEndian.AppendUint64(make([]byte, 8), cut), ReplyTo: &rkcyv1.ReplyTo{}, ReadEpoch: cut}
-	s.give(kafka.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
+	s.give(record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: s.marshal(&rkcyv1.ProcessRecord{
 		Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: ask},
 	})})
 }
 
 // checkPosition fails if an earlier position should have counted a change that is committed only now.
-func (s *sim) checkPosition(r kafka.Record, c *rkcyv1.Change) {
+func (s *sim) checkPosition(r record.Record, c *rkcyv1.Change) {
 	for i, ask := range s.asks {
 		if ask.answer == nil || tpOf(ask.answer.GetPartition()) != ask.tp || r.Sequence <= ask.answer.GetChanges() ||
-			ask.tp != (kafka.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
+			ask.tp != (record.TopicPartition{Topic: strings.Replace(r.Topic, "storage", "process", 1), Partition: r.Partition}) {
 			continue
 		}
 		id := txn.ID(c.GetTxnId())

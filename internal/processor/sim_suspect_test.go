@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -79,16 +79,16 @@ func (s *sim) died(w *simWorker) bool {
 }
 
 // saveCheckpoint implements engineConfig.saveCheckpoint.
-func (s *sim) saveCheckpoint(tp kafka.TopicPartition, c checkpoint) {
+func (s *sim) saveCheckpoint(tp record.TopicPartition, c checkpoint) {
 	if !s.lethal.dead {
-		s.append([]kafka.Record{c.record(kafka.TopicPartition{Topic: s.served[tp.Topic].topics.State, Partition: tp.Partition})})
+		s.append([]record.Record{c.record(record.TopicPartition{Topic: s.served[tp.Topic].topics.State, Partition: tp.Partition})})
 	}
 }
 
 // lethalDeadLetters returns the dead letters of handlers that killed their process.
 func (s *sim) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
 	for _, c := range simConcerns {
-		for _, r := range s.read(kafka.TopicPartition{Topic: "error." + c}, 0) {
+		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
 			q := &rkcyv1.DeadLetter{}
 			if s.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
 				out = append(out, q)

@@ -16,7 +16,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -116,17 +116,17 @@ type sim struct {
 	partitions int32
 	home       int // index of the Concern that remembers idempotency keys
 	keys       int
-	log        map[kafka.TopicPartition][]kafka.Record
-	start      map[kafka.TopicPartition]int64 // log start after DeleteRecords
-	journals   map[kafka.TopicPartition][]journaled
-	offsets    map[kafka.TopicPartition]checkpoint // the group's offsets, as if they held whole checkpoints
+	log        map[record.TopicPartition][]record.Record
+	start      map[record.TopicPartition]int64 // log start after DeleteRecords
+	journals   map[record.TopicPartition][]journaled
+	offsets    map[record.TopicPartition]checkpoint // the group's offsets, as if they held whole checkpoints
 	writers    uint64
-	lanes      map[kafka.TopicPartition]*simLane // of the edge
-	database   map[string]*rkcyv1.Instance       // concern/key
-	watermarks map[kafka.TopicPartition]kafka.Watermark
+	lanes      map[record.TopicPartition]*simLane // of the edge
+	database   map[string]*rkcyv1.Instance        // concern/key
+	watermarks map[record.TopicPartition]record.AppliedOffset
 	history    map[string][]state // concern/key -> committed states
 	// feed has the changes of a storage partition, as they were committed.
-	feed map[kafka.TopicPartition][]*rkcyv1.Change
+	feed map[record.TopicPartition][]*rkcyv1.Change
 	// zombies are effects that their worker has forgotten, and that arrive all the same.
 	zombies []*simOutbox
 	served  map[string]*servedConcern
@@ -135,7 +135,7 @@ type sim struct {
 	clock   int // counts events, for real-time order
 	// generation of the consumer group, and what it gives to whom.
 	generation int
-	deal       map[*simWorker][]kafka.TopicPartition
+	deal       map[*simWorker][]record.TopicPartition
 	// truncations that were asked for and have not happened yet.
 	truncations []truncation
 
@@ -196,7 +196,7 @@ type sim struct {
 }
 
 type truncation struct {
-	tp     kafka.TopicPartition
+	tp     record.TopicPartition
 	before int64
 }
 
@@ -204,7 +204,7 @@ type truncation struct {
 // has not been told yet that others own its partitions.
 type simWorker struct {
 	engine     *engine
-	owns       []kafka.TopicPartition
+	owns       []record.TopicPartition
 	generation int
 	restoring  []*simRestore
 	// skew is how far its clock is ahead.
@@ -212,19 +212,19 @@ type simWorker struct {
 	// flight is a batch that is on its way to the journal; the next one is built meanwhile.
 	flight *batch
 	// direct came without the log, taken is what of it is in the batch being built.
-	direct []kafka.Record
+	direct []record.Record
 	taken  []*submission
 	// calls of other services are under way.
 	calls []*outsideCall
 	// Of its journal, if it has one: where it is, who writes, and the next offset.
-	journal kafka.TopicPartition
+	journal record.TopicPartition
 	writer  uint64
 	next    int64
 	out     *simOutbox
 }
 
 type simRestore struct {
-	tp       kafka.TopicPartition
+	tp       record.TopicPartition
 	restorer *restorer  // nil: has not been read
 	from     checkpoint // of the previous owner, after its tail
 }
@@ -297,10 +297,10 @@ func processTopic(concern string) string { return "process." + concern }
 func newSim(t *testing.T, seed uint64) *sim {
 	s := &sim{
 		t: t, rng: rand.New(rand.NewPCG(seed, 17)),
-		log: map[kafka.TopicPartition][]kafka.Record{}, start: map[kafka.TopicPartition]int64{},
-		lanes: map[kafka.TopicPartition]*simLane{}, journals: map[kafka.TopicPartition][]journaled{}, offsets: map[kafka.TopicPartition]checkpoint{},
-		feed: map[kafka.TopicPartition][]*rkcyv1.Change{}, database: map[string]*rkcyv1.Instance{},
-		watermarks: map[kafka.TopicPartition]kafka.Watermark{}, served: map[string]*servedConcern{},
+		log: map[record.TopicPartition][]record.Record{}, start: map[record.TopicPartition]int64{},
+		lanes: map[record.TopicPartition]*simLane{}, journals: map[record.TopicPartition][]journaled{}, offsets: map[record.TopicPartition]checkpoint{},
+		feed: map[record.TopicPartition][]*rkcyv1.Change{}, database: map[string]*rkcyv1.Instance{},
+		watermarks: map[record.TopicPartition]record.AppliedOffset{}, served: map[string]*servedConcern{},
 		history: map[string][]state{}, txns: map[txn.ID]*simTxn{}, parts: map[txn.ID]*simPart{}, reluctant: map[txn.ID]errcode.Code{}, retried: map[txn.ID]int{}, now: time.UnixMilli(1_000_000),
 		provider: simProvider{payments: map[string]*simPayment{}},
 	}
@@ -365,7 +365,7 @@ func (s *sim) Route(concern, key string) (string, int32, error) {
 		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %s", concern)
 	}
 	if s.moving.on {
-		return s.topic(concern), kafka.PartitionFor([]byte(key), s.count(concern)), nil
+		return s.topic(concern), record.PartitionFor([]byte(key), s.count(concern)), nil
 	}
 	return processTopic(concern), int32(key[len(key)-1]-'0') % s.partitions, nil
 }
@@ -394,13 +394,13 @@ func (s *sim) say(format string, args ...any) {
 }
 
 // append adds records to the log, and returns the offset of the last one in each partition.
-func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
-	last := map[kafka.TopicPartition]int64{}
+func (s *sim) append(records []record.Record) map[record.TopicPartition]int64 {
+	last := map[record.TopicPartition]int64{}
 	for _, r := range records {
-		tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		r.Offset, r.Time = s.end(tp), s.now
 		if s.verbose {
-			for _, one := range r.Unpack() {
+			for _, one := range r.Split() {
 				s.say("  %s (writer %x, number %d)", describeRecord(one), r.Writer, r.Sequence)
 			}
 		}
@@ -408,7 +408,7 @@ func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
 		s.log[tp] = append(s.log[tp], r)
 		s.env.recent = append(s.env.recent, r)
 		if r.Topic == "response" {
-			for _, one := range r.Unpack() {
+			for _, one := range r.Split() {
 				s.respond(one.Value)
 			}
 		}
@@ -417,14 +417,14 @@ func (s *sim) append(records []kafka.Record) map[kafka.TopicPartition]int64 {
 }
 
 // remember notes a change that was committed.
-func (s *sim) remember(r kafka.Record) {
+func (s *sim) remember(r record.Record) {
 	concern, _, _ := strings.Cut(strings.TrimPrefix(r.Topic, "storage."), ".")
 	c := &rkcyv1.Change{}
 	s.unmarshal(r.Value, c)
 	if c.GetIdempotency() != nil {
 		return
 	}
-	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	s.feed[tp] = append(s.feed[tp], c)
 	if c.GetTxnId() == nil { // a relation update
 		return
@@ -459,13 +459,13 @@ func (s *sim) remember(r kafka.Record) {
 	s.history[at] = append(s.history[at], st)
 }
 
-func (s *sim) end(tp kafka.TopicPartition) int64 { return int64(len(s.log[tp])) }
+func (s *sim) end(tp record.TopicPartition) int64 { return int64(len(s.log[tp])) }
 
 // read returns the records from an offset on, those of packs by themselves.
-func (s *sim) read(tp kafka.TopicPartition, from int64) []kafka.Record {
-	var out []kafka.Record
+func (s *sim) read(tp record.TopicPartition, from int64) []record.Record {
+	var out []record.Record
 	for _, r := range s.log[tp][min(max(from, s.start[tp]), s.end(tp)):] {
-		out = append(out, r.Unpack()...)
+		out = append(out, r.Split()...)
 	}
 	return out
 }
@@ -503,7 +503,7 @@ func (s *sim) respond(value []byte) {
 }
 
 // describeRecord says what a record is, for whoever follows a seed.
-func describeRecord(r kafka.Record) string {
+func describeRecord(r record.Record) string {
 	at := fmt.Sprintf("%s[%d]@%d", r.Topic, r.Partition, r.Offset)
 	var m proto.Message = &rkcyv1.ProcessRecord{}
 	switch {
@@ -548,7 +548,7 @@ func (s *sim) truncate() {
 
 // fetch takes records of all partitions of a worker, each in order.
 func (s *sim) fetch(e *engine, calm bool) (inputs []*input) {
-	var queues [][]kafka.Record
+	var queues [][]record.Record
 	for _, p := range e.order {
 		records := s.read(p.tp, p.next)
 		if !calm && len(records) > 0 {
@@ -655,12 +655,12 @@ func (s *sim) persist(all bool) {
 	for _, c := range simConcerns {
 		storage, last := s.persisting(c)
 		for p := range s.countOf(storage, c) {
-			tp := kafka.TopicPartition{Topic: storage, Partition: p}
+			tp := record.TopicPartition{Topic: storage, Partition: p}
 			records := s.read(tp, s.watermarks[tp].Next)
 			if !all && len(records) > 0 {
 				records = records[:s.rng.IntN(len(records)+1)]
 			}
-			var numbers kafka.Sequence
+			var numbers record.Sequence
 			numbers.Begin(s.watermarks[tp].Number)
 			for _, r := range records {
 				if !numbers.Take(&r) {
@@ -670,7 +670,7 @@ func (s *sim) persist(all bool) {
 				s.unmarshal(r.Value, change)
 				if change.GetIdempotency() != nil {
 					s.storeKeys(tp, change)
-					s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
+					s.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 					continue
 				}
 				at := c + "/" + change.GetKey()
@@ -680,13 +680,13 @@ func (s *sim) persist(all bool) {
 					s.fail("%s: version %d follows %d", at, got, before)
 				}
 				s.database[at] = change.GetAfter()
-				s.watermarks[tp] = kafka.Watermark{Next: r.Next(), Number: r.Sequence}
+				s.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
 			}
 			for _, w := range s.workers {
 				if !last {
 					break
 				}
-				w.engine.advance(kafka.TopicPartition{Topic: s.topic(c), Partition: p}, s.watermarks[tp].Number)
+				w.engine.advance(record.TopicPartition{Topic: s.topic(c), Partition: p}, s.watermarks[tp].Number)
 			}
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -54,7 +54,7 @@ const stallGrace = 10 * time.Second
 // To add one that follows from the engine's state, extend engine.conditions. For any other, call
 // stallSet.set when it begins and stallSet.clear when it ends.
 type condition struct {
-	tp                    kafka.TopicPartition
+	tp                    record.TopicPartition
 	reason, cause, remedy string
 	grace                 time.Duration
 }
@@ -109,7 +109,7 @@ func (p *partition) overdueLock(nowMs int64) (oldest *hold, count int) {
 }
 
 // restoreCondition describes a restore that failed with err.
-func restoreCondition(tp kafka.TopicPartition, err error) condition {
+func restoreCondition(tp record.TopicPartition, err error) condition {
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return condition{
 			tp: tp, reason: stallDataLoss, cause: "the partition is not served because data is missing: " + err.Error(),
@@ -130,7 +130,7 @@ type stallSet struct {
 }
 
 type stallKey struct {
-	tp     kafka.TopicPartition
+	tp     record.TopicPartition
 	reason string
 }
 
@@ -160,7 +160,7 @@ func (s *stallSet) put(c condition, now time.Time, derived bool) {
 }
 
 // clear ends the conditions of a partition that have one of the given reasons.
-func (s *stallSet) clear(tp kafka.TopicPartition, reasons ...string) {
+func (s *stallSet) clear(tp record.TopicPartition, reasons ...string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, reason := range reasons {
@@ -214,7 +214,7 @@ func (f *commitFailures) add(err error, now time.Time) {
 }
 
 // conditions returns a condition for each owned partition while commits keep failing.
-func (f *commitFailures) conditions(owned []kafka.TopicPartition, restoring bool, now time.Time) (out []condition) {
+func (f *commitFailures) conditions(owned []record.TopicPartition, restoring bool, now time.Time) (out []condition) {
 	if restoring {
 		f.restoring = now
 	} else if now.Sub(f.restoring) >= failedCommitsReset {

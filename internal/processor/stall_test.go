@@ -5,12 +5,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 	var s stallSet
-	tp, start := kafka.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
+	tp, start := record.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
 	derived := []condition{{tp: tp, reason: stallDatabaseBehind, grace: stallGrace}}
 	s.set(restoreCondition(tp, errors.New("first")), start)
 	s.setDerived(derived, start)
@@ -36,7 +36,7 @@ func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 
 func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 	var f commitFailures
-	owned, now := []kafka.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
+	owned, now := []record.TopicPartition{{Topic: "t"}}, time.Unix(1000, 0)
 	for i := 1; i <= failedCommitsLimit; i++ {
 		f.add(errors.New("rejected"), now)
 		now = now.Add(time.Minute) // a slow restore does not end the series
@@ -59,7 +59,7 @@ func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
 	w.engine.checkpoints(idle, journalPosition{})
 	for _, failed := range []bool{false, true, false} {
 		w.dirty = false
-		w.checkpointWrite = &checkpointWrite{checkpoints: map[kafka.TopicPartition]checkpoint{p.tp: p.checkpoint}, failed: failed, done: make(chan struct{})}
+		w.checkpointWrite = &checkpointWrite{checkpoints: map[record.TopicPartition]checkpoint{p.tp: p.checkpoint}, failed: failed, done: make(chan struct{})}
 		close(w.checkpointWrite.done)
 		w.awaitCheckpoints()
 		if repeated := len(w.engine.checkpoints(idle, journalPosition{})) > 0; repeated != failed || w.dirty != failed {

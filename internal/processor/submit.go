@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -17,7 +18,7 @@ import (
 // submission is a record that an edge has given to the owner of its partition, and not to the log.
 type submission struct {
 	edge   uint64
-	record kafka.Record
+	record record.Record
 	worker *worker
 	done   chan submitted
 	// asksOnly: it has only questions for the position, which nobody looks for in the log.
@@ -42,10 +43,10 @@ func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answ
 // it returns nil each record is committed or refused, and answers has what there is to tell the edge by then.
 // A refused record belongs in the log. After an error all do, with their numbers, since
 // they may have been taken. Safe for concurrent use.
-func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Record) (answers [][]byte, refused []bool, err error) {
+func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (answers [][]byte, refused []bool, err error) {
 	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
 	for i, r := range records {
-		at := p.mirrors.get(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition})
+		at := p.mirrors.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
 		if at == nil || !writerid.IsEdge(r.Writer) || r.Sequence == 0 || p.served[r.Topic].retired != nil {
 			continue
 		}
@@ -80,9 +81,9 @@ func (p *Processor) Submit(ctx context.Context, edge uint64, records ...kafka.Re
 
 // onlyClaims reports whether all messages in r are addressed to idempotency keys. Unlike
 // visits to a parent, they need not queue after the updates from its children.
-func onlyClaims(r *kafka.Record) bool {
+func onlyClaims(r *record.Record) bool {
 	prefix := []byte(protocol.CoordinatorKey(""))
-	return !slices.ContainsFunc(r.Unpack(), func(one kafka.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
+	return !slices.ContainsFunc(r.Split(), func(one record.Record) bool { return !bytes.HasPrefix(one.Key, prefix) })
 }
 
 func (s *submission) wait(ctx context.Context) submitted {
@@ -100,7 +101,7 @@ func (s *submission) wait(ctx context.Context) submitted {
 // directOffset is the offset of a record that did not come through the log.
 const directOffset = -2
 
-func isDirect(r *kafka.Record) bool { return r.Offset == directOffset }
+func isDirect(r *record.Record) bool { return r.Offset == directOffset }
 
 // overtakes reports whether a record that came directly has to come through the log, since
 // something may be there that counts for it: what parents are told of children, the marker behind
@@ -124,7 +125,7 @@ func (e *engine) overtakes(in *input) bool {
 func (e *engine) hop(in *input) {
 	e.stats.Hops++
 	r := &in.record
-	m := kafka.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Packs: true}
+	m := record.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true}
 	e.count(&m)
 	e.out.messages = append(e.out.messages, m)
 }
@@ -146,7 +147,7 @@ func (w *worker) moreSubmitted(all []*submission) []*submission {
 func (w *worker) decodeSubmitted(s *submission) {
 	w.builtBytes += len(s.record.Value)
 	s.asksOnly = true
-	w.unpacked = s.record.UnpackTo(w.unpacked[:0])
+	w.unpacked = s.record.SplitTo(w.unpacked[:0])
 	for _, r := range w.unpacked {
 		in := w.engine.decode(r)
 		if in == nil {
@@ -160,7 +161,7 @@ func (w *worker) decodeSubmitted(s *submission) {
 
 // refuse drops the inputs of some partitions, nil for all of them and what the batch being built has
 // taken, and tells edges that their records were not taken.
-func (w *worker) refuse(tps []kafka.TopicPartition) {
+func (w *worker) refuse(tps []record.TopicPartition) {
 	w.inputs = slices.DeleteFunc(w.inputs, func(in *input) bool {
 		if tps != nil && !slices.Contains(tps, in.part.tp) {
 			return false
@@ -180,8 +181,8 @@ func (w *worker) refuse(tps []kafka.TopicPartition) {
 
 // copies returns the submitted records for the log, so that whoever looks there sees them, too. Their
 // numbers make them repeats.
-func (b *batch) copies() []kafka.Record {
-	out := make([]kafka.Record, 0, len(b.submitted))
+func (b *batch) copies() []record.Record {
+	out := make([]record.Record, 0, len(b.submitted))
 	for _, s := range b.submitted {
 		if !s.asksOnly {
 			out = append(out, s.record)

@@ -3,9 +3,9 @@ package processor
 import (
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -43,13 +43,13 @@ func (c cause) again() cause {
 }
 
 // headers returns those of the records that follow; nil without a trace.
-func (c *cause) headers() []kafka.Header {
+func (c *cause) headers() []record.Header {
 	if c.traceparent == "" {
 		return nil
 	}
-	out := []kafka.Header{{Key: txnctx.HeaderTraceparent, Value: []byte(c.traceparent)}}
+	out := []record.Header{{Key: txnctx.HeaderTraceparent, Value: []byte(c.traceparent)}}
 	if c.tracestate != "" {
-		out = append(out, kafka.Header{Key: txnctx.HeaderTracestate, Value: []byte(c.tracestate)})
+		out = append(out, record.Header{Key: txnctx.HeaderTracestate, Value: []byte(c.tracestate)})
 	}
 	return out
 }

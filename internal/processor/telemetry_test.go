@@ -17,9 +17,9 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,11 +45,11 @@ func (x *table) sendTraced(headers map[string]string) {
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	concern, key := protocol.Instance(v)
 	topic, partition, _ := x.Route(concern, key)
-	r := kafka.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
+	r := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
 	for name, value := range headers {
-		r.Headers = append(r.Headers, kafka.Header{Key: name, Value: []byte(value)})
+		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
 	}
-	x.append([]kafka.Record{r})
+	x.append([]record.Record{r})
 }
 
 // carried counts the records with and without a trace, by kind of their topic.
@@ -144,7 +144,7 @@ func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, obs
 	}
 	id := txn.NewID()
 	return newStepRecorder(telemetry), observedStep{
-		part: newPartition(kafka.TopicPartition{Topic: "topic", Partition: 3}, served), command: set.byName["Append"],
+		part: newPartition(record.TopicPartition{Topic: "topic", Partition: 3}, served), command: set.byName["Append"],
 		visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, cause: &cause{offset: 9, at: time.Now()}, config: 4,
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -21,7 +21,7 @@ type tracedStep struct {
 	parent         trace.SpanContext // of the request
 	span           trace.SpanContext // once it is made
 	id             txn.ID
-	at             kafka.TopicPartition
+	at             record.TopicPartition
 	offset         int64
 	parked         bool
 	attempt, visit uint32

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -21,7 +21,7 @@ import (
 
 // Recordings are what released versions have left in logs. What is new is recorded;
 // what a release has is never changed.
-var record = flag.Bool("record", false, "record what testdata/wire does not have yet")
+var recordNew = flag.Bool("record", false, "record what testdata/wire does not have yet")
 
 const wireDir = "testdata/wire"
 
@@ -52,7 +52,7 @@ func TestRecordedEnvelopes(t *testing.T) {
 	seen := map[string]bool{}
 	for name, empty := range wireMessages() {
 		file := filepath.Join(wireDir, name)
-		if *record {
+		if *recordNew {
 			recordEnvelope(t, file, empty)
 		}
 		files, err := filepath.Glob(file + "*.pb") // more than one if fields were added later
@@ -187,7 +187,7 @@ func recordLog(t *testing.T) {
 
 // What processors of released versions left unfinished is finished.
 func TestRecordedLog(t *testing.T) {
-	if _, err := os.Stat(recordedLog); err != nil && *record {
+	if _, err := os.Stat(recordedLog); err != nil && *recordNew {
 		recordLog(t)
 	}
 	raw, err := os.ReadFile(recordedLog)
@@ -212,7 +212,7 @@ func TestRecordedLog(t *testing.T) {
 			if strings.HasPrefix(l.Topic, "state.") && len(l.Value) > 0 {
 				held++
 			}
-			k.append(kafka.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
+			k.append(record.Record{Topic: l.Topic, Key: l.Key, Value: l.Value, Sequence: l.Number})
 		}
 		if held < 2 {
 			t.Fatalf("the log has %d state records; it shows nothing", held)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // pollWait is how long a poll waits for the first record, and how long a worker waits for
@@ -70,7 +71,7 @@ type worker struct {
 	// paused are the partitions that are not to be worked on.
 	paused *PauseSet
 	// restores under way, by process partition.
-	restoring map[kafka.TopicPartition]context.CancelFunc
+	restoring map[record.TopicPartition]context.CancelFunc
 	restored  chan restoredPartition
 	// flight tells what became of the batch in flight; nil if there is
 	// none. built counts the input records of the batch being built, and their bytes.
@@ -78,7 +79,7 @@ type worker struct {
 	built, builtBytes int
 	// inputs are records that wait for the next batch, since this one is full.
 	inputs   []*input
-	unpacked []kafka.Record // reused
+	unpacked []record.Record // reused
 	// submissions come from edges, taken are those in the batch being built.
 	submissions chan []*submission
 	taken       []*submission
@@ -86,13 +87,13 @@ type worker struct {
 	// has the scopes of the partitions that have some, calling counts them.
 	called  chan *called
 	answers []*called
-	calls   map[kafka.TopicPartition]callScope
+	calls   map[record.TopicPartition]callScope
 	calling sync.WaitGroup
 	// checked is when the last checkpoint began, dirty that something was committed since.
 	checked time.Time
 	dirty   bool
 	// checkpoints are those not written yet, by process partition.
-	checkpoints map[kafka.TopicPartition]checkpoint
+	checkpoints map[record.TopicPartition]checkpoint
 	// checkpointWrite is the write in progress, or nil.
 	checkpointWrite *checkpointWrite
 	// saveFailed is when saveCheckpoint last failed.
@@ -100,15 +101,15 @@ type worker struct {
 	// ownWriters has the journal writers that this worker has given up and that checkpoints may still name.
 	ownWriters map[uint64]bool
 	// fetched has the offset after the last record that was polled from each process partition.
-	fetched map[kafka.TopicPartition]int64
+	fetched map[record.TopicPartition]int64
 
 	wg sync.WaitGroup
 	//nolint:containedctx // the lifetime of restores that the rebalance callback starts
 	base context.Context
 
 	mu         sync.Mutex
-	watermarks map[kafka.TopicPartition]uint64 // by process partition
-	owned      []kafka.TopicPartition
+	watermarks map[record.TopicPartition]uint64 // by process partition
+	owned      []record.TopicPartition
 	// foreign has what other programs have changed, by Concern; foreignAll: it may be anything.
 	foreign    map[string][]string
 	foreignAll bool
@@ -130,12 +131,12 @@ type restoredPartition struct {
 func newWorker(p *Processor, index int) *worker {
 	w := &worker{
 		p: p, cfg: p.cfg, index: index,
-		restoring: map[kafka.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
-		watermarks: map[kafka.TopicPartition]uint64{}, checkpoints: map[kafka.TopicPartition]checkpoint{},
-		fetched:    map[kafka.TopicPartition]int64{},
+		restoring: map[record.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
+		watermarks: map[record.TopicPartition]uint64{}, checkpoints: map[record.TopicPartition]checkpoint{},
+		fetched:    map[record.TopicPartition]int64{},
 		ownWriters: map[uint64]bool{},
 		assigned:   make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
-		called: make(chan *called, 256), calls: map[kafka.TopicPartition]callScope{},
+		called: make(chan *called, 256), calls: map[record.TopicPartition]callScope{},
 	}
 	w.poller, w.recorder = newPoller(w), newStepRecorder(p.telemetry)
 	w.engine = w.newEngine()
@@ -294,7 +295,7 @@ func (w *worker) isFull() bool {
 }
 
 // process runs the engine on records, and on what came without the log.
-func (w *worker) process(records []kafka.Record, direct []*submission) {
+func (w *worker) process(records []record.Record, direct []*submission) {
 	w.takeWatermarks()
 	w.takeChanged()
 	w.takeOffers()
@@ -496,13 +497,13 @@ func (w *worker) followWatermarks(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		byGroup := map[string][]kafka.TopicPartition{}
+		byGroup := map[string][]record.TopicPartition{}
 		for _, tp := range w.ownedPartitions() {
 			c := w.p.served[tp.Topic]
 			if c.retired != nil {
 				continue
 			}
-			byGroup[c.storageGroup] = append(byGroup[c.storageGroup], kafka.TopicPartition{Topic: c.topics.Storage, Partition: tp.Partition})
+			byGroup[c.storageGroup] = append(byGroup[c.storageGroup], record.TopicPartition{Topic: c.topics.Storage, Partition: tp.Partition})
 		}
 		for group, tps := range byGroup {
 			positions, err := w.admin.GroupPositions(ctx, group, tps)
@@ -516,7 +517,7 @@ func (w *worker) followWatermarks(ctx context.Context) {
 			for topic, c := range w.p.served {
 				for tp, at := range positions {
 					if tp.Topic == c.topics.Storage {
-						w.watermarks[kafka.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.Watermark().Number
+						w.watermarks[record.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.AppliedOffset().Number
 					}
 				}
 			}
@@ -535,8 +536,8 @@ func (w *worker) takeWatermarks() {
 }
 
 // truncate deletes state records that a snapshot has replaced.
-func (w *worker) truncate(before map[kafka.TopicPartition]int64) {
-	maps.DeleteFunc(before, func(_ kafka.TopicPartition, offset int64) bool { return offset <= 0 })
+func (w *worker) truncate(before map[record.TopicPartition]int64) {
+	maps.DeleteFunc(before, func(_ record.TopicPartition, offset int64) bool { return offset <= 0 })
 	if len(before) == 0 {
 		return
 	}

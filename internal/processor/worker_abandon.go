@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // maxAbandoned is how many timed-out handlers may still be running before the worker gives up. Each may
@@ -68,14 +68,14 @@ func (w *worker) abandon(h runningHandler) {
 
 // saveCheckpoint writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
 // while: handlers run without a record of their attempts rather than wait for a timeout each.
-func (w *worker) saveCheckpoint(tp kafka.TopicPartition, c checkpoint) {
+func (w *worker) saveCheckpoint(tp record.TopicPartition, c checkpoint) {
 	if time.Since(w.saveFailed) < sendTimeout {
 		return
 	}
 	ctx, cancel := context.WithTimeout(w.base, checkpointTimeout)
 	defer cancel()
 	state := w.p.stateOf(tp)
-	offsets, err := w.fast.Deliver(ctx, []kafka.Record{c.record(state)}).Wait(ctx)
+	offsets, err := w.fast.Deliver(ctx, []record.Record{c.record(state)}).Wait(ctx)
 	if err != nil {
 		w.saveFailed = time.Now()
 		w.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)

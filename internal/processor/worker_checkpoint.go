@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // checkpointTimeout bounds the wait for checkpoints, which can delay a rebalance. If they arrive late, the
@@ -13,16 +14,16 @@ const checkpointTimeout = 3 * time.Second
 
 // checkpointWrite is a set of checkpoints, by process partition, that is being written.
 type checkpointWrite struct {
-	checkpoints map[kafka.TopicPartition]checkpoint
+	checkpoints map[record.TopicPartition]checkpoint
 	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
-	offsets map[kafka.TopicPartition]int64
+	offsets map[record.TopicPartition]int64
 	// failed is set before done is closed if a checkpoint or a group offset may not have been written.
 	failed bool
 	done   chan struct{}
 }
 
-func (p *Processor) stateOf(tp kafka.TopicPartition) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: p.served[tp.Topic].topics.State, Partition: tp.Partition}
+func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
+	return record.TopicPartition{Topic: p.served[tp.Topic].topics.State, Partition: tp.Partition}
 }
 
 // position returns where the next commit goes. It is exact only while no commit is in flight.
@@ -44,7 +45,7 @@ func (w *worker) flushCheckpoints() {
 		return
 	}
 	write := &checkpointWrite{checkpoints: w.checkpoints, done: make(chan struct{})}
-	w.checkpoints, w.checkpointWrite = map[kafka.TopicPartition]checkpoint{}, write
+	w.checkpoints, w.checkpointWrite = map[record.TopicPartition]checkpoint{}, write
 	w.wg.Go(func() {
 		defer close(write.done)
 		write.offsets, write.failed = w.writeCheckpoints(write.checkpoints)
@@ -53,8 +54,8 @@ func (w *worker) flushCheckpoints() {
 
 // writeCheckpoints appends checkpoints to their state partitions, commits the group offsets of those that
 // were acknowledged, and returns their offsets. A failure is harmless: the previous checkpoint stays valid.
-func (w *worker) writeCheckpoints(checkpoints map[kafka.TopicPartition]checkpoint) (offsets map[kafka.TopicPartition]int64, failed bool) {
-	records := make([]kafka.Record, 0, len(checkpoints))
+func (w *worker) writeCheckpoints(checkpoints map[record.TopicPartition]checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
+	records := make([]record.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
 		records = append(records, c.record(w.p.stateOf(tp)))
 	}
@@ -64,7 +65,7 @@ func (w *worker) writeCheckpoints(checkpoints map[kafka.TopicPartition]checkpoin
 	if err != nil && w.base.Err() == nil {
 		w.cfg.Logger.Warn("checkpoints could not be written", "error", err)
 	}
-	positions := map[kafka.TopicPartition]kafka.Position{}
+	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
 		if _, ok := offsets[w.p.stateOf(tp)]; ok {
 			positions[tp] = c.position()

@@ -3,7 +3,7 @@ package processor
 import (
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // A batch takes in so many records, and so many bytes.
@@ -35,7 +35,7 @@ func TestLogGoesBeforeSubmissions(t *testing.T) {
 	w, _ := newCommittingWorker(t)
 	const waiting = 5
 	for range waiting {
-		w.submissions <- []*submission{{record: kafka.Record{Value: make([]byte, submittedBytes/2)}, done: make(chan submitted, 1)}}
+		w.submissions <- []*submission{{record: record.Record{Value: make([]byte, submittedBytes/2)}, done: make(chan submitted, 1)}}
 	}
 	if _, err := w.poller.take(polled{more: true}); err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // startAgain throws away all that is in memory, after a commit whose outcome is not
@@ -52,14 +53,14 @@ func (w *worker) giveUp() {
 	}
 }
 
-func (w *worker) ownedPartitions() []kafka.TopicPartition {
+func (w *worker) ownedPartitions() []record.TopicPartition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.owned)
 }
 
 // gain takes in partitions that the group has assigned. They are paused.
-func (w *worker) gain(tps []kafka.TopicPartition) {
+func (w *worker) gain(tps []record.TopicPartition) {
 	w.cfg.Logger.Info("partitions assigned", "partitions", len(tps))
 	w.mu.Lock()
 	w.owned = append(w.owned, tps...)
@@ -74,7 +75,7 @@ func (w *worker) gain(tps []kafka.TopicPartition) {
 
 // lose gives up partitions that the group takes away. What was taken in is committed, as far as
 // the group still lets this member.
-func (w *worker) lose(tps []kafka.TopicPartition, lost bool) {
+func (w *worker) lose(tps []record.TopicPartition, lost bool) {
 	w.cfg.Logger.Info("partitions revoked", "partitions", len(tps), "lost", lost)
 	w.lease.end()
 	w.p.mirrors.close(tps...)
@@ -82,7 +83,7 @@ func (w *worker) lose(tps []kafka.TopicPartition, lost bool) {
 		w.cancelRestore(tp)
 	}
 	w.mu.Lock()
-	w.owned = slices.DeleteFunc(w.owned, func(tp kafka.TopicPartition) bool { return slices.Contains(tps, tp) })
+	w.owned = slices.DeleteFunc(w.owned, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
 	left := len(w.owned)
 	w.mu.Unlock()
 	w.release(tps)
@@ -90,7 +91,7 @@ func (w *worker) lose(tps []kafka.TopicPartition, lost bool) {
 	case c == nil:
 	case left == 0:
 		w.giveUp()
-	case slices.ContainsFunc(tps, func(tp kafka.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
+	case slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return w.p.journalOf(tp) == c.journal.Partition() }):
 		w.changeJournal()
 	}
 }
@@ -121,7 +122,7 @@ func (w *worker) changeJournal() {
 
 // release gives partitions up. If all that was committed has arrived, their next owner need not look
 // at the journal.
-func (w *worker) release(tps []kafka.TopicPartition) {
+func (w *worker) release(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.stopCalls(tp)
 	}
@@ -135,7 +136,7 @@ func (w *worker) release(tps []kafka.TopicPartition) {
 	w.refuse(tps)
 }
 
-func (w *worker) cancelRestore(tp kafka.TopicPartition) {
+func (w *worker) cancelRestore(tp record.TopicPartition) {
 	if cancel := w.restoring[tp]; cancel != nil {
 		cancel()
 		delete(w.restoring, tp)
@@ -146,7 +147,7 @@ func (w *worker) cancelRestore(tp kafka.TopicPartition) {
 // may be in flight.
 func (w *worker) adopt() {
 	var bids []*bid
-	offsets := map[kafka.TopicPartition]kafka.Position{}
+	offsets := map[record.TopicPartition]kafka.Position{}
 	for c := w.committer.Load(); c != nil && len(w.restored) > 0; {
 		r := <-w.restored
 		if r.ctx.Err() != nil {
@@ -199,17 +200,17 @@ func (w *worker) adopt() {
 
 // checkFetched returns an error if the consumer has skipped process records because they were deleted,
 // which the client library does silently. The restore that follows refuses the partition.
-func (w *worker) checkFetched(records []kafka.Record) error {
+func (w *worker) checkFetched(records []record.Record) error {
 	for len(records) > 0 {
 		first, n := &records[0], 1
 		for n < len(records) && records[n].Partition == first.Partition && records[n].Topic == first.Topic && records[n].Offset <= records[n-1].Offset+1 {
 			n++
 		}
-		tp := kafka.TopicPartition{Topic: first.Topic, Partition: first.Partition}
+		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
 		// The markers of another program's Kafka transactions leave gaps, too.
 		if want := w.fetched[tp]; first.Offset > want && w.engine.parts[tp] != nil {
 			ctx, cancel := context.WithTimeout(w.base, sendTimeout)
-			lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+			lows, err := w.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 			cancel()
 			if err != nil {
 				return err

@@ -12,13 +12,14 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // restore starts to take a partition over, which stays paused until adopt takes
 // it in. It is called on the worker's goroutine.
-func (w *worker) restore(tp kafka.TopicPartition) {
+func (w *worker) restore(tp record.TopicPartition) {
 	w.p.mirrors.close(tp)
 	w.stopCalls(tp)
 	delete(w.calls, tp)
@@ -57,10 +58,10 @@ func (w *worker) restore(tp kafka.TopicPartition) {
 
 // takeOver follows section "Taking over a partition" of docs/design.md up to the bid, which adopt places.
 // It returns the restored partition and the previous owner's checkpoint, advanced to the end of its journal.
-func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition) (*restorer, checkpoint, error) {
+func (w *worker) takeOver(ctx context.Context, tp record.TopicPartition) (*restorer, checkpoint, error) {
 	began := time.Now()
 	served := w.p.served[tp.Topic]
-	storage := kafka.TopicPartition{Topic: served.topics.Storage, Partition: tp.Partition}
+	storage := record.TopicPartition{Topic: served.topics.Storage, Partition: tp.Partition}
 	state := w.p.stateOf(tp)
 	r := newRestorer(newPartition(tp, served), 0)
 	reader, err := kafka.NewReader(w.cfg.Stream)
@@ -68,11 +69,11 @@ func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition) (*restor
 		return nil, checkpoint{}, err
 	}
 	defer reader.Close()
-	logs := []kafka.TopicPartition{tp, state}
+	logs := []record.TopicPartition{tp, state}
 	if served.retired == nil {
 		logs = append(logs, storage)
 	}
-	var ends map[kafka.TopicPartition]int64
+	var ends map[record.TopicPartition]int64
 	readState := func() (err error) {
 		if ends, err = w.admin.EndOffsets(ctx, logs); err == nil {
 			_, err = reader.ReadUntil(ctx, state, cmp.Or(r.read, kafka.OffsetBeginning), ends[state], r.stateRecord)
@@ -104,7 +105,7 @@ func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition) (*restor
 	if r.checkpoint.epoch != c.epoch {
 		return nil, c, fmt.Errorf("another worker has begun epoch %d", r.checkpoint.epoch)
 	}
-	lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+	lows, err := w.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err == nil {
 		err = c.checkRetained(tp, lows[tp], ends[tp], ends[state]+ends[storage] > 0)
 	}
@@ -129,10 +130,10 @@ func (w *worker) takeOver(ctx context.Context, tp kafka.TopicPartition) (*restor
 
 // applied returns how far the primary target has applied a storage partition that is not empty. The storage
 // group knows a lower bound, unless its offset has expired or was reset; then the database is asked.
-func (w *worker) applied(ctx context.Context, served *servedConcern, storage kafka.TopicPartition) (kafka.Watermark, error) {
-	positions, err := w.admin.GroupPositions(ctx, served.storageGroup, []kafka.TopicPartition{storage})
+func (w *worker) applied(ctx context.Context, served *servedConcern, storage record.TopicPartition) (record.AppliedOffset, error) {
+	positions, err := w.admin.GroupPositions(ctx, served.storageGroup, []record.TopicPartition{storage})
 	if at := positions[storage]; err != nil || at.IsGenuine() || served.applied == nil {
-		return at.Watermark(), err
+		return at.AppliedOffset(), err
 	}
 	ask, cancel := context.WithTimeout(ctx, w.cfg.LoadTimeout)
 	defer cancel()
@@ -140,18 +141,18 @@ func (w *worker) applied(ctx context.Context, served *servedConcern, storage kaf
 	if dbErr == nil {
 		return mark, nil
 	}
-	lows, err := w.admin.LowWatermarks(ctx, []kafka.TopicPartition{storage})
+	lows, err := w.admin.LowWatermarks(ctx, []record.TopicPartition{storage})
 	if err != nil || lows[storage] == 0 { // all changes are still in the log
-		return kafka.Watermark{}, err
+		return record.AppliedOffset{}, err
 	}
-	return kafka.Watermark{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database: %w",
+	return record.AppliedOffset{}, txn.Errorf(errcode.Unavailable, "the offset of group %s in %s[%d] has expired or was reset; the partition waits for the primary database: %w",
 		served.storageGroup, storage.Topic, storage.Partition, dbErr)
 }
 
 // readChanges gives r the changes that the primary target does not have yet, up to the offset end.
-func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *restorer, c checkpoint, storage kafka.TopicPartition, end int64) (err error) {
+func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *restorer, c checkpoint, storage record.TopicPartition, end int64) (err error) {
 	tp := r.p.tp
-	var watermark kafka.Watermark
+	var watermark record.AppliedOffset
 	if end > 0 {
 		if watermark, err = w.applied(ctx, r.p.concern, storage); err != nil {
 			return fmt.Errorf("applied offset: %w", err)
@@ -159,10 +160,10 @@ func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *resto
 	}
 	r.setApplied(watermark.Number)
 	// Many changes may be of few instances, so the room is bounded by the partition's share of the overlay.
-	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o kafka.TopicPartition) bool { return o.Topic != tp.Topic })
+	siblings := slices.DeleteFunc(w.ownedPartitions(), func(o record.TopicPartition) bool { return o.Topic != tp.Topic })
 	changes := max(end-watermark.Next, int64(c.changes-watermark.Number)) //nolint:gosec // negative if the checkpoint is out of date
 	r.reserve(min(changes, w.cfg.OverlayBytes/int64(entryOverhead*w.cfg.Workers*max(len(siblings), 1))))
-	change := func(rec kafka.Record) error {
+	change := func(rec record.Record) error {
 		if rec.Sequence%64 == 0 {
 			runtime.Gosched() // else requests for other partitions would wait 10 ms for each restore, at every step
 		}
@@ -175,7 +176,7 @@ func (w *worker) readChanges(ctx context.Context, reader *kafka.Reader, r *resto
 }
 
 // checkChanges returns a DATA_LOSS error if a storage partition yields fewer changes than were committed.
-func checkChanges(storage kafka.TopicPartition, read, committed uint64) error {
+func checkChanges(storage record.TopicPartition, read, committed uint64) error {
 	if read < committed {
 		return txn.Errorf(errcode.DataLoss, "%s[%d] lacks change %d of the %d that were committed; %s", storage.Topic, storage.Partition, read+1, committed, dataLossRemedy)
 	}
@@ -183,8 +184,8 @@ func checkChanges(storage kafka.TopicPartition, read, committed uint64) error {
 }
 
 // journalOf returns the journal that belongs to a process partition.
-func (p *Processor) journalOf(tp kafka.TopicPartition) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: p.served[tp.Topic].topics.Journal, Partition: tp.Partition}
+func (p *Processor) journalOf(tp record.TopicPartition) record.TopicPartition {
+	return record.TopicPartition{Topic: p.served[tp.Topic].topics.Journal, Partition: tp.Partition}
 }
 
 // claim makes sure that the worker has a journal: that of the first of its partitions. So no two
@@ -200,7 +201,7 @@ func (w *worker) claim(ctx context.Context) error {
 		return errors.New("no partition is left")
 	}
 	home := owned[0]
-	if i := slices.IndexFunc(owned, func(tp kafka.TopicPartition) bool { return w.p.served[tp.Topic].retired == nil }); i >= 0 {
+	if i := slices.IndexFunc(owned, func(tp record.TopicPartition) bool { return w.p.served[tp.Topic].retired == nil }); i >= 0 {
 		home = owned[i]
 	}
 	if err := w.prove(); err != nil {
@@ -223,7 +224,7 @@ func (w *worker) prove() error {
 	if !owned {
 		return nil
 	}
-	return w.group.CommitOffsets(map[kafka.TopicPartition]int64{at: 0})
+	return w.group.CommitOffsets(map[record.TopicPartition]int64{at: 0})
 }
 
 // tails are what former owners have left. Partitions that had the same owner share one.
@@ -242,7 +243,7 @@ func (t *tails) forget() {
 // leftTail is a tail that was sent again. last has the offsets of its last records.
 type leftTail struct {
 	tail *tail
-	last map[kafka.TopicPartition]int64
+	last map[record.TopicPartition]int64
 	err  error
 	done chan struct{}
 }
@@ -277,7 +278,7 @@ func (t *tails) read(ctx context.Context, w *worker, c checkpoint) (*leftTail, e
 }
 
 // recover reads what a writer has left, and sends it again.
-func (w *worker) recover(t *tail, c checkpoint) (map[kafka.TopicPartition]int64, error) {
+func (w *worker) recover(t *tail, c checkpoint) (map[record.TopicPartition]int64, error) {
 	if err := w.prove(); err != nil {
 		return nil, err
 	}
@@ -289,14 +290,14 @@ func (w *worker) recover(t *tail, c checkpoint) (map[kafka.TopicPartition]int64,
 
 // sendAgain reads what a writer has left in its journal, which ends it, and sends that again. It
 // returns the offset of the last record in each partition.
-func (t *tail) sendAgain(ctx context.Context, log kafka.Config, p *kafka.Producer, c checkpoint) (map[kafka.TopicPartition]int64, error) {
+func (t *tail) sendAgain(ctx context.Context, log kafka.Config, p *kafka.Producer, c checkpoint) (map[record.TopicPartition]int64, error) {
 	if err := journal.Read(ctx, log, p, c.journal, c.writer, c.from, t.add); err != nil {
 		return nil, err
 	}
 	last, err := p.Deliver(ctx, slices.Concat(t.state, t.changes, t.messages)).Wait(ctx)
 	if err == nil {
 		for i := range t.answers { // they are not numbered, and the history wants them once
-			t.answers[i].Headers = append(t.answers[i].Headers, kafka.Header{Key: kafka.Again})
+			t.answers[i].Headers = append(t.answers[i].Headers, record.Header{Key: record.Again})
 		}
 		_, err = p.Deliver(ctx, t.answers).Wait(ctx)
 	}

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -94,7 +94,7 @@ type Target interface {
 	Apply(ctx context.Context, batches []Batch) error
 	// Watermarks returns how far the target is, the zero value for partitions that
 	// were never written.
-	Watermarks(ctx context.Context, partitions []Partition) (map[Partition]kafka.Watermark, error)
+	Watermarks(ctx context.Context, partitions []Partition) (map[Partition]record.AppliedOffset, error)
 	// Parked returns the instances that are parked, the oldest first.
 	Parked(ctx context.Context) ([]Parked, error)
 	// Resume tries to write what is parked, and returns what is refused still. What one
@@ -142,7 +142,7 @@ const (
 
 // Tail returns what a snapshot has besides the rows of a database: the changes behind its
 // watermarks, in order for each instance.
-type Tail func(ctx context.Context, marks map[Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error)
+type Tail func(ctx context.Context, marks map[Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error)
 
 // List asks for a page of the instances of a Concern. The fields are those of
 // rkcy.edge.v1.ListRequest.

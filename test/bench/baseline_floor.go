@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // floor is the client of the floor's worker: the same producer and reader as
@@ -56,7 +57,7 @@ func newFloor(ctx context.Context, bootstrap string, partitions int) (*floor, er
 	started, ended := make(chan struct{}), make(chan struct{})
 	f.wg.Go(func() {
 		defer close(ended)
-		f.fault = f.reader.Follow(follow, kafka.TopicPartition{Topic: floorResponses}, kafka.OffsetEnd, func() { close(started) }, f.deliver)
+		f.fault = f.reader.Follow(follow, record.TopicPartition{Topic: floorResponses}, kafka.OffsetEnd, func() { close(started) }, f.deliver)
 	})
 	select {
 	case <-started:
@@ -66,7 +67,7 @@ func newFloor(ctx context.Context, bootstrap string, partitions int) (*floor, er
 	}
 }
 
-func (f *floor) deliver(r kafka.Record) {
+func (f *floor) deliver(r record.Record) {
 	id := binary.BigEndian.Uint64(r.Value)
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -8,6 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/heap"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // The floor is the bare commit: a request goes through the log to a worker, which appends one
@@ -38,27 +39,27 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 		return err
 	}
 	defer p.Close()
-	journal, err := journal.Claim(ctx, log, p, kafka.TopicPartition{Topic: floorJournal})
+	journal, err := journal.Claim(ctx, log, p, record.TopicPartition{Topic: floorJournal})
 	if err != nil {
 		return err
 	}
-	from := map[kafka.TopicPartition]int64{}
+	from := map[record.TopicPartition]int64{}
 	for i := range cfg.Partitions {
-		from[kafka.TopicPartition{Topic: floorTopic, Partition: int32(i)}] = 0 //nolint:gosec // few
+		from[record.TopicPartition{Topic: floorTopic, Partition: int32(i)}] = 0 //nolint:gosec // few
 	}
 	done := make(chan error, 1)
 	go func() {
-		done <- log.Live(ctx, from, nil, func(requests []kafka.Record) error {
-			answers := make([]kafka.Record, len(requests))
+		done <- log.Live(ctx, from, nil, func(requests []record.Record) error {
+			answers := make([]record.Record, len(requests))
 			commit := make([]byte, 0, len(requests)*floorBytes)
 			for i, r := range requests {
 				commit = append(commit, r.Value...)
-				answers[i] = kafka.Record{Topic: floorResponses, Value: r.Value, Packs: true}
+				answers[i] = record.Record{Topic: floorResponses, Value: r.Value, Aggregatable: true}
 			}
 			if _, err := journal.Append(ctx, commit); err != nil {
 				return err
 			}
-			p.Deliver(ctx, kafka.Pack(answers))
+			p.Deliver(ctx, record.Aggregate(answers))
 			return nil
 		})
 

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -44,11 +45,11 @@ type client struct {
 
 	mu     sync.Mutex
 	nodes  []string // addresses of their tunnels
-	owners map[kafka.TopicPartition]int
+	owners map[record.TopicPartition]int
 }
 
 // ownerOf returns the node to ask for a partition; with wrong, the next one from now on. An edge learns that by gossip.
-func (c *client) ownerOf(tp kafka.TopicPartition, wrong bool) string {
+func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if wrong {
@@ -80,9 +81,9 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	_, _ = rand.Read(id[:]) // never fails
 	// The node's edge, if there is one, follows a slot of its own choice. It
 	// drops what is not for it, should that be the same.
-	slot := kafka.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
+	slot := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
-	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[kafka.TopicPartition]int{}}
+	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[record.TopicPartition]int{}}
 	deliver := func(answer []byte) {
 		if err := c.client.Deliver(answer); err != nil {
 			logger.Error("response", "error", err)
@@ -96,8 +97,8 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			return nil, err
 		}
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
-		owner = func(_ context.Context, r kafka.Record) error {
-			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		owner = func(_ context.Context, r record.Record) error {
+			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			refused, err := direct.Submit(c.ownerOf(tp, false), node.TunnelRecord(r))
 			if refused || err != nil {
 				c.ownerOf(tp, true)
@@ -129,7 +130,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	ended := make(chan struct{})
 	c.wg.Go(func() {
 		defer close(ended)
-		c.fault = c.reader.Follow(follow, slot, kafka.OffsetEnd, func() { close(started) }, func(r kafka.Record) { deliver(r.Value) })
+		c.fault = c.reader.Follow(follow, slot, kafka.OffsetEnd, func() { close(started) }, func(r record.Record) { deliver(r.Value) })
 	})
 	select {
 	case <-started:

@@ -19,6 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // runner makes one run.
@@ -600,7 +601,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 type storageLag struct {
 	admin   *kafka.Admin
 	group   string
-	storage []kafka.TopicPartition
+	storage []record.TopicPartition
 }
 
 func newStorageLag(cfg nodeConfig) (*storageLag, error) {
@@ -612,7 +613,7 @@ func newStorageLag(cfg nodeConfig) (*storageLag, error) {
 	}
 	l := &storageLag{admin: admin, group: names.StorageGroup(concernName, targetName)}
 	for i := range cfg.Partitions {
-		l.storage = append(l.storage, kafka.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // few
+		l.storage = append(l.storage, record.TopicPartition{Topic: names.StorageTopic(concernName), Partition: int32(i)}) //nolint:gosec // few
 	}
 	return l, nil
 }

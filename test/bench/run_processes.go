@@ -12,6 +12,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 const (
@@ -133,8 +134,8 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 		for _, m := range groups[group].Members {
 			var own []int
 			for i := range r.o.Characters {
-				at := kafka.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions)) //nolint:gosec // few
-				if slices.Contains(m.Partitions, kafka.TopicPartition{Topic: topic, Partition: at}) {
+				at := record.PartitionFor([]byte(characterID(i)), int32(cfg.Partitions)) //nolint:gosec // few
+				if slices.Contains(m.Partitions, record.TopicPartition{Topic: topic, Partition: at}) {
 					own = append(own, i)
 				}
 			}

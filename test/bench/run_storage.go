@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -28,9 +29,9 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 	rnd := r.rnd(1)
 	id := txn.NewID()
 	const batch = 5000
-	records := make([]kafka.Record, 0, batch)
+	records := make([]record.Record, 0, batch)
 	flush := func() error {
-		_, err := producer.Deliver(ctx, kafka.PackChanges(records)).Wait(ctx)
+		_, err := producer.Deliver(ctx, record.AggregateChanges(records)).Wait(ctx)
 		records = records[:0]
 		return err
 	}
@@ -49,9 +50,9 @@ func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, co
 			if err != nil {
 				return err
 			}
-			at := kafka.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // few
+			at := record.PartitionFor([]byte(c.GetId()), int32(cfg.Partitions)) //nolint:gosec // few
 			numbers[at]++
-			records = append(records, kafka.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at]})
+			records = append(records, record.Record{Topic: topic, Partition: at, Key: []byte(c.GetId()), Value: raw, Sequence: numbers[at]})
 		}
 		if len(records) >= batch {
 			if err := flush(); err != nil {

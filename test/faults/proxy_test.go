@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // What is cut arrives when the link is whole again, and not before.
@@ -113,7 +114,7 @@ func TestKafkaProxyKeepsClients(t *testing.T) {
 	}
 	defer reader.Close()
 	n := 0
-	if _, err := reader.ReadTo(t.Context(), kafka.TopicPartition{Topic: "t"}, kafka.OffsetBeginning, func(kafka.Record) error { n++; return nil }); err != nil || n != 1 {
+	if _, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: "t"}, kafka.OffsetBeginning, func(record.Record) error { n++; return nil }); err != nil || n != 1 {
 		t.Fatalf("%d records, %v", n, err)
 	}
 	found := map[kmsg.Key]bool{}
@@ -160,8 +161,8 @@ func TestKafkaProxyDeliversLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	at := kafka.TopicPartition{Topic: "t"}
-	if ends, err := admin.EndOffsets(t.Context(), []kafka.TopicPartition{at}); err != nil || ends[at] != 1 {
+	at := record.TopicPartition{Topic: "t"}
+	if ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{at}); err != nil || ends[at] != 1 {
 		t.Errorf("the topic ends at %d, %v", ends[at], err)
 	}
 }

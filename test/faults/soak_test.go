@@ -20,7 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -251,7 +251,7 @@ func (a *arena) checkMoves(ok, unknown int64) {
 	versions, sum := map[string]int64{}, int64(0)
 	for _, c := range []string{left, right} {
 		last := map[string]*rkcyv1.Change{}
-		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r kafka.Record) error {
+		if err := audit.ReadAll(t.Context(), a.stream(), names.StorageTopic(c), partitions, func(r record.Record) error {
 			change := &rkcyv1.Change{}
 			if err := proto.Unmarshal(r.Value, change); err != nil {
 				return err

@@ -18,6 +18,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -102,7 +103,7 @@ func poison(t *testing.T) {
 		clear(reasons)
 		n := 0
 		for _, c := range concerns {
-			if err := audit.ReadAll(t.Context(), a.stream(), names.ErrorTopic(c), 1, func(r kafka.Record) error {
+			if err := audit.ReadAll(t.Context(), a.stream(), names.ErrorTopic(c), 1, func(r record.Record) error {
 				q := &rkcyv1.DeadLetter{}
 				n++
 				if err := proto.Unmarshal(r.Value, q); err != nil {

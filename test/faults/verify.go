@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
@@ -44,7 +45,7 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 	f := &feed{last: map[isolation.Object]row{}, ops: map[int64]map[isolation.Object]string{}}
 	names := s.platform().Names()
 	for _, c := range concerns {
-		err := audit.ReadAll(ctx, cfg, names.StorageTopic(c), partitions, func(r kafka.Record) error {
+		err := audit.ReadAll(ctx, cfg, names.StorageTopic(c), partitions, func(r record.Record) error {
 			change := &rkcyv1.Change{}
 			if err := proto.Unmarshal(r.Value, change); err != nil {
 				return err

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/cli"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -117,8 +118,8 @@ func TestAskLater(t *testing.T) {
 	defer admin.Close()
 	topic := w.cfg.Names().ProcessTopic("player")
 	eventually(t, "it is submitted", func() bool {
-		ends, err := admin.EndOffsets(t.Context(), []kafka.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}})
-		return err == nil && ends[kafka.TopicPartition{Topic: topic}]+ends[kafka.TopicPartition{Topic: topic, Partition: 1}] > 0
+		ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{{Topic: topic}, {Topic: topic, Partition: 1}})
+		return err == nil && ends[record.TopicPartition{Topic: topic}]+ends[record.TopicPartition{Topic: topic, Partition: 1}] > 0
 	})
 	stop()
 	e := txn.AsError(<-done)

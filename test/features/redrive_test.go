@@ -24,6 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -159,7 +160,7 @@ func TestRedriveRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	at := kafka.PartitionFor([]byte("c1"), 3)
+	at := record.PartitionFor([]byte("c1"), 3)
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("character"), at, []byte("c1"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
@@ -310,10 +311,10 @@ func TestRedriveInterrupted(t *testing.T) {
 // older takes part in the processors' group, as an older processor does.
 type older struct {
 	mu    sync.Mutex
-	owned map[kafka.TopicPartition]bool
+	owned map[record.TopicPartition]bool
 }
 
-func (o *older) Assigned(tps []kafka.TopicPartition) {
+func (o *older) Assigned(tps []record.TopicPartition) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, tp := range tps {
@@ -321,7 +322,7 @@ func (o *older) Assigned(tps []kafka.TopicPartition) {
 	}
 }
 
-func (o *older) Revoked([]kafka.TopicPartition, bool) {}
+func (o *older) Revoked([]record.TopicPartition, bool) {}
 
 // A marker that an older processor could not read leaves a hold, which stays until
 // the marker is redriven; then what it held for takes effect.
@@ -349,10 +350,10 @@ func TestRedriveOfAMarker(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer reader.Close()
-	at := kafka.TopicPartition{Topic: names.StateTopic("character"), Partition: kafka.PartitionFor([]byte("c1"), 3)}
+	at := record.TopicPartition{Topic: names.StateTopic("character"), Partition: record.PartitionFor([]byte("c1"), 3)}
 	eventually(t, "held", func() bool {
 		held := false
-		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r kafka.Record) error {
+		if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
 			s := &rkcyv1.StateRecord{}
 			held = held || proto.Unmarshal(r.Value, s) == nil && bytes.Equal(s.GetLock().GetTxnId(), id[:])
 			return nil
@@ -368,8 +369,8 @@ func TestRedriveOfAMarker(t *testing.T) {
 		t.Fatal(s, err)
 	}
 	// The older processor: it quarantines what it does not know.
-	process := kafka.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
-	past := &older{owned: map[kafka.TopicPartition]bool{}}
+	process := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
+	past := &older{owned: map[record.TopicPartition]bool{}}
 	group, err := kafka.NewGroup(w.stream, kafka.GroupConfig{Group: names.ProcessGroup(), Topics: []string{process.Topic}}, past)
 	if err != nil {
 		t.Fatal(err)
@@ -380,7 +381,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 	}
 	started, quarantined := false, false
 	var checkpoint *rkcyv1.Checkpoint
-	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r kafka.Record) error {
+	if _, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
 		if s := (&rkcyv1.StateRecord{}); proto.Unmarshal(r.Value, s) == nil && s.GetCheckpoint() != nil {
 			checkpoint = s.GetCheckpoint()
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -178,9 +179,9 @@ func TestSourceIsTakenOver(t *testing.T) {
 	// await waits until the position of the source is as it should be.
 	await := func(what string, done func(kafka.Position) bool) {
 		t.Helper()
-		tp := kafka.TopicPartition{Topic: topic}
+		tp := record.TopicPartition{Topic: topic}
 		for deadline := time.Now().Add(2 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
-			at, err := admin.GroupPositions(t.Context(), group, []kafka.TopicPartition{tp})
+			at, err := admin.GroupPositions(t.Context(), group, []record.TopicPartition{tp})
 			if err == nil && done(at[tp]) {
 				return
 			}

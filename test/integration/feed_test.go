@@ -8,7 +8,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -34,7 +34,7 @@ func readFeed(s *system) *feed {
 	s.t.Helper()
 	f := &feed{byTxn: map[txn.ID][]change{}, last: map[string]change{}}
 	topic := s.names().StorageTopic("character")
-	s.readAll(topic, func(r kafka.Record) error {
+	s.readAll(topic, func(r record.Record) error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(r.Value, c); err != nil {
 			return err
@@ -43,7 +43,7 @@ func readFeed(s *system) *feed {
 		switch {
 		case string(r.Key) != c.GetKey():
 			s.t.Errorf("%s: the record's key is %q", at, r.Key)
-		case kafka.PartitionFor(r.Key, partitions) != r.Partition:
+		case record.PartitionFor(r.Key, partitions) != r.Partition:
 			s.t.Errorf("%s: is in the wrong partition", at)
 		}
 		before := f.last[c.GetKey()]
@@ -68,7 +68,7 @@ func readFeed(s *system) *feed {
 }
 
 // readAll reads every committed record of a topic, partition by partition.
-func (s *system) readAll(topic string, fn func(kafka.Record) error) {
+func (s *system) readAll(topic string, fn func(record.Record) error) {
 	s.t.Helper()
 	if err := audit.ReadAll(s.t.Context(), s.stream(), topic, partitions, fn); err != nil {
 		s.t.Fatal(err)
@@ -119,7 +119,7 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 func quarantined(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
 	var out []*rkcyv1.DeadLetter
-	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().ErrorTopic(concern), 1, func(r kafka.Record) error {
+	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().ErrorTopic(concern), 1, func(r record.Record) error {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err

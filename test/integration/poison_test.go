@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -35,7 +36,7 @@ func TestServersUndecodableRecord(t *testing.T) {
 	}
 	bad := [][]byte{{0xff, 0xff, 0xff}, empty, stepless, marker, nil}
 	const key = "p1"
-	at := kafka.PartitionFor([]byte(key), partitions)
+	at := record.PartitionFor([]byte(key), partitions)
 	put := func(value []byte) {
 		t.Helper()
 		if err := producer.Send(t.Context(), s.names().ProcessTopic("player"), at, []byte(key), value); err != nil {

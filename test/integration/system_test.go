@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
@@ -181,9 +182,9 @@ func (s *system) ends(topic string) (int, error) {
 		return 0, err
 	}
 	defer admin.Close()
-	var tps []kafka.TopicPartition
+	var tps []record.TopicPartition
 	for p := range int32(partitions) {
-		tps = append(tps, kafka.TopicPartition{Topic: topic, Partition: p})
+		tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
 	}
 	offsets, err := admin.EndOffsets(s.t.Context(), tps)
 	n := 0

@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,16 +20,16 @@ func TestMessagesThatShareAnOffset(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	var records []kafka.Record
+	var records []record.Record
 	for range 3 {
 		id := txn.NewID()
 		value, err := proto.Marshal(&rkcyv1.Response{TxnId: id[:]})
 		if err != nil {
 			t.Fatal(err)
 		}
-		records = append(records, kafka.Record{Topic: w.cfg.Names().ResponseTopic(), Key: id[:], Value: value, Packs: true})
+		records = append(records, record.Record{Topic: w.cfg.Names().ResponseTopic(), Key: id[:], Value: value, Aggregatable: true})
 	}
-	if _, err := producer.Deliver(t.Context(), kafka.Pack(records)).Wait(t.Context()); err != nil {
+	if _, err := producer.Deliver(t.Context(), record.Aggregate(records)).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	p := w.open(t)

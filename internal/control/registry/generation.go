@@ -8,6 +8,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -33,7 +34,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 		return err
 	}
 	defer reader.Close()
-	take := func(r kafka.Record) *rkcyv1.Operation {
+	take := func(r record.Record) *rkcyv1.Operation {
 		m := &rkcyv1.PlatformRecord{}
 		if string(r.Key) == platformKey || proto.Unmarshal(r.Value, m) != nil || m.GetOperation() == nil {
 			return nil
@@ -44,8 +45,8 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 		}
 		return nil
 	}
-	at := kafka.TopicPartition{Topic: names.PlatformTopic()}
-	next, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r kafka.Record) error {
+	at := record.TopicPartition{Topic: names.PlatformTopic()}
+	next, err := reader.ReadTo(ctx, at, kafka.OffsetBeginning, func(r record.Record) error {
 		if op := take(r); op != nil && time.Since(time.UnixMilli(op.GetTimeMs())) < RepartitionLease {
 			fn(op)
 		}
@@ -54,7 +55,7 @@ func FollowRepartitions(ctx context.Context, log kafka.Config, names topology.Na
 	if err != nil {
 		return Unavailable(err)
 	}
-	return reader.Follow(ctx, at, next, started, func(r kafka.Record) {
+	return reader.Follow(ctx, at, next, started, func(r record.Record) {
 		if op := take(r); op != nil {
 			fn(op)
 		}

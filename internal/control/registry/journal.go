@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -146,7 +147,7 @@ func newJournal(logger *slog.Logger) *journal {
 }
 
 // add takes a record in. It returns true if the record says something new.
-func (j *journal) add(r kafka.Record) bool {
+func (j *journal) add(r record.Record) bool {
 	s := j.state
 	s.Next = r.Offset + 1
 	s.records++
@@ -172,7 +173,7 @@ func (j *journal) add(r kafka.Record) bool {
 	return j.record(r, m)
 }
 
-func (j *journal) record(r kafka.Record, m *rkcyv1.PlatformRecord) bool {
+func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 	s := j.state
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.PlatformRecord_Member:
@@ -364,8 +365,8 @@ func Compact(ctx context.Context, log kafka.Config, names topology.Names, record
 	if after.base != snapshot.GetOffset() {
 		return false, nil
 	}
-	tp := kafka.TopicPartition{Topic: names.PlatformTopic()}
-	if err := admin.DeleteRecordsBefore(ctx, map[kafka.TopicPartition]int64{tp: snapshot.GetOffset()}); err != nil {
+	tp := record.TopicPartition{Topic: names.PlatformTopic()}
+	if err := admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{tp: snapshot.GetOffset()}); err != nil {
 		return false, Unavailable(err)
 	}
 	return true, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Who follows the platform topic has all of it, up to the end that the brokers tell. Else
@@ -49,8 +50,8 @@ func TestFollowersReachTheEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	topic := kafka.TopicPartition{Topic: names.PlatformTopic()}
-	if ends, err := admin.EndOffsets(t.Context(), []kafka.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
+	topic := record.TopicPartition{Topic: names.PlatformTopic()}
+	if ends, err := admin.EndOffsets(t.Context(), []record.TopicPartition{topic}); err != nil || ends[topic] != live.Next {
 		t.Errorf("the topic ends at %d, who follows is at %d: %v", ends[topic], live.Next, err)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // FuzzJournal folds any two records of the platform topic: what says nothing is
@@ -36,8 +36,8 @@ func FuzzJournal(f *testing.F) {
 		if version {
 			key = []byte(platformKey)
 		}
-		j.add(kafka.Record{Offset: 0, Key: key, Value: first})
-		j.add(kafka.Record{Offset: 1, Key: []byte(keySnapshot), Value: second})
+		j.add(record.Record{Offset: 0, Key: key, Value: first})
+		j.add(record.Record{Offset: 1, Key: []byte(keySnapshot), Value: second})
 		s := j.state
 		if len(s.Versions) > maxVersions || len(s.Operations) > maxOperations {
 			t.Errorf("%d versions, %d operations", len(s.Versions), len(s.Operations))

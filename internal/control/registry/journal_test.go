@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -170,8 +171,8 @@ func TestCompact(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	tp := kafka.TopicPartition{Topic: names.PlatformTopic()}
-	low, err := admin.LowWatermarks(t.Context(), []kafka.TopicPartition{tp})
+	tp := record.TopicPartition{Topic: names.PlatformTopic()}
+	low, err := admin.LowWatermarks(t.Context(), []record.TopicPartition{tp})
 	if err != nil || low[tp] < 30 {
 		t.Errorf("the log begins at %d: %v", low[tp], err)
 	}

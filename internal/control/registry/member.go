@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -127,10 +128,10 @@ func (m *Membership) append(ctx context.Context, key string, r *rkcyv1.PlatformR
 type joiner struct{ joined bool }
 
 // Assigned implements kafka.Listener.
-func (j *joiner) Assigned([]kafka.TopicPartition) { j.joined = true }
+func (j *joiner) Assigned([]record.TopicPartition) { j.joined = true }
 
 // Revoked implements kafka.Listener.
-func (j *joiner) Revoked([]kafka.TopicPartition, bool) {}
+func (j *joiner) Revoked([]record.TopicPartition, bool) {}
 
 // Roles of members.
 const (

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -74,8 +75,8 @@ func readState(ctx context.Context, log kafka.Config, names topology.Names, leas
 
 // read reads up to the end. Deleted records were in a snapshot.
 func (j *journal) read(ctx context.Context, reader *kafka.Reader, names topology.Names, least int64) error {
-	next, err := reader.ReadPast(ctx, kafka.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
-		func(r kafka.Record) error { j.add(r); return nil })
+	next, err := reader.ReadPast(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, kafka.OffsetBeginning, least,
+		func(r record.Record) error { j.add(r); return nil })
 	if err != nil {
 		return Unavailable(err)
 	}
@@ -101,7 +102,7 @@ func Follow(ctx context.Context, log kafka.Config, names topology.Names, fn func
 		return err
 	}
 	fn(j.state.clone())
-	return reader.Follow(ctx, kafka.TopicPartition{Topic: names.PlatformTopic()}, j.state.Next, nil, func(r kafka.Record) {
+	return reader.Follow(ctx, record.TopicPartition{Topic: names.PlatformTopic()}, j.state.Next, nil, func(r record.Record) {
 		j.add(r)
 		fn(j.state.clone()) // also what says nothing new moves its end
 	})
@@ -162,8 +163,8 @@ func appendVersion(ctx context.Context, log kafka.Config, names topology.Names, 
 		return 0, err
 	}
 	defer producer.Close()
-	tp := kafka.TopicPartition{Topic: names.PlatformTopic()}
-	last, err := producer.Deliver(ctx, []kafka.Record{{Topic: tp.Topic, Key: []byte(platformKey), Value: value}}).Wait(ctx)
+	tp := record.TopicPartition{Topic: names.PlatformTopic()}
+	last, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte(platformKey), Value: value}}).Wait(ctx)
 	if err != nil {
 		return 0, Unavailable(err)
 	}

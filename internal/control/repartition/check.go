@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -31,7 +31,7 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 	for len(left) > 0 && ctx.Err() == nil {
 		at, err := r.admin.GroupOffsets(ctx, r.now.ProcessGroup(), left)
 		if err == nil {
-			left = slices.DeleteFunc(left, func(tp kafka.TopicPartition) bool { return at[tp] > r.offsets[tp] })
+			left = slices.DeleteFunc(left, func(tp record.TopicPartition) bool { return at[tp] > r.offsets[tp] })
 		}
 		if ctx.Err() == nil {
 			failure = err
@@ -54,12 +54,12 @@ func (r *Change) resumed(ctx context.Context, done *Result) error {
 
 // working returns the partitions that processors are to work on: those that nobody has
 // paused.
-func (r *Change) working(p *rkcyv1.PlatformConfig) []kafka.TopicPartition {
-	var out []kafka.TopicPartition
+func (r *Change) working(p *rkcyv1.PlatformConfig) []record.TopicPartition {
+	var out []record.TopicPartition
 	for _, c := range p.GetConcerns() {
 		for i := range c.GetPartitions() {
 			if r.state.Paused(c.GetName(), i) == nil {
-				out = append(out, kafka.TopicPartition{Topic: r.now.ProcessTopic(c.GetName()), Partition: i})
+				out = append(out, record.TopicPartition{Topic: r.now.ProcessTopic(c.GetName()), Partition: i})
 			}
 		}
 	}
@@ -68,14 +68,14 @@ func (r *Change) working(p *rkcyv1.PlatformConfig) []kafka.TopicPartition {
 
 // probe sends each partition something that has no effect: the cancel of a transaction
 // that there is not, too old to be kept. It returns the offsets.
-func (r *Change) probe(ctx context.Context, partitions []kafka.TopicPartition) (map[kafka.TopicPartition]int64, error) {
+func (r *Change) probe(ctx context.Context, partitions []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: make([]byte, 16), ExpiresMs: 1}}})
 	if err != nil {
 		return nil, err
 	}
-	records := make([]kafka.Record, len(partitions))
+	records := make([]record.Record, len(partitions))
 	for i, tp := range partitions {
-		records[i] = kafka.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
+		records[i] = record.Record{Topic: tp.Topic, Partition: tp.Partition, Value: value}
 	}
 	return r.producer.Deliver(ctx, records).Wait(ctx)
 }

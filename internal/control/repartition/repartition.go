@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -71,23 +72,23 @@ type Change struct {
 	state     *registry.State // what was published before
 	operation string          // the id of the announcement
 	group     *kafka.Group
-	owned     map[kafka.TopicPartition]bool
-	all       []kafka.TopicPartition         // every process partition
-	topics    map[string]processor.Topics    // by process topic
-	offsets   map[kafka.TopicPartition]int64 // where processors begin after the switch
-	watched   bool                           // there are processors, which stand still meanwhile
+	owned     map[record.TopicPartition]bool
+	all       []record.TopicPartition         // every process partition
+	topics    map[string]processor.Topics     // by process topic
+	offsets   map[record.TopicPartition]int64 // where processors begin after the switch
+	watched   bool                            // there are processors, which stand still meanwhile
 	began     time.Time
 }
 
 // Assigned implements kafka.Listener. Nothing is read through the group.
-func (r *Change) Assigned(tps []kafka.TopicPartition) {
+func (r *Change) Assigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		r.owned[tp] = true
 	}
 }
 
 // Revoked implements kafka.Listener.
-func (r *Change) Revoked([]kafka.TopicPartition, bool) { clear(r.owned) }
+func (r *Change) Revoked([]record.TopicPartition, bool) { clear(r.owned) }
 
 // Run opens, applies and closes the change.
 func (r *Change) Run(ctx context.Context) (*Result, error) {
@@ -261,7 +262,7 @@ func (r *Change) refusePaused() error {
 // own makes this the only member of the processors' group. From then on no
 // other's work can be committed.
 func (r *Change) own(ctx context.Context) (err error) {
-	r.owned, r.topics = map[kafka.TopicPartition]bool{}, map[string]processor.Topics{}
+	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]processor.Topics{}
 	exist, err := r.admin.Topics(ctx)
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
@@ -273,7 +274,7 @@ func (r *Change) own(ctx context.Context) (err error) {
 		}
 		r.topics[topics.Process] = topics
 		for i := range partitions {
-			r.all = append(r.all, kafka.TopicPartition{Topic: topics.Process, Partition: i})
+			r.all = append(r.all, record.TopicPartition{Topic: topics.Process, Partition: i})
 		}
 	}
 	for _, c := range r.update.Current.GetConfig().GetConcerns() {
@@ -327,7 +328,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	} else if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
-	r.offsets = map[kafka.TopicPartition]int64{}
+	r.offsets = map[record.TopicPartition]int64{}
 	for tp, at := range settled {
 		r.offsets[tp] = at.Next
 	}
@@ -336,7 +337,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		Reason: r.update.Reason,
 	}
 	done := &Result{Version: version, Moved: map[string]processor.Moved{}}
-	offsets := map[kafka.TopicPartition]int64{}
+	offsets := map[record.TopicPartition]int64{}
 	for _, m := range r.update.Repartitions() {
 		mover, moved, err := r.moveConcern(ctx, m, version.GetConfig(), settled)
 		if err != nil {
@@ -350,7 +351,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 			return nil, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 		}
 		for i := range m.Partitions {
-			offsets[kafka.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
+			offsets[record.TopicPartition{Topic: r.topicsOf(m.Concern, m.Generation).Process, Partition: i}] = 0
 		}
 		done.Moved[m.Concern] = moved
 		r.progress(fmt.Sprintf("%s: %d state records, %d changes that the primary target does not have yet, %d records that wait for a processor; after %v",
@@ -370,27 +371,27 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 // moving is a Concern whose new partitions are known.
 type moving struct {
 	*processor.Mover
-	records []kafka.Record
+	records []record.Record
 }
 
 // moveConcern reads all that the old partitions of a Concern have. It completes config and offsets.
 func (r *Change) moveConcern(
-	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[kafka.TopicPartition]processor.Settled,
+	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]processor.Settled,
 ) (*moving, processor.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
 	primary := r.cfg.Primary()
-	storage, process := make([]kafka.TopicPartition, m.FromPartitions), make([]kafka.TopicPartition, m.FromPartitions)
+	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
 	for i := range storage {
-		storage[i] = kafka.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // below FromPartitions
-		process[i] = kafka.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		storage[i] = record.TopicPartition{Topic: from.Storage, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		process[i] = record.TopicPartition{Topic: from.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
 	}
 	applied, err := r.admin.GroupPositions(ctx, r.old.StorageGroup(m.Concern, primary.GetName()), storage)
 	if err != nil {
 		return nil, processor.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
-	watermarks := make([]kafka.Watermark, m.FromPartitions)
+	watermarks := make([]record.AppliedOffset, m.FromPartitions)
 	for i, tp := range storage {
-		watermarks[i] = applied[tp].Watermark()
+		watermarks[i] = applied[tp].AppliedOffset()
 	}
 	// A record proves where a partition ends: all that processors have sent lies before it, whatever
 	// a broker says that does not lead any more.
@@ -400,8 +401,8 @@ func (r *Change) moveConcern(
 	}
 	mover := processor.NewMover(processor.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
 	var mu sync.Mutex // of mover and offsets
-	locked := func(fn func(kafka.Record) error) func(kafka.Record) error {
-		return func(rec kafka.Record) error {
+	locked := func(fn func(record.Record) error) func(record.Record) error {
+		return func(rec record.Record) error {
 			mu.Lock()
 			defer mu.Unlock()
 			return fn(rec)
@@ -410,8 +411,8 @@ func (r *Change) moveConcern(
 	g, gctx := errgroup.WithContext(ctx)
 	g.SetLimit(8)
 	for i := range m.FromPartitions {
-		at := func(topic string) kafka.TopicPartition { return kafka.TopicPartition{Topic: topic, Partition: i} }
-		read := func(tp kafka.TopicPartition, start, least int64, fn func(kafka.Record) error) {
+		at := func(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic, Partition: i} }
+		read := func(tp record.TopicPartition, start, least int64, fn func(record.Record) error) {
 			g.Go(func() error {
 				reader, err := kafka.NewReader(r.log)
 				if err != nil {

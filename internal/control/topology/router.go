@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -52,7 +52,7 @@ func (r *Router) Route(concern, key string) (topic string, partition int32, err 
 	if !ok {
 		return "", 0, unknownConcern(t.config, concern)
 	}
-	return to.topic, kafka.PartitionFor([]byte(key), to.partitions), nil
+	return to.topic, record.PartitionFor([]byte(key), to.partitions), nil
 }
 
 // IdempotencyHome returns the Concern whose partitions remember idempotency

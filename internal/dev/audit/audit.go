@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -43,12 +44,12 @@ func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...gr
 
 // ReadAll reads every committed record of a topic, but for a state topic, that counts,
 // partition by partition. Nothing may have been deleted.
-func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(kafka.Record) error) error {
-	sequences := make([]kafka.Sequence, partitions)
+func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(record.Record) error) error {
+	sequences := make([]record.Sequence, partitions)
 	for p := range sequences {
 		sequences[p].Begin(0)
 	}
-	return readAll(ctx, cfg, topic, partitions, func(r kafka.Record) error {
+	return readAll(ctx, cfg, topic, partitions, func(r record.Record) error {
 		if !sequences[r.Partition].Take(&r) {
 			return nil
 		}
@@ -56,14 +57,14 @@ func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 	})
 }
 
-func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(kafka.Record) error) error {
+func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(record.Record) error) error {
 	reader, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
 	for p := range partitions {
-		if _, err := reader.ReadTo(ctx, kafka.TopicPartition{Topic: topic, Partition: p}, kafka.OffsetBeginning, fn); err != nil {
+		if _, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: p}, kafka.OffsetBeginning, fn); err != nil {
 			return fmt.Errorf("%s[%d]: %w", topic, p, err)
 		}
 	}
@@ -78,9 +79,9 @@ func Undone(ctx context.Context, cfg kafka.Config, group, topic string, partitio
 		return 0, err
 	}
 	defer admin.Close()
-	tps := make([]kafka.TopicPartition, partitions)
+	tps := make([]record.TopicPartition, partitions)
 	for p := range tps {
-		tps[p] = kafka.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // few
+		tps[p] = record.TopicPartition{Topic: topic, Partition: int32(p)} //nolint:gosec // few
 	}
 	done, err := admin.GroupOffsets(ctx, group, tps)
 	if err != nil {
@@ -104,7 +105,7 @@ func OpenHolds(ctx context.Context, cfg kafka.Config, topic string, partitions i
 	for p := range live {
 		live[p] = map[string]bool{}
 	}
-	err := readAll(ctx, cfg, topic, partitions, func(r kafka.Record) error {
+	err := readAll(ctx, cfg, topic, partitions, func(r record.Record) error {
 		if !order.Replace(&newest[r.Partition], live[r.Partition], &r) || len(r.Value) == 0 {
 			return nil
 		}

@@ -23,6 +23,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // TestHelperEmbedded is no test: it is the broker that others kill.
@@ -95,7 +96,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 
 	acknowledged := map[string]bool{}
 	highest, n := int64(0), 0
-	input := kafka.TopicPartition{Topic: "input"}
+	input := record.TopicPartition{Topic: "input"}
 	// A commit waits for the broker, so it is left alone when the broker is gone. The next one waits
 	// for it.
 	last := make(chan error, 1)
@@ -106,7 +107,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		go func() { last <- group.CommitOffsets(map[kafka.TopicPartition]int64{input: offset}) }()
+		go func() { last <- group.CommitOffsets(map[record.TopicPartition]int64{input: offset}) }()
 		select {
 		case err := <-last:
 			last <- nil
@@ -130,7 +131,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 			n++
 			value := strconv.Itoa(n)
 			attempt, cancel := context.WithTimeout(ctx, 3*time.Second)
-			_, err = producer.Deliver(attempt, []kafka.Record{{Topic: "kept", Value: []byte(value)}}).Wait(attempt)
+			_, err = producer.Deliver(attempt, []record.Record{{Topic: "kept", Value: []byte(value)}}).Wait(attempt)
 			if err == nil {
 				acknowledged[value] = true
 				if err = commit(attempt, int64(n)); err == nil {
@@ -181,7 +182,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: b.addr})
 		mustNot(t, err)
 		defer admin.Close()
-		got, err := admin.GroupOffsets(ctx, "g", []kafka.TopicPartition{input})
+		got, err := admin.GroupOffsets(ctx, "g", []record.TopicPartition{input})
 		mustNot(t, err)
 		if got[input] < highest {
 			t.Errorf("group offset %d, acknowledged was %d", got[input], highest)
@@ -240,8 +241,8 @@ func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
 
 type listener struct{ assigned int }
 
-func (l *listener) Assigned(tps []kafka.TopicPartition)  { l.assigned = len(tps) }
-func (l *listener) Revoked([]kafka.TopicPartition, bool) { l.assigned = 0 }
+func (l *listener) Assigned(tps []record.TopicPartition)  { l.assigned = len(tps) }
+func (l *listener) Revoked([]record.TopicPartition, bool) { l.assigned = 0 }
 
 func TestEmbeddedSaysWhatIsInUse(t *testing.T) {
 	dir := t.TempDir()

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // EnvKafka names a running Kafka, as host:port, that tests use instead of an
@@ -246,7 +247,7 @@ func probe(ctx context.Context, bootstrap string, brokers int) error {
 		once, cancel := context.WithTimeout(ctx, time.Second)
 		n, err := admin.Brokers(once)
 		if err == nil && n >= brokers {
-			_, err = admin.GroupOffsets(once, "devbroker.ready", []kafka.TopicPartition{{Topic: "devbroker.ready"}})
+			_, err = admin.GroupOffsets(once, "devbroker.ready", []record.TopicPartition{{Topic: "devbroker.ready"}})
 			if err == nil {
 				cancel()
 				break

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // needKafka skips, loudly, where Apache Kafka cannot be started.
@@ -58,9 +59,9 @@ func write(ctx context.Context, t *testing.T, bootstrap, topic, value string) in
 	mustNot(t, err)
 	defer p.Close()
 	for {
-		last, err := p.Deliver(ctx, []kafka.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
+		last, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
 		if err == nil {
-			return last[kafka.TopicPartition{Topic: topic}]
+			return last[record.TopicPartition{Topic: topic}]
 		}
 		t.Logf("once more: %v", err)
 		if ctx.Err() != nil {
@@ -76,13 +77,13 @@ const proof = "proof"
 // frozen may not know yet that it leads no more, but gets nothing acknowledged.
 func read(ctx context.Context, t *testing.T, bootstrap, topic string) []string {
 	t.Helper()
-	cfg, tp := kafka.Config{Bootstrap: bootstrap}, kafka.TopicPartition{Topic: topic}
+	cfg, tp := kafka.Config{Bootstrap: bootstrap}, record.TopicPartition{Topic: topic}
 	end := write(ctx, t, bootstrap, topic, proof)
 	r, err := kafka.NewReader(cfg)
 	mustNot(t, err)
 	defer r.Close()
 	var out []string
-	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec kafka.Record) error {
+	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec record.Record) error {
 		if string(rec.Value) != proof {
 			out = append(out, string(rec.Value))
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -73,7 +74,7 @@ type Worker struct {
 	group *kafka.Group
 	admin *kafka.Admin
 	calls chan struct{} // has room for those that may run
-	parts map[kafka.TopicPartition]*partition
+	parts map[record.TopicPartition]*partition
 	told  time.Time
 	again time.Time // when partitions that could not be started are tried again
 
@@ -84,7 +85,7 @@ type Worker struct {
 
 // New returns a worker. Run starts it.
 func New(cfg Config) *Worker {
-	return &Worker{cfg: cfg, calls: make(chan struct{}, callsMost), parts: map[kafka.TopicPartition]*partition{}}
+	return &Worker{cfg: cfg, calls: make(chan struct{}, callsMost), parts: map[record.TopicPartition]*partition{}}
 }
 
 // Status returns how many changes were dealt with, what fails, "" for nothing, and when the
@@ -120,7 +121,7 @@ func (w *Worker) Run(ctx context.Context) error {
 }
 
 // Assigned implements kafka.Listener.
-func (w *Worker) Assigned(tps []kafka.TopicPartition) {
+func (w *Worker) Assigned(tps []record.TopicPartition) {
 	w.again = time.Time{}
 	for _, tp := range tps {
 		w.parts[tp] = newPartition(w, tp)
@@ -128,7 +129,7 @@ func (w *Worker) Assigned(tps []kafka.TopicPartition) {
 }
 
 // Revoked implements kafka.Listener. What is not dealt with is left to the next owner.
-func (w *Worker) Revoked(tps []kafka.TopicPartition, lost bool) {
+func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
 	var ending []*partition
 	for _, tp := range tps {
 		if p := w.parts[tp]; p != nil {
@@ -153,7 +154,7 @@ func (w *Worker) turn(ctx context.Context) error {
 	if time.Now().After(w.again) {
 		w.start(ctx)
 	}
-	var stop, goOn []kafka.TopicPartition
+	var stop, goOn []record.TopicPartition
 	for tp, p := range w.parts {
 		if full := !p.started || p.full(); full != p.paused {
 			if p.paused = full; full {
@@ -174,7 +175,7 @@ func (w *Worker) turn(ctx context.Context) error {
 		return err
 	}
 	for _, r := range records {
-		if p := w.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil && p.started {
+		if p := w.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil && p.started {
 			p.take(r)
 		}
 	}
@@ -188,7 +189,7 @@ func (w *Worker) turn(ctx context.Context) error {
 
 // start finds out where new partitions begin.
 func (w *Worker) start(ctx context.Context) {
-	var fresh []kafka.TopicPartition
+	var fresh []record.TopicPartition
 	for tp, p := range w.parts {
 		if !p.started {
 			fresh = append(fresh, tp)
@@ -232,8 +233,8 @@ func (w *Worker) startAt(ctx context.Context, p *partition, at kafka.Position) e
 const forgottenAfter = 6 * 24 * time.Hour
 
 // place completes the position of a consumer, which may be new, or set by a person.
-func (c Config) place(ctx context.Context, admin *kafka.Admin, tp kafka.TopicPartition, at kafka.Position) (kafka.Position, Note, error) {
-	lows, err := admin.LowWatermarks(ctx, []kafka.TopicPartition{tp})
+func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Note, error) {
+	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
 		return at, Note{}, err
 	}
@@ -244,12 +245,12 @@ func (c Config) place(ctx context.Context, admin *kafka.Admin, tp kafka.TopicPar
 	case at.Offset >= 0:
 		at.Offset, note, err = c.numbered(ctx, admin, tp, at.Offset)
 	default:
-		since, err := admin.OffsetsSince(ctx, []kafka.TopicPartition{tp}, c.Since)
+		since, err := admin.OffsetsSince(ctx, []record.TopicPartition{tp}, c.Since)
 		if err != nil {
 			return at, note, err
 		}
 		week := cmp.Or(c.forgotten, forgottenAfter)
-		long, err := admin.OffsetsSince(ctx, []kafka.TopicPartition{tp}, time.Now().Add(-week))
+		long, err := admin.OffsetsSince(ctx, []record.TopicPartition{tp}, time.Now().Add(-week))
 		if err != nil {
 			return at, note, err
 		}
@@ -274,15 +275,15 @@ func (c Config) place(ctx context.Context, admin *kafka.Admin, tp kafka.TopicPar
 
 // numbered returns how to begin at an offset. A record may come again in the log, so the number of
 // the change before has to be known.
-func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.TopicPartition, offset int64) (int64, Note, error) {
+func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Note, error) {
 	if offset == 0 {
 		return 0, Note{}, nil
 	}
-	written, err := admin.GroupPositions(ctx, c.Primary, []kafka.TopicPartition{tp})
+	written, err := admin.GroupPositions(ctx, c.Primary, []record.TopicPartition{tp})
 	if err != nil {
 		return 0, Note{}, err
 	}
-	known := written[tp].Watermark()
+	known := written[tp].AppliedOffset()
 	if known.Next < offset { // what lies between is read and passed over
 		return known.Next, Note{Number: known.Number, Next: offset}, nil
 	}
@@ -294,12 +295,12 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 		return 0, Note{}, err
 	}
 	defer reader.Close()
-	ends, err := admin.EndOffsets(ctx, []kafka.TopicPartition{tp})
+	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
 	if err != nil {
 		return 0, Note{}, err
 	}
 	// The watermark may lie within the pack at its offset.
-	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r kafka.Record) error {
+	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r record.Record) error {
 		if r.Next() > known.Next {
 			return nil
 		}
@@ -320,10 +321,10 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp kafka.Topic
 }
 
 // keeper is a member of a group that reads nothing.
-type keeper struct{ given []kafka.TopicPartition }
+type keeper struct{ given []record.TopicPartition }
 
-func (k *keeper) Assigned(tps []kafka.TopicPartition)  { k.given = append(k.given, tps...) }
-func (k *keeper) Revoked([]kafka.TopicPartition, bool) { k.given = nil }
+func (k *keeper) Assigned(tps []record.TopicPartition)  { k.given = append(k.given, tps...) }
+func (k *keeper) Revoked([]record.TopicPartition, bool) { k.given = nil }
 
 // Keep joins the group of a consumer that nobody runs, for a moment: brokers forget the positions of
 // groups without members. A new consumer gets its first one.
@@ -341,7 +342,7 @@ func Keep(ctx context.Context, c Config) error {
 	for len(k.given) == 0 && ctx.Err() == nil && err == nil {
 		_, err = group.Poll(ctx, 1, 100*time.Millisecond)
 	}
-	var at map[kafka.TopicPartition]kafka.Position
+	var at map[record.TopicPartition]kafka.Position
 	if err == nil {
 		at, err = group.Committed(ctx, k.given)
 	}
@@ -360,7 +361,7 @@ func Keep(ctx context.Context, c Config) error {
 
 // tell commits the positions that have changed.
 func (w *Worker) tell(parts []*partition) {
-	at := map[kafka.TopicPartition]kafka.Position{}
+	at := map[record.TopicPartition]kafka.Position{}
 	for _, p := range parts {
 		if now, ok := p.position(); ok && now != p.told {
 			at[p.tp] = now

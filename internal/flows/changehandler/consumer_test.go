@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -55,9 +56,9 @@ func newFeed(t *testing.T) *feed {
 // write appends changes, written as "key number".
 func (f *feed) write(changes ...string) {
 	f.Helper()
-	var batch []kafka.Record
+	var batch []record.Record
 	for _, text := range changes {
-		r := kafka.Record{Topic: f.topic}
+		r := record.Record{Topic: f.topic}
 		var key string
 		if _, err := fmt.Sscan(text, &key, &r.Sequence); err != nil {
 			f.Fatal(err)
@@ -66,12 +67,12 @@ func (f *feed) write(changes ...string) {
 		r.Key = []byte(key)
 		r.Value, _ = proto.Marshal(&rkcyv1.Change{Key: key, After: &rkcyv1.Instance{Value: []byte(text), Version: 1}, TxnId: id[:]})
 		if strings.HasSuffix(text, "copied") {
-			r.Headers = []kafka.Header{{Key: kafka.Again}}
+			r.Headers = []record.Header{{Key: record.Again}}
 		}
 		batch = append(batch, r)
 	}
 	if f.packs {
-		batch = kafka.PackChanges(batch)
+		batch = record.AggregateChanges(batch)
 	}
 	if _, err := f.producer.Deliver(f.Context(), batch).Wait(f.Context()); err != nil {
 		f.Fatal(err)
@@ -150,8 +151,8 @@ func (f *feed) set(key, fault string) {
 
 func (f *feed) position(group string) (int64, changehandler.Note) {
 	f.Helper()
-	tp := kafka.TopicPartition{Topic: f.topic}
-	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []kafka.TopicPartition{tp})
+	tp := record.TopicPartition{Topic: f.topic}
+	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []record.TopicPartition{tp})
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -204,7 +205,7 @@ func TestNew(t *testing.T) {
 	f.gets("a 1", "a 2", "b 4")
 	stop()
 	// The database has everything.
-	f.written(kafka.Watermark{Next: 7, Number: 4})
+	f.written(record.AppliedOffset{Next: 7, Number: 4})
 	later.Group += ".2"
 	if err := changehandler.Keep(t.Context(), later); err != nil {
 		t.Fatal(err)
@@ -219,8 +220,8 @@ func TestNew(t *testing.T) {
 
 type assigned struct{}
 
-func (assigned) Assigned([]kafka.TopicPartition)      {}
-func (assigned) Revoked([]kafka.TopicPartition, bool) {}
+func (assigned) Assigned([]record.TopicPartition)      {}
+func (assigned) Revoked([]record.TopicPartition, bool) {}
 
 // Who had a position, and has none any more, does not begin again by himself.
 func TestForgotten(t *testing.T) {
@@ -246,7 +247,7 @@ func TestFaults(t *testing.T) {
 		}
 		return do(ctx, c)
 	}
-	if _, err := f.producer.Deliver(t.Context(), []kafka.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1}}).Wait(t.Context()); err != nil {
+	if _, err := f.producer.Deliver(t.Context(), []record.Record{{Topic: f.topic, Key: []byte("d"), Value: []byte("x"), Sequence: 1}}).Wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	f.write("a 2", "d 3", "c 4")
@@ -274,7 +275,7 @@ func TestNote(t *testing.T) {
 }
 
 // written notes how far the primary target is.
-func (f *feed) written(at kafka.Watermark) {
+func (f *feed) written(at record.AppliedOffset) {
 	f.Helper()
 	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
 	if err != nil {
@@ -282,7 +283,7 @@ func (f *feed) written(at kafka.Watermark) {
 	}
 	f.await("the database is noted", func() bool {
 		_, _ = group.Poll(f.Context(), 1, 10*time.Millisecond)
-		return group.Commit(map[kafka.TopicPartition]kafka.Position{{Topic: f.topic}: at.Position()}) == nil
+		return group.Commit(map[record.TopicPartition]kafka.Position{{Topic: f.topic}: kafka.AppliedPosition(at)}) == nil
 	})
 	if err := group.Close(); err != nil {
 		f.Fatal(err)
@@ -307,7 +308,7 @@ func TestPacks(t *testing.T) {
 	f.gets("b 2", "b 5", "a 7", "b 8", "c 9")
 	stop()
 	// A new consumer gets all of its first pack, though the database has only a part.
-	f.written(kafka.Watermark{Next: 2, Number: 8})
+	f.written(record.AppliedOffset{Next: 2, Number: 8})
 	_, stop = f.run(later)
 	f.gets("a 7", "b 8", "c 9")
 	stop()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -21,7 +22,7 @@ import (
 // instance with open changes works on these.
 type partition struct {
 	w       *Worker
-	tp      kafka.TopicPartition
+	tp      record.TopicPartition
 	started bool
 	paused  bool
 	fault   string // why it cannot be started
@@ -54,7 +55,7 @@ type change struct {
 // id names the change; one that cannot be read by its place.
 func (c *change) id() string { return cmp.Or(ID(c.Change), fmt.Sprint("at-", c.offset)) }
 
-func newPartition(w *Worker, tp kafka.TopicPartition) *partition {
+func newPartition(w *Worker, tp record.TopicPartition) *partition {
 	p := &partition{w: w, tp: tp, paused: true, queues: map[string][]*change{}}
 	p.more, p.endNew = context.WithCancel(context.Background())
 	p.run, p.endRuns = context.WithCancel(context.Background())
@@ -93,7 +94,7 @@ func (p *partition) full() bool {
 }
 
 // take reads a record and has somebody work on it, if it is a change that counts.
-func (p *partition) take(r kafka.Record) {
+func (p *partition) take(r record.Record) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c := &change{offset: r.Offset, before: p.number, came: r.Time, size: len(r.Value)}
@@ -221,7 +222,7 @@ func (p *partition) look() (offset int64, n Note, oldest time.Time) {
 
 // cursor is how far a partition was read.
 type cursor struct {
-	order  kafka.Sequence
+	order  record.Sequence
 	read   int64  // offset of the next record
 	number uint64 // of the last change that was read
 	// Before until, only the numbers in left were not dealt with when it was read before.
@@ -232,7 +233,7 @@ type cursor struct {
 }
 
 // gap describes the change that the cursor is waiting for, or returns "" if none is missing.
-func (c *cursor) gap(tp kafka.TopicPartition) string {
+func (c *cursor) gap(tp record.TopicPartition) string {
 	if c.highest <= c.number {
 		return ""
 	}
@@ -249,7 +250,7 @@ func newCursor(offset int64, at Note) cursor {
 }
 
 // take reads a record, and reports whether somebody has to deal with it.
-func (c *cursor) take(r *kafka.Record) bool {
+func (c *cursor) take(r *record.Record) bool {
 	if r.Offset < c.read {
 		return false
 	}
@@ -261,6 +262,6 @@ func (c *cursor) take(r *kafka.Record) bool {
 		c.number = r.Sequence
 	}
 	// A copy is in a former generation of the topic, too.
-	copied := slices.ContainsFunc(r.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
+	copied := slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == record.Again })
 	return !copied && (r.Offset >= c.until || c.left[c.number])
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -19,12 +20,12 @@ import (
 type Publisher struct {
 	cfg Config
 	// encode returns the records for what a change has published.
-	encode func(context.Context, *rkcyv1.Change) ([]kafka.Record, error)
+	encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)
 	group  *kafka.Group
 	out    *kafka.Transactor // nil until it is needed
-	given  []kafka.TopicPartition
-	parts  map[kafka.TopicPartition]*cursor
-	told   map[kafka.TopicPartition]kafka.Position
+	given  []record.TopicPartition
+	parts  map[record.TopicPartition]*cursor
+	told   map[record.TopicPartition]kafka.Position
 	last   time.Time
 
 	sent    atomic.Uint64
@@ -39,8 +40,8 @@ const (
 )
 
 // NewPublisher returns a publisher. Run starts it. Of the configuration, it does not need Do and Skip.
-func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]kafka.Record, error)) *Publisher {
-	return &Publisher{cfg: cfg, encode: encode, parts: map[kafka.TopicPartition]*cursor{}, told: map[kafka.TopicPartition]kafka.Position{}}
+func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) *Publisher {
+	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, told: map[record.TopicPartition]kafka.Position{}}
 }
 
 // Status is that of a Worker. sent counts events.
@@ -52,10 +53,10 @@ func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 }
 
 // Assigned implements kafka.Listener.
-func (p *Publisher) Assigned(tps []kafka.TopicPartition) { p.given = append(p.given, tps...) }
+func (p *Publisher) Assigned(tps []record.TopicPartition) { p.given = append(p.given, tps...) }
 
 // Revoked implements kafka.Listener. There is no transaction then, as both belong to one goroutine.
-func (p *Publisher) Revoked([]kafka.TopicPartition, bool) {
+func (p *Publisher) Revoked([]record.TopicPartition, bool) {
 	p.given = nil
 	clear(p.parts)
 	clear(p.told)
@@ -93,7 +94,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 func (p *Publisher) fail(err error) {
 	text := err.Error()
 	p.failing.Store(&text)
-	at := map[kafka.TopicPartition]kafka.Position{}
+	at := map[record.TopicPartition]kafka.Position{}
 	for tp, told := range p.told {
 		if note, bad := ParseNote(told.Note); bad == nil {
 			note.Error = text
@@ -118,10 +119,10 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	// What has begun is finished, also after ctx has ended.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
 	defer cancel()
-	var events []kafka.Record
+	var events []record.Record
 	for i := range records {
 		r := &records[i]
-		part := p.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		part := p.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 		if part == nil || !part.take(r) {
 			continue
 		}
@@ -142,7 +143,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		return nil
 	}
 	p.last = time.Now()
-	at := map[kafka.TopicPartition]kafka.Position{}
+	at := map[record.TopicPartition]kafka.Position{}
 	for tp, part := range p.parts {
 		note := Note{Number: part.number}
 		if part.read < part.until {
@@ -174,7 +175,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	return nil
 }
 
-func (p *Publisher) publish(ctx context.Context, events []kafka.Record, at map[kafka.TopicPartition]kafka.Position) (err error) {
+func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[record.TopicPartition]kafka.Position) (err error) {
 	if p.out == nil {
 		if p.out, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group); err != nil {
 			return err

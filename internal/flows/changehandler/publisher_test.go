@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -45,16 +46,16 @@ func TestPublisherDies(t *testing.T) {
 	}
 	write := func(numbers ...uint64) {
 		t.Helper()
-		var batch []kafka.Record
+		var batch []record.Record
 		for _, n := range numbers {
 			value, _ := proto.Marshal(paid(t, events, int64(n))) //nolint:gosec // small
-			batch = append(batch, kafka.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
+			batch = append(batch, record.Record{Topic: f.topic, Key: []byte("b"), Value: value, Sequence: n})
 		}
 		if _, err := f.producer.Deliver(t.Context(), batch).Wait(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	publish := func(encode func(context.Context, *rkcyv1.Change) ([]kafka.Record, error)) (stop func() error) {
+	publish := func(encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) (stop func() error) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		go func() {
@@ -78,7 +79,7 @@ func TestPublisherDies(t *testing.T) {
 		defer reader.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // an open transaction holds it up
 		defer cancel()
-		_, _ = reader.ReadTo(ctx, kafka.TopicPartition{Topic: events}, kafka.OffsetBeginning, func(r kafka.Record) error {
+		_, _ = reader.ReadTo(ctx, record.TopicPartition{Topic: events}, kafka.OffsetBeginning, func(r record.Record) error {
 			m, err := changehandler.Decode(r)
 			if err != nil {
 				t.Error(err)
@@ -110,7 +111,7 @@ func TestPublisherDies(t *testing.T) {
 		t.Error(err)
 	}
 	// What cannot be encoded is not passed over, and the status says so.
-	stop = publish(func(context.Context, *rkcyv1.Change) ([]kafka.Record, error) { return nil, errors.New("no such type") })
+	stop = publish(func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, errors.New("no such type") })
 	write(7)
 	f.await("the status says so", func() bool { _, note := f.position("events"); return strings.Contains(note.Fault(), "no such type") })
 	if err := stop(); err == nil {

@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -92,12 +93,12 @@ type source struct {
 	group    *kafka.Group
 	producer *kafka.Producer
 	// given are partitions that are to be started. full says that the others are not read.
-	given []kafka.TopicPartition
+	given []record.TopicPartition
 	full  bool
 
 	calls sync.WaitGroup
 	mu    sync.Mutex
-	parts map[kafka.TopicPartition]*intake
+	parts map[record.TopicPartition]*intake
 	// waiting are records behind one with the same key that is in use.
 	waiting map[string][]*taken
 	inHand  int
@@ -119,7 +120,7 @@ type intake struct {
 
 // taken is a record that is in use, or was and is not committed.
 type taken struct {
-	kafka.Record
+	record.Record
 	in    *intake
 	begun time.Time
 	done  bool
@@ -148,7 +149,7 @@ func (p *intake) position() kafka.Position {
 
 // useSource uses records of a source until ctx ends or something fails.
 func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
-	s := &source{Source: c, runner: r, names: names, parts: map[kafka.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
+	s := &source{Source: c, runner: r, names: names, parts: map[record.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
 	if s.producer, err = kafka.NewProducer(r.Log); err != nil {
 		return err
 	}
@@ -212,12 +213,12 @@ func (s *source) bound() error {
 }
 
 // Assigned implements kafka.Listener.
-func (s *source) Assigned(tps []kafka.TopicPartition) { s.given = append(s.given, tps...) }
+func (s *source) Assigned(tps []record.TopicPartition) { s.given = append(s.given, tps...) }
 
 // Revoked implements kafka.Listener. What is in use is used again by the next owner, which gets
 // the same results.
-func (s *source) Revoked(tps []kafka.TopicPartition, _ bool) {
-	s.given = slices.DeleteFunc(s.given, func(tp kafka.TopicPartition) bool { return slices.Contains(tps, tp) })
+func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
+	s.given = slices.DeleteFunc(s.given, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, tp := range tps {
@@ -278,12 +279,12 @@ func (s *source) start(ctx context.Context) error {
 }
 
 // take notes that records are about to be used.
-func (s *source) take(records []kafka.Record) (out []*taken) {
+func (s *source) take(records []record.Record) (out []*taken) {
 	now := s.runner.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range records {
-		p := s.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
+		p := s.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 		if p == nil || r.Offset < p.next {
 			continue // a partition that went, or a record that is read again after a pause
 		}
@@ -302,7 +303,7 @@ func (s *source) take(records []kafka.Record) (out []*taken) {
 // commit notes how far the source is, if that has changed.
 func (s *source) commit() error {
 	s.mu.Lock()
-	at := map[kafka.TopicPartition]kafka.Position{}
+	at := map[record.TopicPartition]kafka.Position{}
 	for tp, p := range s.parts {
 		for len(p.list) > 0 && p.list[0].done {
 			p.list = p.list[1:]
@@ -396,12 +397,12 @@ func (s *source) call(t *taken) {
 	}
 	// Whoever quarantines it once more writes the same record, which readers take once.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
-	record := kafka.Record{
+	rec := record.Record{
 		Topic: s.names.ErrorTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
 	s.runner.Logger.Warn("a record of a source is quarantined", "source", s.GetName(), "record", key, "reason", q.GetReason())
 	for {
-		if _, err = s.producer.Deliver(ctx, []kafka.Record{record}).Wait(ctx); err == nil || ctx.Err() != nil {
+		if _, err = s.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
 			return
 		}
 		s.runner.Logger.Warn("a record of a source is not quarantined yet", "source", s.GetName(), "record", key, "error", err)
@@ -438,7 +439,7 @@ func fateOf(err error, txnIDs string) rkcyv1.Disposition {
 // requestIn returns the request in the value of a record: the data of a CloudEvent, and without the
 // frame that clients of a schema registry put before it, which is a zero byte, the id of the schema,
 // and for protobuf the place of the message in its file.
-func requestIn(value []byte, headers []kafka.Header, asJSON bool) ([]byte, error) {
+func requestIn(value []byte, headers []record.Header, asJSON bool) ([]byte, error) {
 	for _, h := range headers {
 		if strings.EqualFold(h.Key, "content-type") && strings.HasPrefix(string(h.Value), "application/cloudevents+json") {
 			var event struct{ Data json.RawMessage }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -29,7 +30,7 @@ import (
 type Journal struct {
 	cfg    kafka.Config
 	p      *kafka.Producer
-	tp     kafka.TopicPartition
+	tp     record.TopicPartition
 	writer uint64
 	next   atomic.Int64
 }
@@ -62,7 +63,7 @@ func ends(writer uint64, kind byte, by uint64) bool {
 }
 
 // Claim makes the caller the only writer of a partition.
-func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.TopicPartition) (*Journal, error) {
+func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
 	if err != nil {
@@ -73,13 +74,13 @@ func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.To
 }
 
 // appendOne writes a record and returns its offset.
-func appendOne(ctx context.Context, p *kafka.Producer, tp kafka.TopicPartition, key, value []byte) (int64, error) {
-	last, err := p.Deliver(ctx, []kafka.Record{{Topic: tp.Topic, Partition: tp.Partition, Key: key, Value: value}}).Wait(ctx)
+func appendOne(ctx context.Context, p *kafka.Producer, tp record.TopicPartition, key, value []byte) (int64, error) {
+	last, err := p.Deliver(ctx, []record.Record{{Topic: tp.Topic, Partition: tp.Partition, Key: key, Value: value}}).Wait(ctx)
 	return last[tp], err
 }
 
 // Partition returns where the journal is.
-func (j *Journal) Partition() kafka.TopicPartition { return j.tp }
+func (j *Journal) Partition() record.TopicPartition { return j.tp }
 
 // Writer returns the number of the writer; it is not 0.
 func (j *Journal) Writer() uint64 { return j.writer }
@@ -114,7 +115,7 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 		return err
 	}
 	defer r.Close()
-	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r kafka.Record) error {
+	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
 		// One of its own is from an append whose answer was lost.
 		if kind, by := parseJournalKey(r.Key); ends(j.writer, kind, by) || by == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that ends this writer", r.Topic, r.Partition, r.Offset)
@@ -132,7 +133,7 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 
 // Read gives fn every record of a writer that counts, from an offset behind its claim on,
 // and ends the writer: no later record counts. If a record that it needs was deleted, it returns a DATA_LOSS error.
-func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
+func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
 		return err
@@ -143,7 +144,7 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp kafka.Top
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
 	}
-	read := func(r kafka.Record) error {
+	read := func(r record.Record) error {
 		if over {
 			return nil
 		}

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,7 +19,7 @@ const (
 
 // place is the location of a record in the log.
 type place struct {
-	tp     kafka.TopicPartition
+	tp     record.TopicPartition
 	offset int64
 }
 
@@ -80,10 +80,10 @@ func (e *entry) over() bool {
 	return s == admin.StateCommitted || s == admin.StateRefused
 }
 
-func (e *entry) at(r kafka.Record) {
+func (e *entry) at(r record.Record) {
 	if len(e.places) >= maxPlaces {
 		e.lost = true
 		return
 	}
-	e.places = append(e.places, place{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset})
+	e.places = append(e.places, place{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset})
 }

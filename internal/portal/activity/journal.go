@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -157,7 +158,7 @@ func (j *Journal) follow(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	next := map[kafka.TopicPartition]int64{}
+	next := map[record.TopicPartition]int64{}
 	j.mu.Lock()
 	for tp, at := range s.from {
 		next[tp] = max(at, s.until[tp], j.memory.nextOffset[tp])
@@ -170,7 +171,7 @@ func (j *Journal) follow(ctx context.Context) error {
 	return nil
 }
 
-func (j *Journal) take(batch []kafka.Record) error {
+func (j *Journal) take(batch []record.Record) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, r := range batch {
@@ -181,9 +182,9 @@ func (j *Journal) take(batch []kafka.Record) error {
 
 // span is a range of offsets in each of several partitions.
 type span struct {
-	from, until map[kafka.TopicPartition]int64
+	from, until map[record.TopicPartition]int64
 	// cut marks the response partitions whose range was shortened to MaxRecords.
-	cut map[kafka.TopicPartition]bool
+	cut map[record.TopicPartition]bool
 	// config is the platform configuration that the partitions belong to.
 	config *rkcyv1.PlatformConfig
 }
@@ -211,7 +212,7 @@ func (j *Journal) span(ctx context.Context) (*span, error) {
 
 // since returns the range of records written since at, and the first available offset of each
 // partition.
-func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.TopicPartition]int64, error) {
+func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[record.TopicPartition]int64, error) {
 	admin, err := kafka.NewAdmin(j.cfg.Log)
 	if err != nil {
 		return nil, nil, err
@@ -219,7 +220,7 @@ func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[kafka.Top
 	defer admin.Close()
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
-	s := &span{cut: map[kafka.TopicPartition]bool{}, config: j.cfg.Router.Config()}
+	s := &span{cut: map[record.TopicPartition]bool{}, config: j.cfg.Router.Config()}
 	all := partitions(s.config)
 	low, err := admin.LowWatermarks(ctx, all)
 	if err == nil {
@@ -271,7 +272,7 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, p
 	}
 	m := newMemory(1<<30, time.Time{}, nil)
 	if len(s.from) > 0 {
-		err = reader.FollowMany(ctx, s.from, s.until, func(batch []kafka.Record) error {
+		err = reader.FollowMany(ctx, s.from, s.until, func(batch []record.Record) error {
 			for _, r := range batch {
 				m.take(r)
 			}
@@ -297,9 +298,9 @@ func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, p
 // end.
 func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) error {
 	names := j.cfg.Router.Names()
-	touched := map[kafka.TopicPartition]int64{}
+	touched := map[record.TopicPartition]int64{}
 	add := func(topic string, partition int32) {
-		tp := kafka.TopicPartition{Topic: topic, Partition: partition}
+		tp := record.TopicPartition{Topic: topic, Partition: partition}
 		if _, there := s.from[tp]; there {
 			touched[tp] = 0
 		}
@@ -322,17 +323,17 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
 	}
-	maps.DeleteFunc(s.from, func(tp kafka.TopicPartition, _ int64) bool { _, is := touched[tp]; return !is })
+	maps.DeleteFunc(s.from, func(tp record.TopicPartition, _ int64) bool { _, is := touched[tp]; return !is })
 	s.until = until
 	return nil
 }
 
 // partitions returns the partitions of all topics that hold records about transactions.
-func partitions(p *rkcyv1.PlatformConfig) (all []kafka.TopicPartition) {
+func partitions(p *rkcyv1.PlatformConfig) (all []record.TopicPartition) {
 	names := topology.NewNames(p)
 	add := func(topic string, n int32) {
 		for i := range n {
-			all = append(all, kafka.TopicPartition{Topic: topic, Partition: i})
+			all = append(all, record.TopicPartition{Topic: topic, Partition: i})
 		}
 	}
 	for _, c := range p.GetConcerns() {

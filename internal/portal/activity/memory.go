@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -18,7 +18,7 @@ import (
 
 // liveKey identifies a state record by partition and key.
 type liveKey struct {
-	tp  kafka.TopicPartition
+	tp  record.TopicPartition
 	key string
 }
 
@@ -32,7 +32,7 @@ type memory struct {
 	// once filters out duplicate records, except in state partitions.
 	once order.Once
 	// newest filters out superseded records in each state partition.
-	newest map[kafka.TopicPartition]*order.State
+	newest map[record.TopicPartition]*order.State
 	rates  *rates
 	// before is the time since which all responses have been read. An older transaction with no
 	// response and no live state record may have finished unobserved.
@@ -44,19 +44,19 @@ type memory struct {
 	evicted      map[txn.ID]bool
 	evictedOrder []txn.ID
 	// nextOffset is the next offset of each partition.
-	nextOffset map[kafka.TopicPartition]int64
+	nextOffset map[record.TopicPartition]int64
 	// cut marks the response partitions that were limited to MaxRecords, until their first record
 	// is read.
-	cut   map[kafka.TopicPartition]bool
+	cut   map[record.TopicPartition]bool
 	words map[string]string
 	// watchers are notified of every change.
 	watchers map[*watcher]bool
 }
 
-func newMemory(limit int, since time.Time, cut map[kafka.TopicPartition]bool) *memory {
+func newMemory(limit int, since time.Time, cut map[record.TopicPartition]bool) *memory {
 	return &memory{
-		max: limit, entries: map[txn.ID]*entry{}, live: map[liveKey]*entry{}, newest: map[kafka.TopicPartition]*order.State{}, rates: newRates(), before: since,
-		evicted: map[txn.ID]bool{}, nextOffset: map[kafka.TopicPartition]int64{}, cut: cut, words: map[string]string{}, watchers: map[*watcher]bool{},
+		max: limit, entries: map[txn.ID]*entry{}, live: map[liveKey]*entry{}, newest: map[record.TopicPartition]*order.State{}, rates: newRates(), before: since,
+		evicted: map[txn.ID]bool{}, nextOffset: map[record.TopicPartition]int64{}, cut: cut, words: map[string]string{}, watchers: map[*watcher]bool{},
 	}
 }
 
@@ -73,9 +73,9 @@ func (m *memory) intern(s string) string {
 }
 
 // take applies a record to the index. Duplicates are ignored.
-func (m *memory) take(r kafka.Record) {
+func (m *memory) take(r record.Record) {
 	r.Topic = m.intern(r.Topic)
-	tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+	tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 	if r.Offset < m.nextOffset[tp] {
 		return
 	}
@@ -109,7 +109,7 @@ func (m *memory) take(r kafka.Record) {
 	}
 }
 
-func (m *memory) process(r kafka.Record, concern string) {
+func (m *memory) process(r record.Record, concern string) {
 	record := &rkcyv1.ProcessRecord{}
 	if proto.Unmarshal(r.Value, record) != nil {
 		return
@@ -150,7 +150,7 @@ func (m *memory) submitted(e *entry, ms int64) {
 	}
 }
 
-func (m *memory) state(r kafka.Record, tp kafka.TopicPartition) {
+func (m *memory) state(r record.Record, tp record.TopicPartition) {
 	newest := m.newest[tp]
 	if newest == nil {
 		newest = &order.State{}
@@ -214,7 +214,7 @@ func (m *memory) state(r kafka.Record, tp kafka.TopicPartition) {
 	e.waits[key], m.live[key] = state, e
 }
 
-func (m *memory) response(r kafka.Record, response *rkcyv1.Response, tp kafka.TopicPartition) {
+func (m *memory) response(r record.Record, response *rkcyv1.Response, tp record.TopicPartition) {
 	if m.cut[tp] {
 		delete(m.cut, tp)
 		if r.Time.After(m.before) {
@@ -232,7 +232,7 @@ func (m *memory) response(r kafka.Record, response *rkcyv1.Response, tp kafka.To
 
 // note adds r's location to the entry of the transaction with ID raw, creating the entry if
 // necessary. It returns nil if the ID is invalid or in evicted.
-func (m *memory) note(raw []byte, r kafka.Record) *entry {
+func (m *memory) note(raw []byte, r record.Record) *entry {
 	id, err := protocol.IDFromBytes(raw)
 	if err != nil {
 		return nil
@@ -253,7 +253,7 @@ func (m *memory) note(raw []byte, r kafka.Record) *entry {
 
 // noteKnown adds r's location only to an existing entry. It is for records that are broadcast to
 // every partition.
-func (m *memory) noteKnown(raw []byte, r kafka.Record) {
+func (m *memory) noteKnown(raw []byte, r record.Record) {
 	if id, err := protocol.IDFromBytes(raw); err == nil && m.entries[id] != nil {
 		m.entries[id].at(r)
 	}

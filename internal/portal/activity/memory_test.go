@@ -12,8 +12,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,20 +27,20 @@ var start = time.UnixMilli(1_700_000_000_000)
 // logbook generates log records with per-partition offsets.
 type logbook struct {
 	names   topology.Names
-	next    map[kafka.TopicPartition]int64
-	records []kafka.Record
+	next    map[record.TopicPartition]int64
+	records []record.Record
 	now     time.Time
 }
 
 func newLogbook() *logbook {
 	return &logbook{names: topology.NewNames(&rkcyv1.PlatformConfig{
 		Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 2, Generation: 1}},
-	}), next: map[kafka.TopicPartition]int64{}, now: start}
+	}), next: map[record.TopicPartition]int64{}, now: start}
 }
 
 func (l *logbook) write(topic string, partition int32, key, value []byte) {
-	tp := kafka.TopicPartition{Topic: topic, Partition: partition}
-	l.records = append(l.records, kafka.Record{Topic: topic, Partition: partition, Offset: l.next[tp], Key: key, Value: value, Time: l.now})
+	tp := record.TopicPartition{Topic: topic, Partition: partition}
+	l.records = append(l.records, record.Record{Topic: topic, Partition: partition, Offset: l.next[tp], Key: key, Value: value, Time: l.now})
 	l.next[tp]++
 	l.now = l.now.Add(time.Millisecond)
 }
@@ -185,17 +185,17 @@ func sum(list []uint32) (n uint32) {
 }
 
 // mixed interleaves the partitions randomly, keeping the order within each.
-func mixed(records []kafka.Record, random *rand.Rand) []kafka.Record {
-	by := map[kafka.TopicPartition][]kafka.Record{}
-	var tps []kafka.TopicPartition
+func mixed(records []record.Record, random *rand.Rand) []record.Record {
+	by := map[record.TopicPartition][]record.Record{}
+	var tps []record.TopicPartition
 	for _, r := range records {
-		tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+		tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		if by[tp] == nil {
 			tps = append(tps, tp)
 		}
 		by[tp] = append(by[tp], r)
 	}
-	var out []kafka.Record
+	var out []record.Record
 	for len(tps) > 0 {
 		i := random.IntN(len(tps))
 		out = append(out, by[tps[i]][0])
@@ -260,8 +260,8 @@ func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 	l.now = start.Add(time.Minute)
 	l.answer(young, nil)
 	l.visit(young, 0, 1)
-	at := kafka.TopicPartition{Topic: l.names.ResponseTopic()}
-	m := newMemory(100, start.Add(-time.Hour), map[kafka.TopicPartition]bool{at: true})
+	at := record.TopicPartition{Topic: l.names.ResponseTopic()}
+	m := newMemory(100, start.Add(-time.Hour), map[record.TopicPartition]bool{at: true})
 	for _, r := range l.records {
 		m.take(r)
 	}
@@ -291,7 +291,7 @@ func TestEvictionPrefersSkippedResponses(t *testing.T) {
 	}
 	late := transaction(l.now, 30*most, "late")
 	l.visit(late, 0, 1)
-	m := newMemory(most, start.Add(-time.Hour), map[kafka.TopicPartition]bool{{Topic: l.names.ResponseTopic()}: true})
+	m := newMemory(most, start.Add(-time.Hour), map[record.TopicPartition]bool{{Topic: l.names.ResponseTopic()}: true})
 	for _, r := range l.records {
 		m.take(r)
 	}
@@ -328,8 +328,8 @@ func TestEvictionPrefersFinishedTransactions(t *testing.T) {
 		}
 	}
 	answersFirst := slices.Clone(l.records)
-	slices.SortStableFunc(answersFirst, func(a, b kafka.Record) int { return -strings.Compare(a.Topic, b.Topic) })
-	for name, records := range map[string][]kafka.Record{"as written": l.records, "answers first": answersFirst} {
+	slices.SortStableFunc(answersFirst, func(a, b record.Record) int { return -strings.Compare(a.Topic, b.Topic) })
+	for name, records := range map[string][]record.Record{"as written": l.records, "answers first": answersFirst} {
 		m := newMemory(most, start.Add(-time.Hour), nil)
 		for _, r := range records {
 			m.take(r)
@@ -426,7 +426,7 @@ func FuzzTake(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, topic int, key, value []byte) {
 		m := newMemory(10, start, nil)
 		for n := range 3 {
-			m.take(kafka.Record{Topic: topics[(topic%len(topics)+len(topics))%len(topics)], Offset: int64(n), Key: key, Value: value, Time: start})
+			m.take(record.Record{Topic: topics[(topic%len(topics)+len(topics))%len(topics)], Offset: int64(n), Key: key, Value: value, Time: start})
 		}
 		filter, _ := newFilter(&adminv1.ListActivityRequest{}, start)
 		m.list(filter)

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -118,7 +119,7 @@ type tracer struct {
 	cfg      *ServiceConfig
 	reader   *kafka.Reader
 	entry    *entry
-	records  []kafka.Record
+	records  []record.Record
 	txn      *rkcyv1.Transaction
 	response *rkcyv1.Response
 	changes  map[instance]*change
@@ -129,7 +130,7 @@ type tracer struct {
 // records of other transactions that share an offset with them.
 func (t *tracer) readPlaces(ctx context.Context) error {
 	id, decoder := t.entry.id.String(), admin.NewDecoder(t.cfg.Types)
-	by := map[kafka.TopicPartition][]int64{}
+	by := map[record.TopicPartition][]int64{}
 	for _, p := range t.entry.places {
 		by[p.tp] = append(by[p.tp], p.offset)
 	}
@@ -144,7 +145,7 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 			}
 			wanted := offsets[:n]
 			offsets = offsets[n:]
-			if _, err := t.reader.ReadUntil(ctx, tp, wanted[0], wanted[n-1]+1, func(r kafka.Record) error {
+			if _, err := t.reader.ReadUntil(ctx, tp, wanted[0], wanted[n-1]+1, func(r record.Record) error {
 				if _, ok := slices.BinarySearch(wanted, r.Offset); ok && decoder.Brief(r).GetTxnId() == id {
 					t.records = append(t.records, r)
 				}
@@ -156,7 +157,7 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 	}
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
-	slices.SortStableFunc(t.records, func(a, b kafka.Record) int {
+	slices.SortStableFunc(t.records, func(a, b record.Record) int {
 		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)), cmp.Compare(rank(a.Topic), rank(b.Topic)),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 	})
@@ -167,7 +168,7 @@ func (t *tracer) readPlaces(ctx context.Context) error {
 }
 
 // take extracts the transaction, its changes and its response from a record.
-func (t *tracer) take(r kafka.Record) {
+func (t *tracer) take(r record.Record) {
 	_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
 	switch kind { //nolint:exhaustive // other topics are irrelevant
 	case topology.KindProcess:
@@ -188,7 +189,7 @@ func (t *tracer) take(r kafka.Record) {
 		if proto.Unmarshal(r.Value, m) != nil {
 			return
 		}
-		own := &change{at: place{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}, after: m.GetAfter(), number: r.Sequence}
+		own := &change{at: place{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}, after: m.GetAfter(), number: r.Sequence}
 		key := instance{concern, m.GetKey()}
 		if first := t.changes[key]; first != nil { // a saga may change an instance twice
 			own.at, own.number = first.at, first.number
@@ -228,7 +229,7 @@ func (t *tracer) findBefore(ctx context.Context) error {
 		var newest order.Newest
 		for _, back := range []int64{200, lookBack} {
 			from := max(c.at.offset-back, 0)
-			if _, err := t.reader.ReadUntil(ctx, c.at.tp, from, end, func(r kafka.Record) error {
+			if _, err := t.reader.ReadUntil(ctx, c.at.tp, from, end, func(r record.Record) error {
 				own := &rkcyv1.Change{}
 				if string(r.Key) == key.key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) && proto.Unmarshal(r.Value, own) == nil {
 					c.before = own.GetAfter()

@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -23,15 +24,15 @@ func TestTraceOfAggregatedRecord(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	var visits, answers []kafka.Record
+	var visits, answers []record.Record
 	for n := range 3 {
 		own := transaction(time.Now(), n, fmt.Sprint("k", n))
 		own.Steps[0].Payload = fmt.Append(nil, "paid by ", n)
-		visits = append(visits, kafka.Record{Topic: router.Names().ProcessTopic("account"), Key: own.GetId(), Value: marshal(visitRecord(own, 1)), Packs: true})
-		answers = append(answers, kafka.Record{Topic: router.Names().ResponseTopic(), Key: own.GetId(), Packs: true,
+		visits = append(visits, record.Record{Topic: router.Names().ProcessTopic("account"), Key: own.GetId(), Value: marshal(visitRecord(own, 1)), Aggregatable: true})
+		answers = append(answers, record.Record{Topic: router.Names().ResponseTopic(), Key: own.GetId(), Aggregatable: true,
 			Value: marshal(&rkcyv1.Response{TxnId: own.GetId(), Results: []*rkcyv1.StepResult{{Value: fmt.Append(nil, "given to ", n), Version: 1}}})})
 	}
-	last, err := producer.Deliver(t.Context(), kafka.Pack(append(visits, answers...))).Wait(t.Context())
+	last, err := producer.Deliver(t.Context(), record.Aggregate(append(visits, answers...))).Wait(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -100,7 +100,7 @@ func TestWatchWaitsForSteps(t *testing.T) {
 	own := transaction(l.now, 1, "a")
 	l.visit(own, 0, 1)
 	l.answer(own, nil)
-	slices.SortStableFunc(l.records, func(a, b kafka.Record) int { return -strings.Compare(a.Topic, b.Topic) })
+	slices.SortStableFunc(l.records, func(a, b record.Record) int { return -strings.Compare(a.Topic, b.Topic) })
 	for i, want := range [][]string{nil, {"a committed"}} {
 		m.take(l.records[i])
 		if words, _ := next(); !slices.Equal(words, want) {

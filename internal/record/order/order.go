@@ -1,6 +1,6 @@
 // Package order deduplicates numbered records for readers that must not wait for a missing one:
 // observers, which start anywhere in the log, and receivers of requests, whose order is irrelevant.
-// A reader that needs the records in order uses kafka.Sequence.
+// A reader that needs the records in order uses record.Sequence.
 package order
 
 import (
@@ -8,7 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -18,7 +18,7 @@ type Once struct{ had map[source]*numbers }
 
 // source is what numbers its records.
 type source struct {
-	at     kafka.TopicPartition
+	at     record.TopicPartition
 	writer uint64
 }
 
@@ -33,14 +33,14 @@ type numbers struct {
 
 // Take reports whether a record arrives for the first time. One without a number always
 // does.
-func (o *Once) Take(r *kafka.Record) bool {
+func (o *Once) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
 	}
 	if o.had == nil {
 		o.had = map[source]*numbers{}
 	}
-	from := source{kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Writer}
+	from := source{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Writer}
 	n := o.had[from]
 	if n == nil {
 		n = &numbers{}
@@ -70,7 +70,7 @@ const maxRuns = 1024
 type Newest struct{ number map[string]uint64 }
 
 // Take reports whether a record counts. One without a number always does.
-func (n *Newest) Take(r *kafka.Record) bool {
+func (n *Newest) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
 	}
@@ -106,7 +106,7 @@ type part struct {
 
 // Replace takes what has ended with a record out of live, which is by key, and reports
 // whether the record counts.
-func Replace[T any](s *State, live map[string]T, r *kafka.Record) bool {
+func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	counts, ended := s.Take(r)
 	if counts {
 		delete(live, string(r.Key))
@@ -119,7 +119,7 @@ func Replace[T any](s *State, live map[string]T, r *kafka.Record) bool {
 
 // Take reports whether a record counts. It replaces what was live under its key. With ended
 // a snapshot is complete, and Ended tells what else is not live any more.
-func (s *State) Take(r *kafka.Record) (counts, ended bool) {
+func (s *State) Take(r *record.Record) (counts, ended bool) {
 	if r.Sequence != 0 && r.Sequence < s.floor {
 		return false, false
 	}

@@ -9,7 +9,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -26,7 +26,7 @@ func TestOnce(t *testing.T) {
 			var o order.Once
 			var got []uint64
 			for i, n := range c.numbers {
-				if o.Take(&kafka.Record{Offset: int64(i), Sequence: n}) {
+				if o.Take(&record.Record{Offset: int64(i), Sequence: n}) {
 					got = append(got, n)
 				}
 			}
@@ -48,7 +48,7 @@ func TestOnceOfMany(t *testing.T) {
 	}
 	had := map[id]bool{}
 	for i := range int64(20_000) {
-		r := kafka.Record{Offset: i, Partition: rand.Int32N(2), Writer: rand.Uint64N(3), Sequence: 1 + rand.Uint64N(500)}
+		r := record.Record{Offset: i, Partition: rand.Int32N(2), Writer: rand.Uint64N(3), Sequence: 1 + rand.Uint64N(500)}
 		at := id{r.Partition, r.Writer, r.Sequence}
 		if got := o.Take(&r); got == had[at] {
 			t.Fatalf("%+v: %v, though it was taken before: %v", at, got, had[at])
@@ -68,36 +68,36 @@ func TestNewest(t *testing.T) {
 	}{
 		{"a", 3, true}, {"b", 5, true}, {"a", 4, true}, {"a", 3, false}, {"b", 5, true}, {"c", 2, true}, {"a", 0, true}, {"s", 9, true}, {"c", 3, true},
 	} {
-		if got := n.Take(&kafka.Record{Key: []byte(c.key), Sequence: c.number}); got != c.want {
+		if got := n.Take(&record.Record{Key: []byte(c.key), Sequence: c.number}); got != c.want {
 			t.Errorf("record %d, %v: %v", i, c, got)
 		}
 	}
 }
 
 func TestState(t *testing.T) {
-	type record struct {
+	type rec struct {
 		key   string
 		stamp uint64
 		value string // "" ends it; a number of records of a snapshot
 	}
 	for name, c := range map[string]struct {
-		records []record
+		records []rec
 		want    map[string]string
 	}{
 		"without stamps": {
-			[]record{{"a", 0, "1"}, {"b", 0, "1"}, {"s", 0, ""}, {"b", 0, "2"}, {"c", 0, "1"}, {"c", 0, ""}},
+			[]rec{{"a", 0, "1"}, {"b", 0, "1"}, {"s", 0, ""}, {"b", 0, "2"}, {"c", 0, "1"}, {"c", 0, ""}},
 			map[string]string{"b": "2"},
 		},
 		"a late one does not come back": {
-			[]record{{"a", 1, "1"}, {"a", 3, ""}, {"a", 2, "2"}, {"b", 4, "4"}, {"b", 2, ""}},
+			[]rec{{"a", 1, "1"}, {"a", 3, ""}, {"a", 2, "2"}, {"b", 4, "4"}, {"b", 2, ""}},
 			map[string]string{"b": "4"},
 		},
 		"a snapshot ends what is older": {
-			[]record{{"a", 1, "1"}, {"b", 4, "4"}, {"c", 7, "7"}, {"s", 5, "2"}, {"b", 5, "5"}, {"b", 5, "5"}, {"d", 5, "5"}, {"a", 2, "2"}, {"s", 3, "0"}},
+			[]rec{{"a", 1, "1"}, {"b", 4, "4"}, {"c", 7, "7"}, {"s", 5, "2"}, {"b", 5, "5"}, {"b", 5, "5"}, {"d", 5, "5"}, {"a", 2, "2"}, {"s", 3, "0"}},
 			map[string]string{"b": "5", "c": "7", "d": "5"},
 		},
 		"a snapshot of which a part has not arrived ends nothing": {
-			[]record{{"a", 1, "1"}, {"b", 4, "4"}, {"s", 5, "2"}, {"b", 5, "5"}, {"c", 6, "6"}},
+			[]rec{{"a", 1, "1"}, {"b", 4, "4"}, {"s", 5, "2"}, {"b", 5, "5"}, {"c", 6, "6"}},
 			map[string]string{"a": "1", "b": "5", "c": "6"},
 		},
 	} {
@@ -113,7 +113,7 @@ func TestState(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if order.Replace(&s, live, &kafka.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) && r.value != "" && r.key != order.SnapshotKey {
+				if order.Replace(&s, live, &record.Record{Key: []byte(r.key), Sequence: r.stamp, Value: value}) && r.value != "" && r.key != order.SnapshotKey {
 					live[r.key] = r.value
 				}
 			}
@@ -126,7 +126,7 @@ func TestState(t *testing.T) {
 
 func TestOnceForgetsOldGaps(t *testing.T) {
 	var o order.Once
-	take := func(n uint64) bool { return o.Take(&kafka.Record{Offset: int64(n), Sequence: n}) }
+	take := func(n uint64) bool { return o.Take(&record.Record{Offset: int64(n), Sequence: n}) }
 	for n := uint64(2); n <= 10_000; n += 2 {
 		take(n)
 	}

@@ -1,4 +1,4 @@
-// Package writerid creates the ids under which records are numbered (kafka.Record.Writer).
+// Package writerid creates the ids under which records are numbered (record.Record.Writer).
 //
 // The two lowest bits of an id tell the receiver how to deduplicate the writer's records:
 //

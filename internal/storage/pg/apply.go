@@ -15,8 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -366,7 +366,7 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 }
 
 // Watermarks implements storage.Target.
-func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
+func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
 	for _, p := range partitions { // a writer calls Watermarks before its first write
 		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			return nil, fmt.Errorf("postgres: watermarks: %w", Describe(err))
@@ -379,13 +379,13 @@ func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition)
 	return out, nil
 }
 
-func watermarks(ctx context.Context, db querier, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
-	out := make(map[storage.Partition]kafka.Watermark, len(partitions))
+func watermarks(ctx context.Context, db querier, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
+	out := make(map[storage.Partition]record.AppliedOffset, len(partitions))
 	var concerns []string
 	var generations []int64
 	var numbers []int32
 	for _, p := range partitions {
-		out[p] = kafka.Watermark{}
+		out[p] = record.AppliedOffset{}
 		concerns, generations, numbers = append(concerns, p.Concern), append(generations, int64(p.Generation)), append(numbers, p.Partition)
 	}
 	rows, err := db.Query(ctx, readWatermarks, concerns, generations, numbers)
@@ -395,8 +395,8 @@ func watermarks(ctx context.Context, db querier, partitions []storage.Partition)
 	var p storage.Partition
 	var generation, next, number int64
 	_, err = pgx.ForEachRow(rows, []any{&p.Concern, &generation, &p.Partition, &next, &number}, func() error {
-		p.Generation = uint32(generation)                            //nolint:gosec // written from a uint32
-		out[p] = kafka.Watermark{Next: next, Number: uint64(number)} //nolint:gosec // written from a uint64
+		p.Generation = uint32(generation)                                 //nolint:gosec // written from a uint32
+		out[p] = record.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // written from a uint64
 		return nil
 	})
 	return out, err

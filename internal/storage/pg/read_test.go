@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -37,7 +37,7 @@ func TestReadSnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	ask := []storage.Partition{rows[0].Partition}
-	tail := func(_ context.Context, marks map[storage.Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error) {
+	tail := func(_ context.Context, marks map[storage.Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
 		if marks[ask[0]].Next != 5 {
 			t.Errorf("the watermark is %v", marks)
 		}

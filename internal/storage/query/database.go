@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -35,7 +36,7 @@ const (
 
 type (
 	positions  = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
-	watermarks = map[storage.Partition]kafka.Watermark
+	watermarks = map[storage.Partition]record.AppliedOffset
 )
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
@@ -61,7 +62,7 @@ func (f *Database) Close() { f.readers.close() }
 // Target is a database that can be queried.
 type Target interface {
 	// Watermarks returns the applied offset of each partition.
-	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error)
+	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error)
 	// List returns a page of instances from the database's current state.
 	List(ctx context.Context, in storage.List) (*storage.Page, error)
 	// Read calls fn in a read-only transaction. If tail is not nil, fn sees a consistent snapshot

@@ -14,6 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -87,7 +88,7 @@ func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres
 	case storage.Snapshot:
 		router := topology.NewRouter(config)
 		partitions := partitionsOf(router, names...)
-		return f.Target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]kafka.Watermark) (map[string][]*rkcyv1.Change, error) {
+		return f.Target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
 			return f.tail(ctx, router, partitions, marks)
 		}, fn)
 	default:
@@ -116,9 +117,9 @@ func (f *Database) tail(ctx context.Context, router *topology.Router, partitions
 	if err != nil {
 		return nil, moved(err)
 	}
-	tails := map[kafka.TopicPartition]*storageTail{}
+	tails := map[record.TopicPartition]*storageTail{}
 	for p, end := range ends {
-		tp := kafka.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}
+		tp := record.TopicPartition{Topic: router.Names().StorageTopic(p.Concern), Partition: p.Partition}
 		tails[tp] = &storageTail{concern: p.Concern, read: marks[p], last: end.GetChanges()}
 	}
 	reader, err := f.readers.get(f.Log)
@@ -168,25 +169,25 @@ func moved(err error) error {
 // storageTail is the part of a storage partition that a snapshot needs.
 type storageTail struct {
 	concern string
-	read    kafka.Watermark
+	read    record.AppliedOffset
 	last    uint64 // sequence number of the last change needed
 }
 
 // readTails reads the tails and returns the changes from epochs before cut, by Concern.
-func readTails(ctx context.Context, reader *kafka.Reader, tails map[kafka.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
+func readTails(ctx context.Context, reader *kafka.Reader, tails map[record.TopicPartition]*storageTail, cut uint64) (map[string][]*rkcyv1.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, protocol.DefaultTimeout)
 	defer cancel()
 	out := map[string][]*rkcyv1.Change{}
-	from, until, order := map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]int64{}, map[kafka.TopicPartition]*kafka.Sequence{}
+	from, until, order := map[record.TopicPartition]int64{}, map[record.TopicPartition]int64{}, map[record.TopicPartition]*record.Sequence{}
 	for tp, t := range tails {
 		if t.read.Number < t.last { // only the last sequence number is known, not its offset
-			from[tp], until[tp], order[tp] = t.read.Next, math.MaxInt64, &kafka.Sequence{}
+			from[tp], until[tp], order[tp] = t.read.Next, math.MaxInt64, &record.Sequence{}
 			order[tp].Begin(t.read.Number)
 		}
 	}
-	err := reader.FollowMany(ctx, from, until, func(records []kafka.Record) error {
+	err := reader.FollowMany(ctx, from, until, func(records []record.Record) error {
 		for _, r := range records {
-			tp := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
+			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			if order[tp] == nil || !order[tp].Take(&r) {
 				continue
 			}

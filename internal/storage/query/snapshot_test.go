@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -26,11 +27,11 @@ func TestReadTails(t *testing.T) {
 	}
 	log := registrytest.Broker(t, 1)
 	_, version := registrytest.Update(t, log, registrytest.Small)
-	tp := kafka.TopicPartition{Topic: topology.NewNames(version.GetConfig()).StorageTopic("player")}
+	tp := record.TopicPartition{Topic: topology.NewNames(version.GetConfig()).StorageTopic("player")}
 	producer, err := kafka.NewProducer(log)
 	must(err)
 	defer producer.Close()
-	var records []kafka.Record
+	var records []record.Record
 	for _, number := range []uint64{1, 2, 4, 1, 2, 3, 4, 5, 6} {
 		c := &rkcyv1.Change{Key: fmt.Sprint(number)}
 		if number == 4 {
@@ -38,16 +39,16 @@ func TestReadTails(t *testing.T) {
 		}
 		value, err := proto.Marshal(c)
 		must(err)
-		records = append(records, kafka.Record{Topic: tp.Topic, Key: []byte(c.GetKey()), Value: value, Sequence: number})
+		records = append(records, record.Record{Topic: tp.Topic, Key: []byte(c.GetKey()), Value: value, Sequence: number})
 	}
-	_, err = producer.Deliver(t.Context(), records[:3], kafka.PackChanges(records[3:])).Wait(t.Context())
+	_, err = producer.Deliver(t.Context(), records[:3], record.AggregateChanges(records[3:])).Wait(t.Context())
 	must(err)
 	reader, err := kafka.NewReader(log)
 	must(err)
 	defer reader.Close()
 	read := func(ctx context.Context, last, cut uint64) (keys string, err error) {
-		tail := &storageTail{concern: "player", read: kafka.Watermark{Next: 1, Number: 1}, last: last}
-		changes, err := readTails(ctx, reader, map[kafka.TopicPartition]*storageTail{tp: tail}, cut)
+		tail := &storageTail{concern: "player", read: record.AppliedOffset{Next: 1, Number: 1}, last: last}
+		changes, err := readTails(ctx, reader, map[record.TopicPartition]*storageTail{tp: tail}, cut)
 		for _, c := range changes["player"] {
 			keys += c.GetKey()
 		}

@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -29,7 +29,7 @@ type Memory struct {
 
 	mu    sync.Mutex
 	rows  map[string]map[string]memoryRow
-	marks map[storage.Partition]kafka.Watermark
+	marks map[storage.Partition]record.AppliedOffset
 	log   []*rkcyv1.Change
 	keys  idempotency.Table
 	// parked are in the order in which they were refused.
@@ -55,7 +55,7 @@ var _ Target = (*Memory)(nil)
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, marks: map[storage.Partition]kafka.Watermark{},
+		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, marks: map[storage.Partition]record.AppliedOffset{},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
@@ -88,7 +88,7 @@ func (m *Memory) apply(batches []storage.Batch) error {
 	defer m.mu.Unlock()
 	var encoded []storage.Rows // of each change
 	for _, b := range batches {
-		if m.marks[b.Partition] != (kafka.Watermark{Next: b.From, Number: b.FromNumber}) {
+		if m.marks[b.Partition] != (record.AppliedOffset{Next: b.From, Number: b.FromNumber}) {
 			return storage.ErrStale
 		}
 		for i, c := range b.Changes {
@@ -104,7 +104,7 @@ func (m *Memory) apply(batches []storage.Batch) error {
 		}
 	}
 	for _, b := range batches {
-		m.marks[b.Partition] = kafka.Watermark{Next: b.Next, Number: b.Number}
+		m.marks[b.Partition] = record.AppliedOffset{Next: b.Next, Number: b.Number}
 		if err := m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now()); err != nil {
 			return err
 		}
@@ -204,10 +204,10 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 }
 
 // Watermarks implements storage.Target.
-func (m *Memory) Watermarks(_ context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
+func (m *Memory) Watermarks(_ context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := map[storage.Partition]kafka.Watermark{}
+	out := map[storage.Partition]record.AppliedOffset{}
 	for _, p := range partitions {
 		out[p] = m.marks[p]
 	}

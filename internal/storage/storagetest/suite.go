@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -217,8 +217,8 @@ func (s *suite) watermarks() {
 		}
 	}
 	got, err := s.target.Watermarks(s.Context(), ask)
-	none := kafka.Watermark{}
-	if err != nil || len(got) != len(ask) || got[ask[0]] != (kafka.Watermark{Next: 25, Number: 7}) || got[ask[1]] != (kafka.Watermark{Next: 9, Number: 3}) ||
+	none := record.AppliedOffset{}
+	if err != nil || len(got) != len(ask) || got[ask[0]] != (record.AppliedOffset{Next: 25, Number: 7}) || got[ask[1]] != (record.AppliedOffset{Next: 9, Number: 3}) ||
 		got[ask[2]] != none || got[ask[3]] != none {
 		s.Errorf("got %v, %v", got, err)
 	}

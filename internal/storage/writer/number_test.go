@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -37,12 +38,12 @@ func TestNumbers(t *testing.T) {
 		8, 1,
 	)...)
 	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
-	end := kafka.Watermark{Next: r.ends[r.tp(0)], Number: changes}
+	end := record.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
 	// run returns what a writer applies that begins at a watermark, and the watermarks
 	// that it leaves.
-	run := func(begin kafka.Watermark) (applied []*rkcyv1.Change, marks []kafka.Watermark) {
+	run := func(begin record.AppliedOffset) (applied []*rkcyv1.Change, marks []record.AppliedOffset) {
 		target := memory(r)
-		if begin != (kafka.Watermark{}) {
+		if begin != (record.AppliedOffset{}) {
 			if err := target.Apply(t.Context(), []storage.Batch{{Partition: partition, Next: begin.Next, Number: begin.Number, Changes: r.sent[0][:begin.Number]}}); err != nil {
 				t.Fatal(err)
 			}
@@ -51,7 +52,7 @@ func TestNumbers(t *testing.T) {
 		target.After = func(batches []storage.Batch) error {
 			mu.Lock()
 			defer mu.Unlock()
-			marks = append(marks, kafka.Watermark{Next: batches[0].Next, Number: batches[0].Number})
+			marks = append(marks, record.AppliedOffset{Next: batches[0].Next, Number: batches[0].Number})
 			return nil
 		}
 		r.group = kafkatest.Name("storage")
@@ -59,7 +60,7 @@ func TestNumbers(t *testing.T) {
 		r.awaitOffsets()
 		stop()
 		// Processors are told of the number, too.
-		at, err := r.admin.GroupPositions(t.Context(), r.group, []kafka.TopicPartition{r.tp(0)})
+		at, err := r.admin.GroupPositions(t.Context(), r.group, []record.TopicPartition{r.tp(0)})
 		if !failpoint.Off(failpoint.StorageNumbers) && (err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Note: fmt.Sprint(end.Number)})) {
 			t.Errorf("the group is at %v, %v", at, err)
 		}
@@ -76,7 +77,7 @@ func TestNumbers(t *testing.T) {
 		}
 		return true
 	}
-	applied, marks := run(kafka.Watermark{})
+	applied, marks := run(record.AppliedOffset{})
 	if !right(applied) || len(marks) < changes || marks[len(marks)-1] != end {
 		t.Fatalf("applied: %v\nwatermarks: %v, want %v at last", applied, marks, end)
 	}
@@ -87,7 +88,7 @@ func TestNumbers(t *testing.T) {
 	}
 	failpoint.Disable(failpoint.StorageNumbers)
 	defer failpoint.Reset()
-	if applied, _ := run(kafka.Watermark{}); right(applied) {
+	if applied, _ := run(record.AppliedOffset{}); right(applied) {
 		t.Error("without the check the same is applied")
 	}
 }
@@ -98,7 +99,7 @@ func TestWatermarkWithinPack(t *testing.T) {
 	for n := range 8 {
 		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n), nil), 1))
 	}
-	r.write(kafka.PackChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
+	r.write(record.AggregateChanges(r.numbers(0, 1, 2, 3, 4, 5, 6, 7, 8))...)
 	if n := r.ends[r.tp(0)]; n != 1 {
 		t.Fatalf("%d records", n)
 	}

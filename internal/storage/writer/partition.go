@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/wire"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -20,11 +20,11 @@ import (
 
 // writerPartition is one partition that a writer owns.
 type writerPartition struct {
-	tp      kafka.TopicPartition
+	tp      record.TopicPartition
 	started bool
 	paused  bool
 	// position is the watermark that the next batch follows on.
-	position kafka.Watermark
+	position record.AppliedOffset
 	pending  []*rkcyv1.Change
 	bytes    int
 	// marks has the watermark behind each pending change, and its size.
@@ -36,7 +36,7 @@ type writerPartition struct {
 	next   int64
 	number uint64
 	// order tells which records count.
-	order kafka.Sequence
+	order record.Sequence
 	// waits: the change after number has not arrived, and later ones have.
 	waits bool
 	// damage is why the record at next cannot be used. What lies before it is
@@ -51,7 +51,7 @@ type writerPartition struct {
 }
 
 type mark struct {
-	kafka.Watermark
+	record.AppliedOffset
 	bytes int
 }
 
@@ -78,7 +78,7 @@ func (p *writerPartition) batch(of storage.Partition, parked map[string]string) 
 
 // written notes that a batch is in the target.
 func (p *writerPartition) written(b storage.Batch) {
-	p.position = kafka.Watermark{Next: b.Next, Number: b.Number}
+	p.position = record.AppliedOffset{Next: b.Next, Number: b.Number}
 	if len(b.Changes) == len(p.pending) {
 		p.forget()
 		return
@@ -96,7 +96,7 @@ func (p *writerPartition) forget() {
 }
 
 // take adds a record to what is pending.
-func (p *writerPartition) take(r kafka.Record) {
+func (p *writerPartition) take(r record.Record) {
 	if !p.started || p.damage != nil || r.Offset < p.next {
 		return // it will be read again, or has been
 	}
@@ -122,7 +122,7 @@ func (p *writerPartition) take(r kafka.Record) {
 		p.number = r.Sequence
 	}
 	p.pending = append(p.pending, c)
-	p.marks = append(p.marks, mark{kafka.Watermark{Next: p.next, Number: p.number}, len(r.Value)})
+	p.marks = append(p.marks, mark{record.AppliedOffset{Next: p.next, Number: p.number}, len(r.Value)})
 	p.bytes += len(r.Value)
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Old records go once every target has them, and no earlier.
@@ -12,8 +13,8 @@ func TestRetention(t *testing.T) {
 	r := newRig(t, 2)
 	second := *r
 	second.group += "-second"
-	tps := []kafka.TopicPartition{r.tp(0), r.tp(1)}
-	lows := func() map[kafka.TopicPartition]int64 {
+	tps := []record.TopicPartition{r.tp(0), r.tp(1)}
+	lows := func() map[record.TopicPartition]int64 {
 		t.Helper()
 		out, err := r.admin.LowWatermarks(t.Context(), tps)
 		if err != nil {
@@ -44,7 +45,7 @@ func TestRetention(t *testing.T) {
 	_, stop := second.start(other, nil)
 	second.awaitOffsets()
 	stop()
-	before := map[kafka.TopicPartition]int64{tps[0]: r.ends[tps[0]], tps[1]: r.ends[tps[1]]}
+	before := map[record.TopicPartition]int64{tps[0]: r.ends[tps[0]], tps[1]: r.ends[tps[1]]}
 	r.random(500)
 	r.awaitOffsets()
 	apply(time.Now().Add(-time.Hour), r.group, second.group)

@@ -9,8 +9,8 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
@@ -28,7 +28,7 @@ type writerTelemetry struct {
 // tracedChange is a pending change that is part of a trace.
 type tracedChange struct {
 	parent trace.SpanContext
-	at     kafka.TopicPartition
+	at     record.TopicPartition
 	offset int64
 	time   time.Time
 }
@@ -59,7 +59,7 @@ func newWriterTelemetry(cfg Config) (*writerTelemetry, error) {
 }
 
 // took notes a record that has become pending.
-func (t *writerTelemetry) took(p *writerPartition, r *kafka.Record) {
+func (t *writerTelemetry) took(p *writerPartition, r *record.Record) {
 	if len(p.pending) == 1 {
 		p.oldest = r.Time
 	}
@@ -68,7 +68,7 @@ func (t *writerTelemetry) took(p *writerPartition, r *kafka.Record) {
 	}
 	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
 		p.traced = append(p.traced, tracedChange{
-			parent: parent, at: kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}, offset: r.Offset, time: r.Time,
+			parent: parent, at: record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, offset: r.Offset, time: r.Time,
 		})
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
@@ -104,7 +105,7 @@ type Writer struct {
 	group *kafka.Group
 	admin *kafka.Admin
 
-	parts map[kafka.TopicPartition]*writerPartition
+	parts map[record.TopicPartition]*writerPartition
 	// away is how the target as a whole fails.
 	away retryState
 	// alone applies one partition at a time, to find out which one is refused.
@@ -120,7 +121,7 @@ type Writer struct {
 	lingers time.Time
 	// untold are positions that the group could not be told yet, with the number of the
 	// last change: processors go by it.
-	untold map[kafka.TopicPartition]kafka.Position
+	untold map[record.TopicPartition]kafka.Position
 	tell   retryState
 
 	applied atomic.Uint64
@@ -141,7 +142,7 @@ func New(cfg Config) (*Writer, error) {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, tells: tells, parts: map[kafka.TopicPartition]*writerPartition{}, untold: map[kafka.TopicPartition]kafka.Position{},
+		cfg: cfg, tells: tells, parts: map[record.TopicPartition]*writerPartition{}, untold: map[record.TopicPartition]kafka.Position{},
 	}, nil
 }
 
@@ -199,14 +200,14 @@ func (w *Writer) Run(ctx context.Context) error {
 }
 
 // Assigned implements kafka.Listener.
-func (w *Writer) Assigned(tps []kafka.TopicPartition) {
+func (w *Writer) Assigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
 		w.parts[tp] = &writerPartition{tp: tp, paused: true}
 	}
 }
 
 // Revoked implements kafka.Listener.
-func (w *Writer) Revoked(tps []kafka.TopicPartition, _ bool) {
+func (w *Writer) Revoked(tps []record.TopicPartition, _ bool) {
 	for _, tp := range tps {
 		delete(w.parts, tp)
 		delete(w.untold, tp)
@@ -238,7 +239,7 @@ func (w *Writer) turn(ctx context.Context) error {
 func (w *Writer) start(ctx context.Context) {
 	var fresh []*writerPartition
 	var ask []storage.Partition
-	var tps []kafka.TopicPartition
+	var tps []record.TopicPartition
 	for _, p := range w.sorted() {
 		if !p.started && p.held.over() {
 			fresh, ask, tps = append(fresh, p), append(ask, w.partition(p.tp)), append(tps, p.tp)
@@ -284,7 +285,7 @@ func (w *Writer) start(ctx context.Context) {
 		w.free(p)
 		*p = writerPartition{tp: p.tp, started: true, position: mark, next: at, number: mark.Number}
 		p.order.Begin(mark.Number)
-		w.untold[p.tp] = kafka.Watermark{Next: at, Number: mark.Number}.Position() // also 0: the database may be another than the group was told of
+		w.untold[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: mark.Number}) // also 0: the database may be another than the group was told of
 		w.cfg.Logger.Debug("storage partition starts", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
 	}
 	for _, p := range w.parts {
@@ -295,14 +296,14 @@ func (w *Writer) start(ctx context.Context) {
 	w.succeeded()
 }
 
-func (w *Writer) partition(tp kafka.TopicPartition) storage.Partition {
+func (w *Writer) partition(tp record.TopicPartition) storage.Partition {
 	return storage.Partition{Concern: w.cfg.Concern, Generation: w.cfg.Generation, Partition: tp.Partition}
 }
 
 // regulate pauses the partitions that must not be read now, and resumes the
 // others.
 func (w *Writer) regulate() error {
-	var stop, goOn []kafka.TopicPartition
+	var stop, goOn []record.TopicPartition
 	for tp, p := range w.parts {
 		pause := !p.started || p.damage != nil || !w.away.ok() || !p.held.ok()
 		if p.paused == pause {
@@ -361,9 +362,9 @@ func (w *Writer) read(ctx context.Context) error {
 	return nil
 }
 
-func (w *Writer) take(records []kafka.Record) {
+func (w *Writer) take(records []record.Record) {
 	for _, r := range records {
-		if p := w.parts[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil {
+		if p := w.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil {
 			n, waited := len(p.pending), p.waits
 			if p.take(r); len(p.pending) > n {
 				w.tells.took(p, &r)
@@ -447,7 +448,7 @@ func (w *Writer) applyTo(ctx context.Context, parts []*writerPartition) bool {
 	}
 	for i, p := range parts {
 		p.written(batches[i])
-		w.untold[p.tp] = kafka.Watermark{Next: batches[i].Next, Number: batches[i].Number}.Position()
+		w.untold[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: batches[i].Next, Number: batches[i].Number})
 		w.free(p)
 	}
 	w.tell, w.lingers = retryState{}, time.Now().Add(w.cfg.Linger*time.Duration(min(1+changes/1000, 4)))

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
@@ -42,9 +43,9 @@ type rig struct {
 	// numbered: random numbers its changes, and sends some again, late or too early.
 	numbered bool
 
-	sent [][]*rkcyv1.Change             // by partition, in order
-	ends map[kafka.TopicPartition]int64 // behind the last change
-	want map[string]*rkcyv1.Change      // last change of each key
+	sent [][]*rkcyv1.Change              // by partition, in order
+	ends map[record.TopicPartition]int64 // behind the last change
+	want map[string]*rkcyv1.Change       // last change of each key
 }
 
 func newRig(t *testing.T, partitions int32) *rig {
@@ -52,7 +53,7 @@ func newRig(t *testing.T, partitions int32) *rig {
 	name := kafkatest.Name("storage")
 	r := &rig{
 		T: t, cfg: kafkatest.Config(t), topic: name, group: name, partitions: partitions, kind: storagetest.NewKind(),
-		sent: make([][]*rkcyv1.Change, partitions), ends: map[kafka.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
+		sent: make([][]*rkcyv1.Change, partitions), ends: map[record.TopicPartition]int64{}, want: map[string]*rkcyv1.Change{},
 	}
 	var err error
 	if r.admin, err = kafka.NewAdmin(r.cfg); err != nil {
@@ -69,17 +70,17 @@ func newRig(t *testing.T, partitions int32) *rig {
 	return r
 }
 
-func (r *rig) tp(partition int32) kafka.TopicPartition {
-	return kafka.TopicPartition{Topic: r.topic, Partition: partition}
+func (r *rig) tp(partition int32) record.TopicPartition {
+	return record.TopicPartition{Topic: r.topic, Partition: partition}
 }
 
 // put appends changes.
 func (r *rig) put(changes ...*rkcyv1.Change) {
 	r.Helper()
-	var records []kafka.Record
+	var records []record.Record
 	failed := map[int32]int{}
 	for _, c := range changes {
-		p := kafka.PartitionFor([]byte(c.GetKey()), r.partitions)
+		p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
 		r.sent[p] = append(r.sent[p], c)
 		r.want[c.GetKey()] = c
 		if r.numbered {
@@ -92,23 +93,23 @@ func (r *rig) put(changes ...*rkcyv1.Change) {
 		records = append(records, r.numbers(p, r.since(p, n)...)...)
 	}
 	if r.numbered {
-		records = kafka.PackChanges(records)
+		records = record.AggregateChanges(records)
 	}
 	r.write(records...)
 }
 
 // record returns a change as a record.
-func (r *rig) record(partition int32, c *rkcyv1.Change) kafka.Record {
+func (r *rig) record(partition int32, c *rkcyv1.Change) record.Record {
 	r.Helper()
 	value, err := proto.Marshal(c)
 	if err != nil {
 		r.Fatal(err)
 	}
-	return kafka.Record{Topic: r.topic, Partition: partition, Key: []byte(c.GetKey()), Value: value}
+	return record.Record{Topic: r.topic, Partition: partition, Key: []byte(c.GetKey()), Value: value}
 }
 
 // numbers returns the records that were sent to a partition with some numbers.
-func (r *rig) numbers(partition int32, numbers ...int) (records []kafka.Record) {
+func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record) {
 	r.Helper()
 	for _, n := range numbers {
 		record := r.record(partition, r.sent[partition][n-1])
@@ -129,7 +130,7 @@ func (r *rig) since(partition int32, number int) (numbers []int) {
 // astray returns the last change of a partition as it may come into the log. Some come
 // again, alone or with all since then. Sending others fails, which shows after a later one
 // has arrived: failed has their numbers.
-func (r *rig) astray(partition int32, failed map[int32]int) []kafka.Record {
+func (r *rig) astray(partition int32, failed map[int32]int) []record.Record {
 	r.Helper()
 	last := len(r.sent[partition])
 	if n := failed[partition]; n != 0 {
@@ -149,7 +150,7 @@ func (r *rig) astray(partition int32, failed map[int32]int) []kafka.Record {
 }
 
 // write appends records.
-func (r *rig) write(records ...kafka.Record) {
+func (r *rig) write(records ...record.Record) {
 	r.Helper()
 	last, err := r.producer.Deliver(r.Context(), records).Wait(r.Context())
 	if err != nil {
@@ -230,8 +231,8 @@ func (r *rig) awaitOffsets(partitions ...int32) {
 			partitions = append(partitions, p)
 		}
 	}
-	var got map[kafka.TopicPartition]int64
-	var tps []kafka.TopicPartition
+	var got map[record.TopicPartition]int64
+	var tps []record.TopicPartition
 	for _, p := range partitions {
 		if r.ends[r.tp(p)] > 0 {
 			tps = append(tps, r.tp(p))
@@ -297,7 +298,7 @@ func (r *rig) check(target storagetest.Target) {
 	// Every change once, in order.
 	byPartition := make([][]*rkcyv1.Change, r.partitions)
 	for _, c := range memory.Applied() {
-		p := kafka.PartitionFor([]byte(c.GetKey()), r.partitions)
+		p := record.PartitionFor([]byte(c.GetKey()), r.partitions)
 		byPartition[p] = append(byPartition[p], c)
 	}
 	for p, sent := range r.sent {
@@ -525,7 +526,7 @@ func TestRefused(t *testing.T) {
 				}
 				return nil
 			}
-			bad := kafka.PartitionFor([]byte("bad"), r.partitions)
+			bad := record.PartitionFor([]byte("bad"), r.partitions)
 			r.random(500)
 			r.put(storagetest.Put(r.kind.Thing("bad", nil), 1))
 			var log lockedBuffer
@@ -565,7 +566,7 @@ func TestDamagedRecord(t *testing.T) {
 			r := newRig(t, 2)
 			target := memory(r)
 			r.random(300)
-			last, err := r.producer.Deliver(t.Context(), []kafka.Record{{Topic: r.topic, Partition: 1, Value: value}}).Wait(t.Context())
+			last, err := r.producer.Deliver(t.Context(), []record.Record{{Topic: r.topic, Partition: 1, Value: value}}).Wait(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -578,7 +579,7 @@ func TestDamagedRecord(t *testing.T) {
 			r.await("the status", func() bool { return strings.Contains(w.Status().Failing, where) })
 			r.random(300)
 			r.awaitOffsets(0)
-			got, err := r.admin.GroupOffsets(t.Context(), r.group, []kafka.TopicPartition{r.tp(1)})
+			got, err := r.admin.GroupOffsets(t.Context(), r.group, []record.TopicPartition{r.tp(1)})
 			if err != nil || got[r.tp(1)] != end {
 				t.Errorf("group offset %v, %v; want %d", got, err, end)
 			}
@@ -602,7 +603,7 @@ func TestEmptyDatabase(t *testing.T) {
 	empty.Before = func([]storage.Batch) error { return errors.New("the disk is full") }
 	_, stop = r.start(empty, nil)
 	r.await("the offset of an empty database", func() bool {
-		got, err := r.admin.GroupOffsets(t.Context(), r.group, []kafka.TopicPartition{r.tp(0)})
+		got, err := r.admin.GroupOffsets(t.Context(), r.group, []record.TopicPartition{r.tp(0)})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -621,7 +622,7 @@ func TestGap(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	r.random(300)
-	if err := r.admin.DeleteRecordsBefore(t.Context(), map[kafka.TopicPartition]int64{r.tp(0): 10}); err != nil {
+	if err := r.admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{r.tp(0): 10}); err != nil {
 		t.Fatal(err)
 	}
 	w, stop := r.start(target, nil)

@@ -206,7 +206,7 @@ type pendingEntry struct {
 }
 
 // record extracts the entry and terms from a serialized response.
-func record(response []byte, ended time.Time) (pendingEntry, error) {
+func entryOf(response []byte, ended time.Time) (pendingEntry, error) {
 	r := pendingEntry{response: response, terms: make([]int64, 0, 16)}
 	var err error
 	r.entry, err = read(response, ended, func(t int64) { r.terms = append(r.terms, t) })

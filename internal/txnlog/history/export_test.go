@@ -5,16 +5,16 @@ import (
 	"strings"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
 // Write records the responses in the given log records.
-func (t *Table) Write(ctx context.Context, resent bool, records ...kafka.Record) error {
+func (t *Table) Write(ctx context.Context, resent bool, records ...record.Record) error {
 	list := make([]pendingEntry, len(records))
 	for i, r := range records {
 		var err error
-		if list[i], err = record(r.Value, r.Time); err != nil {
+		if list[i], err = entryOf(r.Value, r.Time); err != nil {
 			return err
 		}
 		list[i].resent = resent

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // Config configures a Recorder. All fields except SessionTimeout are required.
@@ -44,7 +45,7 @@ const (
 type Recorder struct {
 	cfg Config
 	// assigned lists the partitions that are assigned but not yet started.
-	assigned []kafka.TopicPartition
+	assigned []record.TopicPartition
 	// read holds, for each started partition, the range of offsets collected in list.
 	read     map[int32]span
 	list     []pendingEntry
@@ -56,11 +57,11 @@ type Recorder struct {
 func NewRecorder(cfg Config) *Recorder { return &Recorder{cfg: cfg} }
 
 // Assigned implements kafka.Listener.
-func (r *Recorder) Assigned(tps []kafka.TopicPartition) { r.assigned = append(r.assigned, tps...) }
+func (r *Recorder) Assigned(tps []record.TopicPartition) { r.assigned = append(r.assigned, tps...) }
 
 // Revoked implements kafka.Listener. It discards unwritten entries, which the next owner reads
 // again.
-func (r *Recorder) Revoked([]kafka.TopicPartition, bool) { r.forget() }
+func (r *Recorder) Revoked([]record.TopicPartition, bool) { r.forget() }
 
 func (r *Recorder) forget() {
 	r.assigned, r.read, r.list, r.bytes = nil, map[int32]span{}, nil, 0
@@ -123,10 +124,10 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 		}
 		r.take(records)
 	}
-	read, offsets := map[int32]span{}, map[kafka.TopicPartition]kafka.Position{}
+	read, offsets := map[int32]span{}, map[record.TopicPartition]kafka.Position{}
 	for partition, s := range r.read {
 		if s.next != s.from {
-			read[partition], offsets[kafka.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, kafka.Position{Offset: s.next, Note: "recorded"}
+			read[partition], offsets[record.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, kafka.Position{Offset: s.next, Note: "recorded"}
 		}
 	}
 	if len(read) == 0 {
@@ -150,12 +151,12 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	return nil
 }
 
-func (r *Recorder) take(records []kafka.Record) {
+func (r *Recorder) take(records []record.Record) {
 	for i := range records {
 		in := &records[i]
 		s := r.read[in.Partition]
 		r.read[in.Partition] = span{s.from, in.Next()}
-		one, err := record(in.Value, in.Time)
+		one, err := entryOf(in.Value, in.Time)
 		if errors.Is(err, errNoTransaction) {
 			continue
 		}
@@ -163,7 +164,7 @@ func (r *Recorder) take(records []kafka.Record) {
 			r.cfg.Logger.Warn("omitting a malformed response from the history", "partition", in.Partition, "offset", in.Offset, "error", err)
 			continue
 		}
-		one.resent = slices.ContainsFunc(in.Headers, func(h kafka.Header) bool { return h.Key == kafka.Again })
+		one.resent = slices.ContainsFunc(in.Headers, func(h record.Header) bool { return h.Key == record.Again })
 		r.list = append(r.list, one)
 		r.bytes += len(one.response)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
@@ -32,7 +33,7 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	record := func(group string) (stop func()) {
+	rec := func(group string) (stop func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		r := history.NewRecorder(history.Config{
@@ -48,14 +49,14 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 	}
 	var sent []txn.ID
 	send := func(n int) {
-		var batch []kafka.Record
+		var batch []record.Record
 		for range n {
 			id := txn.NewID()
 			r := trade(t, id, "", "a", fmt.Sprint("b", len(sent)), nil)
-			r.Topic, r.Partition, r.Packs = topic, int32(len(sent)%2), true //nolint:gosec // 0 or 1
+			r.Topic, r.Partition, r.Aggregatable = topic, int32(len(sent)%2), true //nolint:gosec // 0 or 1
 			sent, batch = append(sent, id), append(batch, r)
 		}
-		if _, err := producer.Deliver(t.Context(), kafka.Pack(batch)).Wait(t.Context()); err != nil {
+		if _, err := producer.Deliver(t.Context(), record.Aggregate(batch)).Wait(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -78,17 +79,17 @@ func TestRecordersStoreEachTransactionOnce(t *testing.T) {
 		}
 	}
 	send(100)
-	stop := record(topic)
+	stop := rec(topic)
 	await(1)
 	send(300)
 	stop()
-	one, two := record(topic), record(topic)
+	one, two := rec(topic), rec(topic)
 	send(300)
 	await(500)
 	one()
 	send(100)
 	two()
-	stop = record(kafkatest.Name("forgotten")) // a new group has no offsets, so they must come from the table
+	stop = rec(kafkatest.Name("forgotten")) // a new group has no offsets, so they must come from the table
 	send(100)
 	await(len(sent))
 	stop()

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -44,7 +44,7 @@ func open(t testing.TB) (*history.Table, *pgxpool.Pool) {
 }
 
 // trade returns the response record of a trade between two characters.
-func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Error) kafka.Record {
+func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Error) record.Record {
 	t.Helper()
 	step := func(key, command string) *rkcyv1.Step {
 		return &rkcyv1.Step{Concern: "character", Key: key, Command: command, Payload: []byte("\x0a\x04\x08\x05\x10\x03")}
@@ -66,7 +66,7 @@ func trade(t testing.TB, id txn.ID, caller, from, to string, failure *rkcyv1.Err
 	if err != nil {
 		t.Fatal(err)
 	}
-	return kafka.Record{Value: value, Time: id.Time().Add(40 * time.Millisecond)}
+	return record.Record{Value: value, Time: id.Time().Add(40 * time.Millisecond)}
 }
 
 // fillMany is like fill, but for large n it copies rows to earlier times instead of generating
@@ -86,7 +86,7 @@ SELECT first - n * interval '30 days', last - n * interval '30 days', terms, tra
 func fill(t testing.TB, table *history.Table, now time.Time, n int) {
 	t.Helper()
 	const batch = 10_000
-	records := make([]kafka.Record, 0, batch)
+	records := make([]record.Record, 0, batch)
 	characters := max(n/100, 2)
 	for i := range n {
 		var failure *rkcyv1.Error
@@ -205,12 +205,12 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 	undone.Time = undone.Time.Add(time.Second)
 	for _, batch := range []struct {
 		resent  bool
-		records []kafka.Record
+		records []record.Record
 	}{
-		{false, []kafka.Record{trade(t, one, "", "a", "b", nil)}},
-		{true, []kafka.Record{trade(t, one, "", "a", "b", nil), stuck, stuck}},
-		{true, []kafka.Record{undone, stuck}},
-		{true, []kafka.Record{undone}},
+		{false, []record.Record{trade(t, one, "", "a", "b", nil)}},
+		{true, []record.Record{trade(t, one, "", "a", "b", nil), stuck, stuck}},
+		{true, []record.Record{undone, stuck}},
+		{true, []record.Record{undone}},
 	} {
 		if err := table.Write(t.Context(), batch.resent, batch.records...); err != nil {
 			t.Fatal(err)
@@ -239,7 +239,7 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 func BenchmarkWrite(b *testing.B) {
 	table, _ := open(b)
 	const batch = 10_000
-	records := make([]kafka.Record, batch)
+	records := make([]record.Record, batch)
 	for i := range records {
 		key := func() string { return fmt.Sprintf("0199f3a0-5c1e-7c44-9d7e-%012d", rand.IntN(1000)) } //nolint:gosec // no secret
 		records[i] = trade(b, history.IDAt(time.Now(), i), "", key(), key(), nil)

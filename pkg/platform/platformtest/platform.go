@@ -22,6 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/edgetest"
@@ -187,7 +188,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 	}
 	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
 	defer cancel()
-	partition := kafka.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // a small count
+	partition := record.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // a small count
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
 		p.t.Fatal(err)
 	}

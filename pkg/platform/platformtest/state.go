@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -31,7 +32,7 @@ func (p *Platform) Idle() {
 		p.t.Fatal(err)
 	}
 	defer admin.Close()
-	var before map[kafka.TopicPartition]int64
+	var before map[record.TopicPartition]int64
 	p.await("idle", func(ctx context.Context) (string, error) {
 		if left := p.unsent(); left != "" {
 			return left, nil
@@ -66,14 +67,14 @@ func (p *Platform) unsent() string {
 }
 
 // unread describes any consumer lag and running schedules, and returns the topics' end offsets.
-func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[kafka.TopicPartition]int64, error) {
+func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[record.TopicPartition]int64, error) {
 	names := p.router.Names()
-	groups := map[string][]kafka.TopicPartition{}
-	var all []kafka.TopicPartition
+	groups := map[string][]record.TopicPartition{}
+	var all []record.TopicPartition
 	for _, c := range p.router.Config().GetConcerns() {
 		for n := range c.GetPartitions() {
-			process := kafka.TopicPartition{Topic: names.ProcessTopic(c.GetName()), Partition: n}
-			feed := kafka.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
+			process := record.TopicPartition{Topic: names.ProcessTopic(c.GetName()), Partition: n}
+			feed := record.TopicPartition{Topic: names.StorageTopic(c.GetName()), Partition: n}
 			groups[names.ProcessGroup()] = append(groups[names.ProcessGroup()], process)
 			for _, reader := range topology.Readers(p.router.Config(), c) {
 				group := names.StorageGroup(c.GetName(), reader)
@@ -84,7 +85,7 @@ func (p *Platform) unread(ctx context.Context, admin *kafka.Admin) (string, map[
 	}
 	for _, c := range p.router.Config().GetSources() {
 		for n := range p.cfg.Partitions {
-			tp := kafka.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // a small count
+			tp := record.TopicPartition{Topic: c.GetTopic(), Partition: int32(n)} //nolint:gosec // a small count
 			groups[names.SourceGroup(c.GetName())] = append(groups[names.SourceGroup(c.GetName())], tp)
 			if !slices.Contains(all, tp) {
 				all = append(all, tp)
@@ -201,8 +202,8 @@ func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 	out := map[string]*rkcyv1.Instance{}
 	var newest order.Newest
 	for n := range p.router.Partitions(name) {
-		tp := kafka.TopicPartition{Topic: p.router.Names().StorageTopic(name), Partition: n}
-		_, err := reader.ReadTo(ctx, tp, kafka.OffsetBeginning, func(r kafka.Record) error {
+		tp := record.TopicPartition{Topic: p.router.Names().StorageTopic(name), Partition: n}
+		_, err := reader.ReadTo(ctx, tp, kafka.OffsetBeginning, func(r record.Record) error {
 			c := &rkcyv1.Change{}
 			if err := proto.Unmarshal(r.Value, c); err != nil {
 				return err
@@ -293,7 +294,7 @@ func (p *Platform) Events(topic string) (out []proto.Message) {
 			if t.GetName() != topic {
 				continue
 			}
-			_, err := reader.ReadTo(ctx, kafka.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning, func(r kafka.Record) error {
+			_, err := reader.ReadTo(ctx, record.TopicPartition{Topic: topic, Partition: n}, kafka.OffsetBeginning, func(r record.Record) error {
 				m, err := changehandler.Decode(r)
 				out = append(out, m)
 				return err

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -69,7 +69,7 @@ func (o outage) Apply(ctx context.Context, batches []storage.Batch) error {
 }
 
 // Watermarks implements storage.Target.
-func (o outage) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]kafka.Watermark, error) {
+func (o outage) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -121,7 +122,7 @@ type site struct {
 
 // Route implements txnplan.Router.
 func (s site) Route(name, key string) (string, int32, error) {
-	return s.topic(name, "process"), kafka.PartitionFor([]byte(key), s.Partitions), nil
+	return s.topic(name, "process"), record.PartitionFor([]byte(key), s.Partitions), nil
 }
 
 // IdempotencyHome implements txnplan.Router.

@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
@@ -193,7 +194,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 		// A topic that was just made may have no leader yet.
 		next, once := int64(0), sync.OnceFunc(func() { close(started) })
 		for follow.Err() == nil {
-			err := reader.Follow(follow, kafka.TopicPartition{Topic: s.responses()}, next, once, func(r kafka.Record) {
+			err := reader.Follow(follow, record.TopicPartition{Topic: s.responses()}, next, once, func(r record.Record) {
 				next = r.Next()
 				if err := client.Deliver(r.Value); err != nil {
 					cfg.Stream.Logger.Error("workload", "error", err)

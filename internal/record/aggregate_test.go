@@ -1,4 +1,4 @@
-package kafka
+package record
 
 import (
 	"bytes"
@@ -20,8 +20,7 @@ func sameRecords(a, b []Record) bool {
 	})
 }
 
-// A pack is what the protocol says that it is, and gives back what was put into it.
-func TestPack(t *testing.T) {
+func TestAggregatedRecordMatchesItsProto(t *testing.T) {
 	in := []Record{
 		{Key: []byte("a"), Value: []byte("1")},
 		{Key: []byte("b"), Value: []byte{}, Headers: []Header{{"traceparent", []byte("00-1")}, {"tracestate", nil}}},
@@ -30,7 +29,7 @@ func TestPack(t *testing.T) {
 	var raw []byte
 	want := &rkcyv1.AggregatedRecord{}
 	for _, r := range in {
-		raw = appendPacked(raw, &r)
+		raw = appendInner(raw, &r)
 		one := &rkcyv1.InnerRecord{Key: r.Key, Value: r.Value}
 		for _, h := range r.Headers {
 			one.Headers = append(one.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
@@ -58,7 +57,7 @@ func TestPack(t *testing.T) {
 		in[i].Topic, in[i].Partition, in[i].Offset, in[i].more = "t", 3, 9, i < len(in)-1
 	}
 	for _, raw := range [][]byte{raw, standard} {
-		out, err := unpack(nil, Record{Topic: "t", Partition: 3, Offset: 9, Key: []byte(packKey), Value: raw})
+		out, err := split(nil, Record{Topic: "t", Partition: 3, Offset: 9, Key: []byte(aggregateKey), Value: raw})
 		if err != nil || !sameRecords(out, in) {
 			t.Errorf("read %v, %v; want %v", out, err, in)
 		}
@@ -68,22 +67,20 @@ func TestPack(t *testing.T) {
 	}
 }
 
-// What may share a record does, in its place; order within a partition stays, and
-// nothing grows without bound.
-func TestPacked(t *testing.T) {
+func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 	r := func(topic string, partition int32, value string, packs bool) Record {
-		return Record{Topic: topic, Partition: partition, Key: []byte("k"), Value: []byte(value), Packs: packs}
+		return Record{Topic: topic, Partition: partition, Key: []byte("k"), Value: []byte(value), Aggregatable: packs}
 	}
-	long := strings.Repeat("x", packBytes/2)
+	long := strings.Repeat("x", MaxAggregateBytes/2)
 	in := []Record{
 		r("a", 0, "1", true), r("a", 1, "2", true), r("b", 0, "3", false), r("a", 0, "4", true), r("a", 0, "5", false), r("a", 0, "6", true),
-		r("a", 0, "7", true), r("a", 0, long, true), r("a", 0, "8", true), {Topic: "a", Key: []byte("gone"), Packs: true},
+		r("a", 0, "7", true), r("a", 0, long, true), r("a", 0, "8", true), {Topic: "a", Key: []byte("gone"), Aggregatable: true},
 	}
-	for range packRecords + 1 {
+	for range maxAggregateRecords + 1 {
 		in = append(in, r("c", 0, "many", true))
 	}
 	for range 5 {
-		in = append(in, r("d", 0, long[:packBytes/2-1], true))
+		in = append(in, r("d", 0, long[:MaxAggregateBytes/2-1], true))
 	}
 	byPartition := func(records []Record) map[TopicPartition]string {
 		out := map[TopicPartition]string{}
@@ -93,20 +90,20 @@ func TestPacked(t *testing.T) {
 		return out
 	}
 	want := byPartition(in)
-	out := Pack(slices.Clone(in))
+	out := Aggregate(slices.Clone(in))
 	var read []Record
 	sizes := map[string][]int{}
 	for _, r := range out {
-		if len(r.Value) > packBytes+packBytes/2 {
+		if len(r.Value) > MaxAggregateBytes+MaxAggregateBytes/2 {
 			t.Errorf("a pack has %d bytes", len(r.Value))
 		}
-		if string(r.Key) != packKey {
+		if string(r.Key) != aggregateKey {
 			read, sizes[r.Topic] = append(read, r), append(sizes[r.Topic], 1)
 			continue
 		}
 		before := len(read)
 		var err error
-		if read, err = unpack(read, r); err != nil {
+		if read, err = split(read, r); err != nil {
 			t.Fatal(err)
 		}
 		sizes[r.Topic] = append(sizes[r.Topic], len(read)-before)
@@ -114,19 +111,19 @@ func TestPacked(t *testing.T) {
 	if got := byPartition(read); fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Errorf("written %.500v\nwant %.500v", got, want)
 	}
-	if got := fmt.Sprint(sizes); got != fmt.Sprintf("map[a:[2 1 1 2 1 1 1] b:[1] c:[%d 1] d:[2 2 1]]", packRecords) {
+	if got := fmt.Sprint(sizes); got != fmt.Sprintf("map[a:[2 1 1 2 1 1 1] b:[1] c:[%d 1] d:[2 2 1]]", maxAggregateRecords) {
 		t.Errorf("records in the log have %s in them", got)
 	}
 }
 
-// Whatever a pack has in it, nothing panics, and what is read reads the same again.
-func FuzzUnpack(f *testing.F) {
+// No value makes split panic, and its result survives another round trip.
+func FuzzSplit(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(appendPacked(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Sequence: 300, dated: 5}))
-	f.Add(appendPacked(appendPacked(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
+	f.Add(appendInner(nil, &Record{Key: []byte("k"), Value: []byte("v"), Headers: []Header{{"h", []byte("x")}}, Sequence: 300, CreateTimeMs: 5}))
+	f.Add(appendInner(appendInner(nil, &Record{}), &Record{Key: []byte("k"), Value: bytes.Repeat([]byte("v"), 200)}))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		first := Record{Topic: "a"}
-		out, err := unpack([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
+		out, err := split([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
 		if !sameRecords(out[:1], []Record{first}) {
 			t.Fatal("what was there is changed")
 		}
@@ -138,9 +135,9 @@ func FuzzUnpack(f *testing.F) {
 		}
 		var again []byte
 		for _, r := range out[1:] {
-			again = appendPacked(again, &r)
+			again = appendInner(again, &r)
 		}
-		got, err := unpack(nil, Record{Topic: "t", Offset: 7, Value: again})
+		got, err := split(nil, Record{Topic: "t", Offset: 7, Value: again})
 		if err != nil || !sameRecords(got, out[1:]) {
 			t.Errorf("%v, then %v, %v", out[1:], got, err)
 		}
@@ -148,37 +145,53 @@ func FuzzUnpack(f *testing.F) {
 }
 
 // Changes keep their order, numbers and times, and other programs can read them as the protocol says.
-func TestPackChanges(t *testing.T) {
+func TestAggregateChanges(t *testing.T) {
 	var in []Record
 	for i, key := range strings.Fields("a b c a a LARGE d e") {
-		r := Record{Topic: "t", Key: []byte(key), Value: []byte("v"), Sequence: uint64(i + 1), dated: int64(101 + i)}
+		r := Record{Topic: "t", Key: []byte(key), Value: []byte("v"), Sequence: uint64(i + 1), CreateTimeMs: int64(101 + i)}
 		if key == "LARGE" {
-			r.Value = make([]byte, packBytes)
+			r.Value = make([]byte, MaxAggregateBytes)
 		}
 		in = append(in, r)
 	}
 	var other []Record
-	for i := range packedChanges + 2 {
-		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1), dated: int64(101 + i)})
+	for i := range maxAggregateChanges + 2 {
+		other = append(other, Record{Topic: "t", Partition: 1, Key: fmt.Append(nil, i), Value: []byte("v"), Sequence: uint64(i + 1), CreateTimeMs: int64(101 + i)})
 	}
 	var sizes []int
 	want := slices.Concat(in, other)
-	for _, r := range PackChanges(in[:2], other, in[2:]) {
-		r.Time = time.UnixMilli(r.dated)
-		list, pack := r.Unpack(), &rkcyv1.AggregatedRecord{}
+	for _, r := range AggregateChanges(in[:2], other, in[2:]) {
+		r.Time = time.UnixMilli(r.CreateTimeMs)
+		list, pack := r.Split(), &rkcyv1.AggregatedRecord{}
 		for i, got := range list {
-			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Sequence != w.Sequence || got.Time.UnixMilli() != w.dated || got.Time.After(r.Time) {
+			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Sequence != w.Sequence || got.Time.UnixMilli() != w.CreateTimeMs || got.Time.After(r.Time) {
 				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Sequence, got.Time.UnixMilli(), w.Key)
 			}
 		}
 		if len(list) > 1 {
-			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetSequence() != want[1].Sequence || pack.GetRecords()[1].GetTimeMs() != want[1].dated {
+			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetSequence() != want[1].Sequence || pack.GetRecords()[1].GetTimeMs() != want[1].CreateTimeMs {
 				t.Errorf("protobuf reads %v, %v", pack, err)
 			}
 		}
 		sizes, want = append(sizes, len(list)), want[len(list):]
 	}
-	if !slices.Equal(sizes, []int{3, 1, 1, 1, 2, packedChanges, 2}) {
+	if !slices.Equal(sizes, []int{3, 1, 1, 1, 2, maxAggregateChanges, 2}) {
 		t.Errorf("records of %v changes", sizes)
+	}
+}
+
+func TestBuilderAggregatesUntilFull(t *testing.T) {
+	var b Builder
+	for n := 1; n <= maxAggregateRecords; n++ {
+		if !b.Add(&Record{Key: []byte("k"), Value: []byte("v"), Sequence: uint64(n)}) {
+			t.Fatalf("record %d does not fit", n)
+		}
+		r := b.Record()
+		if inner := r.Split(); len(inner) != n || inner[n-1].Sequence != uint64(n) || (string(r.Key) == aggregateKey) != (n > 1) {
+			t.Fatalf("after %d records: key %q, %d inner records", n, r.Key, len(inner))
+		}
+	}
+	if b.Add(&Record{Value: []byte("v")}) {
+		t.Error("a full builder accepts a record")
 	}
 }

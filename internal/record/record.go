@@ -1,11 +1,6 @@
-package kafka
+package record
 
-import (
-	"context"
-	"time"
-
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
-)
+import "time"
 
 // TopicPartition names a partition of a topic.
 type TopicPartition struct {
@@ -19,7 +14,7 @@ type Header struct {
 	Value []byte
 }
 
-// Again is the key of a header that a record has that may be in the log already.
+// Again is the key of a header that marks a record which may already be in the log.
 const Again = "again"
 
 // Record is one record of the log.
@@ -31,11 +26,11 @@ type Record struct {
 	// Value is nil for a tombstone.
 	Value   []byte
 	Headers []Header
-	Time    time.Time
-	// Packs allows a record that is written to share one of the log with others of
-	// its partition. Readers see a difference in the offset only.
-	Packs bool
-	// more: others of the same offset follow.
+	// Time is the timestamp of a record that was read.
+	Time time.Time
+	// Aggregatable allows Aggregate to combine the record with others of its partition.
+	Aggregatable bool
+	// more is set if further records with the same offset follow.
 	more bool
 	// Sequence is the sequence number of the record among those that Writer sends to the
 	// partition, or 0 if it has none. Receivers use it to drop duplicates. The idempotent
@@ -45,15 +40,15 @@ type Record struct {
 	// Writer identifies the sender; see package writerid. It is 0 in storage and state
 	// partitions, where successive owners continue a single sequence.
 	Writer uint64
-	// dated is the time that the log gets, Unix ms; 0: that of sending.
-	dated int64
+	// CreateTimeMs is the timestamp to write, in Unix ms. If it is 0, the time of sending is used.
+	CreateTimeMs int64
 }
 
-// Date gives a record that is sent later the time that it is to have in the log.
-func (r *Record) Date(at time.Time) { r.dated = at.UnixMilli() }
+// Date sets the timestamp of a record that is sent later.
+func (r *Record) Date(at time.Time) { r.CreateTimeMs = at.UnixMilli() }
 
-// Next returns the offset to go on from once this record has been dealt with: the one
-// after it, or its own, if others follow that share it. They are always read together.
+// Next returns the offset at which to resume after this record. That is its own offset if more
+// records of the same aggregated record follow, because those are always read together.
 func (r *Record) Next() int64 {
 	if r.more {
 		return r.Offset
@@ -61,18 +56,7 @@ func (r *Record) Next() int64 {
 	return r.Offset + 1
 }
 
-// traceHeaders returns the headers that carry the trace of ctx in a record.
-func traceHeaders(ctx context.Context) (out []Header) {
-	carried := txnctx.TraceHeaders(ctx)
-	for _, name := range []string{txnctx.HeaderTraceparent, txnctx.HeaderTracestate} {
-		if v := carried[name]; v != "" {
-			out = append(out, Header{name, []byte(v)})
-		}
-	}
-	return out
-}
-
-// Header returns the value of a header of a record, "" if it has none.
+// Header returns the value of a header, or "" if the record has none with that name.
 func (r *Record) Header(name string) string {
 	for _, h := range r.Headers {
 		if h.Key == name {
@@ -82,9 +66,8 @@ func (r *Record) Header(name string) string {
 	return ""
 }
 
-// PartitionFor returns the partition of a key: murmur2, made positive, modulo,
-// as the Java client and every other Kafka client that asks for murmur2 has
-// it. partitions must be positive.
+// PartitionFor returns the partition of a key, as the default partitioner of the Java client does.
+// partitions must be positive.
 func PartitionFor(key []byte, partitions int32) int32 {
 	return int32(murmur2(key)&0x7fffffff) % partitions //nolint:gosec // 31 bits
 }
@@ -118,4 +101,23 @@ func murmur2(data []byte) uint32 {
 	h *= m
 	h ^= h >> 15
 	return h
+}
+
+// ByPartition groups records by partition, in the order in which the partitions first appear.
+func ByPartition(lists [][]Record) [][]*Record {
+	var groups [][]*Record
+	index := map[TopicPartition]int{}
+	for _, list := range lists {
+		for i := range list {
+			r := &list[i]
+			tp := TopicPartition{r.Topic, r.Partition}
+			at, known := index[tp]
+			if !known {
+				at = len(groups)
+				index[tp], groups = at, append(groups, nil)
+			}
+			groups[at] = append(groups[at], r)
+		}
+	}
+	return groups
 }

@@ -1,14 +1,14 @@
-package kafka_test
+package record_test
 
 import (
 	"slices"
 	"testing"
 
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 func TestSequence(t *testing.T) {
-	e := kafka.SequenceNumber
+	e := record.SequenceNumber
 	for name, c := range map[string]struct{ numbers, want []uint64 }{
 		"again":           {[]uint64{5, 6, 7, 6, 7, 8}, []uint64{5, 6, 7, 8}},
 		"late":            {[]uint64{5, 1, 6, 2, 7}, []uint64{5, 6, 7}},
@@ -19,11 +19,11 @@ func TestSequence(t *testing.T) {
 		"without numbers": {[]uint64{0, 5, 0, 9, 0}, []uint64{0, 5, 0, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var s kafka.Sequence
+			var s record.Sequence
 			s.Begin(4)
 			var got []uint64
 			for i, n := range c.numbers {
-				if s.Take(&kafka.Record{Offset: int64(i), Sequence: n}) {
+				if s.Take(&record.Record{Offset: int64(i), Sequence: n}) {
 					got = append(got, n)
 				}
 			}
@@ -32,8 +32,8 @@ func TestSequence(t *testing.T) {
 			}
 		})
 	}
-	var s kafka.Sequence
-	for i, r := range []kafka.Record{
+	var s record.Sequence
+	for i, r := range []record.Record{
 		{Sequence: 3, Writer: 1}, {Sequence: 3, Writer: 1}, // of one pack
 		{Sequence: 4, Writer: 1, Offset: 2},
 	} {

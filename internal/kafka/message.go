@@ -1,0 +1,67 @@
+package kafka
+
+import (
+	"context"
+	"encoding/binary"
+	"time"
+
+	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// headerNumber is the header that has Record.Number, a varint, and Record.Writer, eight
+// bytes, if there is one.
+const headerNumber = "n"
+
+// message returns a record as the library has it, which shares the topic.
+func message(r *record.Record) *kafka.Message {
+	m := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &r.Topic, Partition: r.Partition}, Key: r.Key, Value: r.Value}
+	if r.CreateTimeMs != 0 {
+		m.Timestamp = time.UnixMilli(r.CreateTimeMs)
+	}
+	if r.Sequence != 0 {
+		value := binary.AppendUvarint(make([]byte, 0, binary.MaxVarintLen64+8), r.Sequence)
+		if r.Writer != 0 {
+			value = binary.BigEndian.AppendUint64(value, r.Writer)
+		}
+		m.Headers = append(m.Headers, kafka.Header{Key: headerNumber, Value: value})
+	}
+	for _, h := range r.Headers {
+		m.Headers = append(m.Headers, kafka.Header{Key: h.Key, Value: h.Value})
+	}
+	return m
+}
+
+func recordOf(m *kafka.Message) record.Record {
+	r := record.Record{
+		Topic: *m.TopicPartition.Topic, Partition: m.TopicPartition.Partition, Offset: int64(m.TopicPartition.Offset),
+		Key: m.Key, Value: m.Value, Time: m.Timestamp,
+	}
+	for _, h := range m.Headers {
+		if h.Key == headerNumber {
+			number, n := binary.Uvarint(h.Value)
+			if n > 0 {
+				r.Sequence = number
+				if rest := h.Value[n:]; len(rest) == 8 {
+					r.Writer = binary.BigEndian.Uint64(rest)
+				}
+			}
+			continue
+		}
+		r.Headers = append(r.Headers, record.Header{Key: h.Key, Value: h.Value})
+	}
+	return r
+}
+
+// traceHeaders returns the headers that carry the trace of ctx in a record.
+func traceHeaders(ctx context.Context) (out []record.Header) {
+	carried := txnctx.TraceHeaders(ctx)
+	for _, name := range []string{txnctx.HeaderTraceparent, txnctx.HeaderTracestate} {
+		if v := carried[name]; v != "" {
+			out = append(out, record.Header{Key: name, Value: []byte(v)})
+		}
+	}
+	return out
+}

@@ -1,0 +1,294 @@
+package record
+
+import (
+	"bytes"
+	"errors"
+	"hash/maphash"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+)
+
+// An aggregated record (rkcy.v1.AggregatedRecord) is one log record that contains several others.
+// A log record costs the client library and the brokers about as much as a small transaction costs a
+// processor, so records that travel together share one. Readers get the inner records separately,
+// all with the same offset.
+
+// aggregateKey is the key of an aggregated record. It is unambiguous because instance keys contain
+// no NUL and transaction ids are longer.
+const aggregateKey = "\x00pack"
+
+const (
+	// MaxAggregateBytes bounds the keys and values in an aggregated record.
+	MaxAggregateBytes = 256 << 10
+	// maxAggregateRecords bounds the number of inner records.
+	maxAggregateRecords = 512
+	// maxAggregateChanges is the bound for storage topics. More would save little, and their readers
+	// limit their work by offsets.
+	maxAggregateChanges = 32
+)
+
+// Field numbers of rkcy.v1.AggregatedRecord, InnerRecord and RecordHeader.
+const (
+	fieldRecords = protowire.Number(15)
+	fieldKey     = protowire.Number(1)
+	fieldValue   = protowire.Number(2)
+	fieldHeaders = protowire.Number(3)
+	fieldNumber  = protowire.Number(4)
+	fieldTime    = protowire.Number(5)
+)
+
+func canAggregate(key, value []byte) bool {
+	return value != nil && len(key)+len(value) <= MaxAggregateBytes/2
+}
+
+// load counts the contents of an aggregated record.
+type load struct{ records, bytes int }
+
+// add reports whether one more record fits, and counts it if so.
+func (l *load) add(key, value []byte) bool {
+	size := len(key) + len(value)
+	if l.records == maxAggregateRecords || l.records > 0 && l.bytes+size > MaxAggregateBytes {
+		return false
+	}
+	l.records, l.bytes = l.records+1, l.bytes+size
+	return true
+}
+
+// appendInner appends r to the value of an aggregated record.
+func appendInner(aggregate []byte, r *Record) []byte {
+	aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldRecords, protowire.BytesType), uint64(sizeInner(r))) //nolint:gosec // positive
+	aggregate = appendBytes(appendBytes(aggregate, fieldKey, r.Key), fieldValue, r.Value)
+	for _, h := range r.Headers {
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldHeaders, protowire.BytesType), uint64(sizeHeader(h))) //nolint:gosec // positive
+		aggregate = appendBytes(appendBytes(aggregate, fieldKey, []byte(h.Key)), fieldValue, h.Value)
+	}
+	if r.Sequence != 0 {
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldNumber, protowire.VarintType), r.Sequence)
+		aggregate = protowire.AppendVarint(protowire.AppendTag(aggregate, fieldTime, protowire.VarintType), uint64(r.CreateTimeMs)) //nolint:gosec // the same bits
+	}
+	return aggregate
+}
+
+func sizeInner(r *Record) int {
+	size := sizeBytes(fieldKey, len(r.Key)) + sizeBytes(fieldValue, len(r.Value))
+	for _, h := range r.Headers {
+		size += sizeBytes(fieldHeaders, sizeHeader(h))
+	}
+	if r.Sequence != 0 {
+		size += 2 + protowire.SizeVarint(r.Sequence) + protowire.SizeVarint(uint64(r.CreateTimeMs)) //nolint:gosec // the same bits
+	}
+	return size
+}
+
+func sizeHeader(h Header) int {
+	return sizeBytes(fieldKey, len(h.Key)) + sizeBytes(fieldValue, len(h.Value))
+}
+
+func sizeBytes(field protowire.Number, n int) int {
+	return protowire.SizeTag(field) + protowire.SizeBytes(n)
+}
+
+func appendBytes(to []byte, field protowire.Number, value []byte) []byte {
+	return protowire.AppendBytes(protowire.AppendTag(to, field, protowire.BytesType), value)
+}
+
+var errMalformed = errors.New("malformed aggregated record")
+
+// fields calls fn for each field of a message. For the varints fieldNumber and fieldTime, value
+// begins with the varint.
+func fields(raw []byte, fn func(field protowire.Number, value []byte) error) error {
+	for len(raw) > 0 {
+		field, kind, n := protowire.ConsumeTag(raw)
+		var value []byte
+		m, numeric := -1, field == fieldNumber || field == fieldTime
+		switch {
+		case n < 0:
+		case kind == protowire.BytesType && !numeric:
+			value, m = protowire.ConsumeBytes(raw[n:])
+		case kind == protowire.VarintType && numeric:
+			_, m = protowire.ConsumeVarint(raw[n:])
+			value = raw[n:]
+		}
+		if m < 0 {
+			return errMalformed
+		}
+		if err := fn(field, value[:len(value):len(value)]); err != nil {
+			return err
+		}
+		raw = raw[n+m:]
+	}
+	return nil
+}
+
+// split appends the inner records of an aggregated record. They share its bytes.
+func split(to []Record, aggregate Record) ([]Record, error) {
+	before, n := len(to), 0
+	_ = fields(aggregate.Value, func(protowire.Number, []byte) error { n++; return nil }) // the second pass reports errors
+	to = slices.Grow(to, min(n, maxAggregateRecords))
+	err := fields(aggregate.Value, func(field protowire.Number, value []byte) error {
+		if field != fieldRecords {
+			return nil // a field of a later version
+		}
+		r := aggregate
+		r.Key, r.Value, r.Headers, r.more = []byte{}, []byte{}, slices.Clip(aggregate.Headers), true
+		to = append(to, r)
+		return fields(value, to[len(to)-1].decodeField)
+	})
+	if err == nil && len(to) == before {
+		err = errMalformed // an empty one would vanish silently
+	}
+	if err != nil {
+		return to[:before], err
+	}
+	to[len(to)-1].more = false
+	return to, nil
+}
+
+// Split returns the inner records of an aggregated record. It returns any other record unchanged, as
+// it does a malformed one, which the caller then fails to decode.
+func (r Record) Split() []Record { return r.SplitTo(nil) }
+
+// SplitTo appends the result of Split to a slice.
+func (r Record) SplitTo(to []Record) []Record {
+	if string(r.Key) == aggregateKey {
+		if all, err := split(to, r); err == nil {
+			return all
+		}
+	}
+	return append(to, r)
+}
+
+func (r *Record) decodeField(field protowire.Number, value []byte) error {
+	switch field {
+	case fieldKey:
+		r.Key = value
+	case fieldValue:
+		r.Value = value
+	case fieldNumber:
+		r.Sequence, _ = protowire.ConsumeVarint(value)
+	case fieldTime:
+		if ms, _ := protowire.ConsumeVarint(value); ms != 0 {
+			r.Time = time.UnixMilli(int64(ms)) //nolint:gosec // the same bits
+		}
+	case fieldHeaders:
+		var h Header
+		err := fields(value, func(field protowire.Number, value []byte) error {
+			switch field {
+			case fieldKey:
+				h.Key = string(value)
+			case fieldValue:
+				h.Value = bytes.Clone(value) // a trace may outlive the aggregated record
+			}
+			return nil
+		})
+		r.Headers = append(r.Headers, h)
+		return err
+	}
+	return nil
+}
+
+// Aggregate combines the aggregatable records of each partition, keeping their order. An aggregated
+// record takes the place of its first inner record. The result overwrites records.
+func Aggregate(records []Record) []Record {
+	if !slices.ContainsFunc(records, func(r Record) bool { return r.Aggregatable }) {
+		return records
+	}
+	type aggregate struct {
+		load
+		size  int // of its value
+		value []byte
+		at    int // in out
+	}
+	open, of := map[TopicPartition]*aggregate{}, make([]*aggregate, len(records))
+	for i := range records {
+		r := &records[i]
+		tp := TopicPartition{r.Topic, r.Partition}
+		if !r.Aggregatable || !canAggregate(r.Key, r.Value) {
+			delete(open, tp) // nothing overtakes it
+			continue
+		}
+		p := open[tp]
+		if p == nil || !p.add(r.Key, r.Value) {
+			p = &aggregate{}
+			p.add(r.Key, r.Value)
+			open[tp] = p
+		}
+		of[i] = p
+		p.size += sizeBytes(fieldRecords, sizeInner(r))
+	}
+	out := records[:0]
+	for i, r := range records {
+		p := of[i]
+		if p == nil || p.records == 1 {
+			out = append(out, r)
+			continue
+		}
+		if p.value == nil {
+			p.value, p.at = make([]byte, 0, p.size), len(out)
+			out = append(out, r)
+			out[p.at].Key, out[p.at].Headers = []byte(aggregateKey), nil
+		}
+		p.value = appendInner(p.value, &r)
+		out[p.at].Value = p.value
+	}
+	return out
+}
+
+// AggregateChanges groups records of storage topics by partition and aggregates them. Each keeps its
+// sequence number and time. The keys in an aggregated record differ, so an offset and a key identify
+// a change.
+func AggregateChanges(lists ...[]Record) (out []Record) {
+	keys, seed := make([]uint64, 0, maxAggregateChanges), maphash.MakeSeed()
+	for rest := slices.Concat(ByPartition(lists)...); len(rest) > 0; {
+		first, taken, size := rest[0], load{}, 0
+		keys = keys[:0]
+		for _, r := range rest[:min(len(rest), maxAggregateChanges)] {
+			key := maphash.Bytes(seed, r.Key)
+			if r.Partition != first.Partition || r.Topic != first.Topic || slices.Contains(keys, key) || !canAggregate(r.Key, r.Value) || !taken.add(r.Key, r.Value) {
+				break
+			}
+			keys, size = append(keys, key), size+sizeBytes(fieldRecords, sizeInner(r))
+		}
+		if taken.records < 2 {
+			out, rest = append(out, *first), rest[1:]
+			continue
+		}
+		// It gets the time of its last change, so that a search by time misses no change.
+		aggregate := Record{Topic: first.Topic, Partition: first.Partition, Key: []byte(aggregateKey), Value: make([]byte, 0, size), CreateTimeMs: rest[taken.records-1].CreateTimeMs}
+		for _, r := range rest[:taken.records] {
+			aggregate.Value = appendInner(aggregate.Value, r)
+		}
+		out, rest = append(out, aggregate), rest[taken.records:]
+	}
+	return out
+}
+
+// Builder aggregates records as they arrive. The zero value is empty.
+type Builder struct {
+	// SizeHint is the expected size of the aggregated value, in bytes.
+	SizeHint int
+
+	load   load
+	result Record
+}
+
+// Add adds a record that is not a tombstone, and reports whether it fit. The first one always does.
+func (b *Builder) Add(r *Record) bool {
+	switch {
+	case !b.load.add(r.Key, r.Value):
+		return false
+	case b.load.records == 1:
+		b.result = *r
+		return true
+	case b.load.records == 2:
+		b.result.Value = appendInner(make([]byte, 0, min(b.SizeHint, MaxAggregateBytes)), &b.result)
+		b.result.Key, b.result.Headers = []byte(aggregateKey), nil
+	}
+	b.result.Value = appendInner(b.result.Value, r)
+	return true
+}
+
+// Record returns the aggregated record, or the only record that was added.
+func (b *Builder) Record() Record { return b.result }
