@@ -7,9 +7,8 @@ import (
 	"slices"
 )
 
-// Check looks for anomalies. An error means that the history cannot be
-// judged: a value that is written twice to an object, an object that is used
-// as a list and as a register.
+// Check searches h for anomalies. It returns an error if the history is malformed: a value is
+// written twice to one object, or an object is used as both a list and a register.
 func Check(h History) (*Report, error) {
 	c := &checker{
 		h: h, happened: make([]bool, len(h)), byName: map[Object]int32{}, g: newGraph(len(h)),
@@ -47,7 +46,8 @@ func Check(h History) (*Report, error) {
 
 type checker struct {
 	h History
-	// happened: took effect for certain, since it was acknowledged or seen.
+	// committed[i] is true if operation i is known to have taken effect, because it was
+	// acknowledged or a read saw one of its writes.
 	happened []bool
 	objects  []object
 	byName   map[Object]int32
@@ -55,40 +55,40 @@ type checker struct {
 	report   *Report
 }
 
-// object is all that was done to an instance.
+// object holds all reads and writes of one instance.
 type object struct {
 	name    Object
 	list    bool
 	writes  map[int64]write
-	ordered []int64 // values in the order of the history
+	ordered []int64 // written values, in the order of the history
 	reads   []read
-	// order of the elements of a list, as far as it was seen.
+	// order is the longest observed sequence of a list's elements.
 	order []int64
 }
 
 type write struct {
 	op int32
-	// final: the operation's last write to the object.
+	// final is true for the operation's last write to the object.
 	final bool
 }
 
-// read is what an operation that is OK saw of others: its own elements at the
-// end of a list are cut off in base.
+// read is a read by a successful operation. seen is its result, and base is that result without the
+// operation's own trailing appends.
 type read struct {
 	op   int32
 	seen []int64
 	base []int64
-	// agrees: it fits the order of the list.
+	// consistent is true if the read can be used to infer dependencies.
 	agrees bool
 }
 
-// collect sorts all steps by object.
+// collect groups all steps by object.
 func (c *checker) collect() error {
 	var faults []error
 	for i := range c.h {
 		op := &c.h[i]
 		c.happened[i] = op.Outcome == OK
-		mine := map[int32][]int64{} // the operation's view of each object that it knows, own writes included
+		mine := map[int32][]int64{} // the value that the operation expects in each object, including its own writes
 		wrote := map[int32][]int64{}
 		for _, s := range op.Steps {
 			list := s.Verb == Append || s.Verb == ReadList
@@ -142,37 +142,39 @@ func (c *checker) collect() error {
 	return nil
 }
 
-// internal compares a read with what its operation knows already.
+// internal checks a read against the earlier reads and writes of its own operation.
 func (c *checker) internal(op int, s Step, list bool, mine, wrote map[int32][]int64, at int32) {
 	view, known := mine[at]
 	own := wrote[at]
 	switch {
 	case known && !slices.Equal(view, s.Seen):
 		c.report.add(Anomaly{Kind: Internal, Operations: []int{op}, Text: fmt.Sprintf(
-			"T%d saw %s in %v, and knew that it is %s", op, values(s.Seen), s.Object, values(view))})
+			"T%d saw %s in %v, but its earlier steps imply %s", op, values(s.Seen), s.Object, values(view))})
 	case !known && list && len(own) > 0 && (len(s.Seen) < len(own) || !slices.Equal(s.Seen[len(s.Seen)-len(own):], own)):
 		c.report.add(Anomaly{Kind: Internal, Operations: []int{op}, Text: fmt.Sprintf(
 			"T%d saw %s in %v, to which it had appended %s", op, values(s.Seen), s.Object, values(own))})
 	}
 }
 
-// witness judges one value that a read saw. It reports false if nobody wrote it.
+// witness checks that a value seen by a read was written by an operation that did not fail, and
+// marks that operation as committed. It reports whether any operation wrote the value.
 func (c *checker) witness(o *object, r read, value int64) bool {
 	w, ok := o.writes[value]
 	if !ok {
 		c.report.add(Anomaly{Kind: Garbage, Operations: []int{int(r.op)}, Text: fmt.Sprintf(
-			"T%d saw %d in %v, which nobody put there", r.op, value, o.name)})
+			"T%d saw %d in %v, which no transaction wrote", r.op, value, o.name)})
 		return false
 	}
 	if c.h[w.op].Outcome == Failed && w.op != r.op {
 		c.report.add(Anomaly{Kind: G1a, Operations: []int{int(w.op), int(r.op)}, Text: fmt.Sprintf(
-			"T%d saw %d in %v, which T%d put there, and T%d failed", r.op, value, o.name, w.op, w.op)})
+			"T%d saw %d in %v, which T%d wrote, but T%d failed", r.op, value, o.name, w.op, w.op)})
 	}
 	c.happened[w.op] = true
 	return true
 }
 
-// final judges the newest value that a read saw of others.
+// final reports a G1b anomaly if the newest value that r saw from another operation is not that
+// operation's last write to the object.
 func (c *checker) final(o *object, r read) {
 	if len(r.base) == 0 {
 		return
@@ -180,17 +182,17 @@ func (c *checker) final(o *object, r read) {
 	value := r.base[len(r.base)-1]
 	if w, ok := o.writes[value]; ok && !w.final && w.op != r.op {
 		c.report.add(Anomaly{Kind: G1b, Operations: []int{int(w.op), int(r.op)}, Text: fmt.Sprintf(
-			"T%d saw %d in %v as the newest, which is not the last that T%d put there", r.op, value, o.name, w.op)})
+			"T%d saw %d in %v as the newest value, but it is an intermediate write of T%d", r.op, value, o.name, w.op)})
 	}
 }
 
-// lostUpdates reports versions that several operations saw and replaced.
-// versions has the operations that happened and did so, by version.
+// lostUpdates reports each version that several operations read and then overwrote. versions maps a
+// version to those operations.
 func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 	for _, ops := range versions {
 		slices.Sort(ops)
 		if ops = slices.Compact(ops); len(ops) > 1 {
-			a := Anomaly{Kind: LostUpdate, Text: fmt.Sprintf("all of them saw the same version of %v and wrote the next one", o.name)}
+			a := Anomaly{Kind: LostUpdate, Text: fmt.Sprintf("these transactions read the same version of %v and wrote the next one", o.name)}
 			for _, op := range ops[:min(len(ops), 6)] {
 				a.Operations = append(a.Operations, int(op))
 			}
@@ -199,8 +201,8 @@ func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 	}
 }
 
-// realtime adds an edge from each operation to those that began after its end.
-// Each end makes a virtual node, and these make a chain.
+// realtime adds a path from each operation to all operations that started after it ended. To keep
+// the number of edges linear, each end is a virtual node, and these nodes form a chain.
 func (c *checker) realtime() {
 	var ended, began []int32
 	for i := range c.h {
@@ -208,7 +210,7 @@ func (c *checker) realtime() {
 			continue
 		}
 		began = append(began, int32(i))
-		if c.h[i].Outcome == OK { // the end of others is not known
+		if c.h[i].Outcome == OK { // other operations have no known end
 			ended = append(ended, int32(i))
 		}
 	}

@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// parse makes an operation of a line: when it began and ended ("!" after the
-// end: failed, "?": unknown), and its steps: a appends, r reads a list, w
-// writes a register, g reads one.
+// parse builds an operation from a line. The line starts with the invocation and return times,
+// followed by "!" if the operation failed or "?" if its outcome is unknown. Then come the steps: a
+// appends to a list, r reads a list, w writes a register, and g reads a register.
 //
 //	0-9 a x 1; r y 1 2
 func parse(t testing.TB, line string) Operation {
@@ -53,7 +53,7 @@ func parse(t testing.TB, line string) Operation {
 		case "g":
 			s.Verb, s.Seen = ReadRegister, numbers
 		default:
-			t.Fatalf("%q: what is %q?", line, words[0])
+			t.Fatalf("%q: unknown verb %q", line, words[0])
 		}
 		op.Steps = append(op.Steps, s)
 	}
@@ -80,7 +80,7 @@ func mustCheck(t testing.TB, h History) *Report {
 	return r
 }
 
-// Every kind of anomaly, alone or with those that it implies.
+// Each kind of anomaly is reported, together with the kinds that it implies.
 func TestCheckNamesAnomalies(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -89,7 +89,7 @@ func TestCheckNamesAnomalies(t *testing.T) {
 	}{
 		{"G0", []string{"0-9 a x 1; a y 1", "0-9 a x 2; a y 2", "0-9 r x 1 2; r y 2 1"}, []Kind{G0}},
 		{"G0 with an unknown writer", []string{"0-9? a x 1; a y 1", "0-9 a x 2; a y 2", "0-9 r x 1 2; r y 2 1"}, []Kind{G0}},
-		{"G0 by what nobody saw", []string{"0-9 a x 1; a y 1", "0-9 a x 2; a y 2", "0-9 r x 1; r y 2"}, []Kind{GSingle, G0}},
+		{"G0 through unobserved writes", []string{"0-9 a x 1; a y 1", "0-9 a x 2; a y 2", "0-9 r x 1; r y 2"}, []Kind{GSingle, G0}},
 		{"G0-realtime", []string{"0-1 a x 1", "2-3 a x 2", "2-9 r x 2 1"}, []Kind{"G0-realtime"}},
 		{"G1a", []string{"0-1! a x 1", "0-9 r x 1"}, []Kind{G1a}},
 		{"G1a below others", []string{"0-1! a x 1", "0-9 a x 2", "0-9 r x 1 2"}, []Kind{G1a}},
@@ -103,7 +103,7 @@ func TestCheckNamesAnomalies(t *testing.T) {
 		{"G1c of registers", []string{"0-9 w p 1; g q 1", "0-9 w q 1; g p 1"}, []Kind{G1c}},
 		{"G1c-realtime", []string{"0-1 r x 1", "2-3 a x 1"}, []Kind{"G1c-realtime"}},
 		{"G-single", []string{"0-9 r x; r y 1", "0-9 a x 1; a y 1", "0-9 r x 1"}, []Kind{GSingle}},
-		{"G-single by what nobody saw", []string{"0-9 r x; r y 1", "0-9 a x 1; a y 1"}, []Kind{GSingle}},
+		{"G-single through unobserved writes", []string{"0-9 r x; r y 1", "0-9 a x 1; a y 1"}, []Kind{GSingle}},
 		{"G-single with an unknown writer", []string{"0-9 r x; r y 1", "0-9? a x 1; a y 1"}, []Kind{GSingle}},
 		{"G-single of registers", []string{"0-9 g p; g q 1", "0-9 w p 1; w q 1"}, []Kind{GSingle}},
 		{"G-single-realtime", []string{"0-1 a x 1", "2-3 r x", "4-5 r x 1"}, []Kind{"G-single-realtime"}},
@@ -143,7 +143,7 @@ func TestCheckAcceptsValid(t *testing.T) {
 		"one after another":               {"0-1 a x 1", "2-3 a x 2", "4-5 r x 1 2"},
 		"concurrent either way":           {"0-9 a x 1", "0-9 r x", "0-9 r x 1"},
 		"own appends":                     {"0-9 a x 1; r x 1; a x 2; r x 1 2", "0-9 r x 1 2; a x 3", "0-9 r x 1 2 3"},
-		"own append without a look":       {"0-9 a x 1", "0-9 a x 2; r x 1 2"},
+		"own append without a prior read":       {"0-9 a x 1", "0-9 a x 2; r x 1 2"},
 		"failed and not seen":             {"0-1! a x 1", "2-3 r x"},
 		"unknown and not seen":            {"0-1? a x 1; a y 1", "2-3 r x; r y"},
 		"unknown and seen late":           {"0-1? a x 1; a y 1", "2-3 r x; r y", "5-6 r x 1; r y 1"},
@@ -166,7 +166,7 @@ func TestCheckAcceptsValid(t *testing.T) {
 	}
 }
 
-// Values from different Concerns are different objects.
+// The same key in different Concerns names different objects.
 func TestCheckKeepsConcernsApart(t *testing.T) {
 	h := history(t, "0-1 a x 1", "2-3 r x")
 	h[1].Steps[0].Object.Concern = "other"
@@ -192,8 +192,8 @@ func TestReportIsReadable(t *testing.T) {
 	for _, want := range []string{
 		"3 operations ok", "NOT strictly serializable", "G-single",
 		"T0 client 0, 0s to 9ns, ok: read c/x: [], read c/y: [1]",
-		"T0 -rw-> T1: T0 did not see 1 in c/x, which T1 put there",
-		"T1 -wr-> T0: T0 saw 1 in c/y, which T1 put there",
+		"T0 -rw-> T1: T0 did not see 1 in c/x, which T1 wrote",
+		"T1 -wr-> T0: T0 saw 1 in c/y, which T1 wrote",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)
@@ -204,7 +204,7 @@ func TestReportIsReadable(t *testing.T) {
 	}
 }
 
-// A kind that is found many times is listed a few times and counted.
+// A frequent kind of anomaly is listed a few times, and the rest are counted.
 func TestReportIsBounded(t *testing.T) {
 	var lines []string
 	for i := range 20 {
@@ -228,7 +228,7 @@ func TestHistoryIsWrittenAndRead(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	if _, err := ReadHistory(strings.NewReader("{\n")); err == nil {
-		t.Error("half a line was read")
+		t.Error("ReadHistory accepted a truncated line")
 	}
 }
 

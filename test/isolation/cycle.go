@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// tries bounds how many edges of a component are tried to find a short circle,
-// so that a history that is wrong all over is judged as fast as one that is
-// not. Past it a G-single may be called G2-item.
+// maxTries limits the number of edges from which the search for a short cycle starts in a component
+// of the given size, so that a history with many anomalies is still checked quickly. Beyond the
+// limit, a G-single may be reported as G2-item.
 func tries(component int) int { return min(200, max(8, 4_000_000/component)) }
 
-// level is a kind of circle: one edge of type with, and a way back over edges
-// of rest.
+// level describes a class of cycles: one edge of type with, closed by a path of edges whose types
+// are in rest.
 type level struct {
 	with, rest edgeType
 }
@@ -23,7 +23,7 @@ var levels = [...]level{
 	{with: rw, rest: ww | wr | rw},
 }
 
-// cycles finds circles of each kind, first without and then with rt.
+// cycles reports cycles of each class, first without and then with real-time edges.
 func (c *checker) cycles() {
 	f := newFinder(c.g)
 	for _, also := range []edgeType{0, rt} {
@@ -33,7 +33,7 @@ func (c *checker) cycles() {
 			sets, in := c.g.components(mask)
 			for comp, set := range sets {
 				if l.with == rw && l.rest&rw != 0 && single[set[0]] {
-					continue // the same component, and a worse kind is known
+					continue // a more severe anomaly was already reported for this component
 				}
 				cycle := c.shortest(f, l, also, set, in, int32(comp))
 				if cycle == nil {
@@ -44,7 +44,7 @@ func (c *checker) cycles() {
 						single[n] = true
 					}
 				}
-				// Without rt it was reported before.
+				// A cycle without rt edges was reported in the first pass.
 				if slices.ContainsFunc(cycle, func(e edge) bool { return e.kind == rt }) == (also == rt) {
 					c.report.add(c.anomaly(cycle))
 				}
@@ -53,7 +53,7 @@ func (c *checker) cycles() {
 	}
 }
 
-// shortest returns the shortest circle that it finds in a component.
+// shortest returns the shortest cycle that it finds in a component, or nil.
 func (c *checker) shortest(f *finder, l level, also edgeType, set, in []int32, comp int32) []edge {
 	var best []edge
 	left := tries(len(set))
@@ -82,7 +82,7 @@ func (c *checker) shortest(f *finder, l level, also edgeType, set, in []int32, c
 	return best
 }
 
-// size is the number of operations in a circle.
+// size returns the number of operations in a cycle.
 func (c *checker) size(cycle []edge) int {
 	n := 0
 	for _, e := range cycle {
@@ -93,9 +93,9 @@ func (c *checker) size(cycle []edge) int {
 	return n
 }
 
-// anomaly names a circle and makes it readable: virtual nodes go.
+// anomaly classifies a cycle and removes its virtual nodes.
 func (c *checker) anomaly(cycle []edge) Anomaly {
-	// Begin at an operation.
+	// Start at an operation.
 	start := slices.IndexFunc(cycle, func(e edge) bool { return int(e.from) < c.g.real })
 	cycle = slices.Concat(cycle[start:], cycle[:start])
 	var a Anomaly
@@ -127,7 +127,7 @@ func (c *checker) anomaly(cycle []edge) Anomaly {
 	if count[rt] > 0 {
 		a.Kind += Realtime
 	}
-	// The oldest operation first.
+	// List the oldest operation first.
 	first := 0
 	for i := range a.Cycle {
 		if cmp.Less(c.h[a.Cycle[i].From].Invoke, c.h[a.Cycle[first].From].Invoke) {

@@ -25,13 +25,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// registers are characters whose names are the values of registers, and which are read from the
-// database.
+// registers uses characters as registers: a character's name is the register's value. Writes go
+// through the platform, and reads go to the database.
 type registers struct {
 	*platformtest.Platform
 	recorder *isolation.Recorder
 	keys     []isolation.Object
-	// last is the newest value, first the last one that was there before the recorder.
+	// last is the newest value written. first is the newest value written before the current
+	// recorder was created.
 	last  atomic.Int64
 	first int64
 }
@@ -56,7 +57,7 @@ func newRegisters(t *testing.T) *registers {
 	return r
 }
 
-// begin forgets what was recorded, and gives each register a value that is known.
+// begin starts a new history and writes a fresh value to each register.
 func (r *registers) begin(t *testing.T) {
 	t.Helper()
 	r.recorder, r.first = isolation.NewRecorder(), r.last.Load()
@@ -67,7 +68,7 @@ func (r *registers) begin(t *testing.T) {
 	}
 }
 
-// write reads some registers and puts new values into them, in one transaction.
+// write reads and overwrites the given registers in one transaction, and returns its id.
 func (r *registers) write(ctx context.Context, client int, keys ...isolation.Object) (string, error) {
 	b := txn.New()
 	var steps []isolation.Step
@@ -95,7 +96,8 @@ func (r *registers) write(ctx context.Context, client int, keys ...isolation.Obj
 	return result.ID.String(), nil
 }
 
-// value is that of a register, none if it is from before the test.
+// value converts a character's name to a register value. It returns nil if the value predates the
+// current history.
 func (r *registers) value(name string) []int64 {
 	n, err := strconv.ParseInt(name, 10, 64)
 	if err != nil || n <= r.first {
@@ -104,7 +106,8 @@ func (r *registers) value(name string) []int64 {
 	return []int64{n}
 }
 
-// list reads registers as a list shows them: each for itself.
+// list reads registers with a List request. A list is not a snapshot, so each register is recorded
+// as a separate operation.
 func (r *registers) list(ctx context.Context, client int, in *edgev1.ListRequest, keys ...isolation.Object) error {
 	var ops []*isolation.Pending
 	for _, k := range keys {
@@ -129,7 +132,7 @@ func (r *registers) list(ctx context.Context, client int, in *edgev1.ListRequest
 	return nil
 }
 
-// query reads all registers with one query of its own.
+// query reads all registers in one database transaction.
 func (r *registers) query(ctx context.Context, client int, seen storage.Seen) error {
 	steps := make([]isolation.Step, len(r.keys))
 	for i, k := range r.keys {
@@ -153,7 +156,8 @@ func (r *registers) query(ctx context.Context, client int, seen storage.Seen) er
 	return err
 }
 
-// load lets clients work for a while, each with a source of chance.
+// load calls work 40 times in each of several concurrent clients. Each client has its own random
+// number generator.
 func load(t *testing.T, clients int, work func(ctx context.Context, client int, rng *rand.Rand) error) {
 	t.Helper()
 	t.Logf("-seed=%d", *seed)
@@ -176,14 +180,15 @@ func load(t *testing.T, clients int, work func(ctx context.Context, client int, 
 	}
 }
 
-// Lists have what their caller was told of, and with consistency LINEARIZABLE what anybody was.
+// A list reflects its caller's acknowledged writes. With LINEARIZABLE consistency, it reflects
+// those of all callers.
 func TestLists(t *testing.T) {
 	r := newRegisters(t)
 	check := func() isolation.Linear {
 		r.begin(t)
 		load(t, 6, func(ctx context.Context, client int, rng *rand.Rand) error {
 			own := r.keys[client]
-			id, err := r.write(ctx, client, own) // of which nobody else writes
+			id, err := r.write(ctx, client, own) // only this client writes it
 			if err != nil {
 				return err
 			}
@@ -200,12 +205,12 @@ func TestLists(t *testing.T) {
 	failpoint.Disable(failpoint.ListSession)
 	defer failpoint.Reset()
 	if l := check(); l.Valid() {
-		t.Error("nothing waits for the database, and no list is stale")
+		t.Error("negative control: no stale list was found with waiting disabled")
 	}
 }
 
-// A snapshot fits between transactions: it has all of one or nothing, and nothing without what that
-// depends on.
+// A snapshot is serializable with transactions: it contains each transaction completely or not at
+// all, together with the transactions that it depends on.
 func TestSnapshots(t *testing.T) {
 	r := newRegisters(t)
 	check := func(seen storage.Seen) *isolation.Report {
@@ -228,16 +233,16 @@ func TestSnapshots(t *testing.T) {
 		t.Error(report)
 	}
 	if report := check(storage.Answered); report.Valid() {
-		t.Error("the rows alone are a snapshot, so this proves nothing")
+		t.Error("negative control: no anomaly was found without a snapshot")
 	}
 	failpoint.Disable(failpoint.SnapshotTail)
 	defer failpoint.Reset()
 	if report := check(storage.Snapshot); report.Valid() {
-		t.Error("snapshots lack what the database does, and nothing is missed")
+		t.Error("negative control: no anomaly was found in snapshots that omit unapplied changes")
 	}
 }
 
-// Transactions on what a query has found lose no update.
+// Transactions based on query results lose no updates.
 func TestChoices(t *testing.T) {
 	r := newRegisters(t)
 	check := func(unchanged bool) *isolation.Report {
@@ -282,6 +287,6 @@ func TestChoices(t *testing.T) {
 		t.Error(report)
 	}
 	if report := check(false); report.Valid() {
-		t.Error("nothing looks whether a choice is still right, and no update is lost")
+		t.Error("negative control: no lost update was found without the version check")
 	}
 }

@@ -1,21 +1,21 @@
 // Package isolation checks histories of transactions for strict
 // serializability.
 //
-// Clients record what they asked for, what they saw, and when (Recorder). From
-// what reads saw of lists that only grow, and of registers that get each value
-// once, Check infers in which order writes took effect, and with it which
-// transaction must come before which:
+// Clients use a [Recorder] to record their requests, the results, and the start and end times. The
+// objects are append-only lists, and registers that never receive the same value twice. From the
+// reads, [Check] infers the order of the writes, and from that the dependencies between
+// transactions u and v:
 //
-//	ww   u wrote the version that v's write follows
-//	wr   v saw what u wrote
-//	rw   u did not see what v wrote
-//	rt   u had ended before v began
+//	ww   v overwrote or appended to u's write
+//	wr   v saw u's write
+//	rw   u did not see v's write
+//	rt   u ended before v started
 //
-// A circle of these is an anomaly: no order of the transactions explains what
-// was seen. Its name tells how bad it is, from G0 (writes interleave) over G1c
-// and G-single to G2-item; "-realtime" is added where a circle needs rt. The
-// idea is Elle's: Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies
-// from Experimental Observations", VLDB 2020; the names are Adya's.
+// A cycle of dependencies is an anomaly, because no serial order explains the reads. In decreasing
+// order of severity, the anomalies are G0 (interleaved writes), G1c, G-single and G2-item. The
+// suffix "-realtime" marks a cycle that includes an rt edge. The method is from Kingsbury and
+// Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", VLDB 2020, and the
+// names are Adya's.
 //
 //	r := isolation.NewRecorder()
 //	op := r.Begin(client, steps...)
@@ -24,9 +24,9 @@
 //	report, err := isolation.Check(r.History())
 //	if !report.Valid() { fmt.Println(report) }
 //
-// Linearizable looks at each instance for itself, with porcupine; it knows
-// orders that reads alone do not show.
+// [Linearizable] checks each instance separately, with porcupine. It finds violations in write
+// orders that cannot be inferred from reads alone.
 //
-// The checker knows nothing of the platform. The workload that drives one is
-// in the package workload.
+// The checker is independent of the platform. Package workload generates histories from a running
+// platform.
 package isolation

@@ -2,7 +2,7 @@ package isolation
 
 import "slices"
 
-// edgeType is a set of dependencies; an edge has one.
+// edgeType is a bit set of dependency types. An edge has exactly one bit set.
 type edgeType uint8
 
 const (
@@ -25,7 +25,8 @@ func (t edgeType) String() string {
 	}
 }
 
-// edge leads from a node to another. object and value say by what it is known.
+// edge is a dependency between two nodes. object and value identify the write from which it was
+// inferred.
 type edge struct {
 	from, to int32
 	object   int32
@@ -33,14 +34,14 @@ type edge struct {
 	value    int64
 }
 
-// graph has the operations as nodes 0 to real-1, and behind them virtual nodes.
-// A virtual node stands for many edges: a way from operation to operation
-// through virtual nodes is one dependency, of the type of all its edges.
+// graph is a dependency graph. Nodes 0 to real-1 are operations, and the remaining nodes are
+// virtual. Virtual nodes reduce the number of edges: a path between two operations through virtual
+// nodes represents one dependency, and all its edges have the same type.
 type graph struct {
 	real  int
 	nodes int
 	edges []edge
-	// start[n] is where the edges of node n begin, once sorted.
+	// start[n] is the index of node n's first edge. It is valid after sort.
 	start []int32
 }
 
@@ -51,22 +52,22 @@ func (g *graph) virtual() int32 {
 	return int32(g.nodes - 1)
 }
 
-// add adds an edge, unless it would lead from a node to itself.
+// add adds an edge, unless it is a self-loop.
 func (g *graph) add(kind edgeType, from, to, object int32, value int64) {
 	if from != to {
 		g.edges = append(g.edges, edge{from: from, to: to, object: object, kind: kind, value: value})
 	}
 }
 
-// target is where a fan leads.
+// target is a destination of [graph.fan].
 type target struct {
 	node  int32
 	value int64
 }
 
-// fan adds edges from every source to every target but itself, as many as
-// there are nodes: targets hang on two chains, one for those before and one for
-// those after the source.
+// fan connects every source to every target except itself, with a linear number of edges. It links
+// the targets to two chains of virtual nodes, which reach the targets before and after a given
+// source.
 func (g *graph) fan(kind edgeType, sources []int32, targets []target, object int32) {
 	if len(sources) == 0 || len(targets) == 0 {
 		return
@@ -89,7 +90,7 @@ func (g *graph) fan(kind edgeType, sources []int32, targets []target, object int
 		return
 	}
 	n := len(targets)
-	before, after := make([]int32, n), make([]int32, n) // before[i] leads to targets up to i
+	before, after := make([]int32, n), make([]int32, n) // before[i] reaches targets 0 to i
 	for i, t := range targets {
 		before[i] = g.virtual()
 		g.add(kind, before[i], t.node, object, t.value)
@@ -119,7 +120,7 @@ func (g *graph) fan(kind edgeType, sources []int32, targets []target, object int
 	}
 }
 
-// sort puts the edges of each node together. No edge is added afterwards.
+// sort groups the edges by source node. No edge may be added afterwards.
 func (g *graph) sort() {
 	g.start = make([]int32, g.nodes+1)
 	for _, e := range g.edges {
@@ -139,14 +140,14 @@ func (g *graph) sort() {
 
 func (g *graph) of(node int32) []edge { return g.edges[g.start[node]:g.start[node+1]] }
 
-// components returns the strongly connected components of two nodes and more
-// that the edges in mask make, and for each node the number of its component,
-// -1 for none (Tarjan 1972, without recursion).
+// components returns the strongly connected components with at least two nodes, using only the
+// edges in mask. in maps each node to the index of its component, or -1. This is an iterative
+// version of Tarjan's algorithm.
 func (g *graph) components(mask edgeType) (sets [][]int32, in []int32) {
 	const unseen = -1
 	index, low := make([]int32, g.nodes), make([]int32, g.nodes)
 	in = make([]int32, g.nodes)
-	next := make([]int32, g.nodes) // the edge to look at next
+	next := make([]int32, g.nodes) // index of each node's next edge to visit
 	onStack := make([]bool, g.nodes)
 	for i := range index {
 		index[i], in[i], next[i] = unseen, -1, g.start[i]
@@ -206,15 +207,15 @@ func (g *graph) components(mask edgeType) (sets [][]int32, in []int32) {
 	return sets, in
 }
 
-// finder looks for ways. It keeps its memory from one to the next.
+// finder searches for shortest paths. It reuses its buffers between searches.
 type finder struct {
 	g     *graph
 	round int32
-	met   []int32 // the round for which dist and via hold
-	done  []int32 // the round that settled the node
+	met   []int32 // the search for which the node's dist and via are valid
+	done  []int32 // the last search that expanded the node
 	dist  []int32
 	via   []edge
-	queue [2][]int32 // of this distance and the next
+	queue [2][]int32 // nodes at the current distance, and at the next
 }
 
 func newFinder(g *graph) *finder {
@@ -223,9 +224,8 @@ func newFinder(g *graph) *finder {
 	}
 }
 
-// way returns the edges of a way of the fewest operations over edges in mask
-// and nodes whose inside is comp; nil if there is none. Virtual nodes cost
-// nothing.
+// path returns the path with the fewest operations that uses only edges in mask and nodes n with
+// inside[n] == comp. Virtual nodes are not counted. It returns nil if there is no such path.
 func (f *finder) way(from, to int32, mask edgeType, inside []int32, comp int32) []edge {
 	f.round++
 	f.met[from], f.dist[from] = f.round, 0

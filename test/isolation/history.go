@@ -17,19 +17,18 @@ type Object struct {
 // String returns concern/key.
 func (o Object) String() string { return o.Concern + "/" + o.Key }
 
-// Verb is what a step does to its object. An object is a list or a register,
-// never both.
+// Verb is the action of a step. An object is either a list or a register, never both.
 type Verb uint8
 
 // The verbs.
 const (
 	// Append adds Value to the end of a list.
 	Append Verb = iota
-	// ReadList sees all elements of a list.
+	// ReadList reads all elements of a list.
 	ReadList
-	// Write puts Value into a register.
+	// Write stores Value in a register.
 	Write
-	// ReadRegister sees the value of a register, or none.
+	// ReadRegister reads the value of a register, which may be unset.
 	ReadRegister
 )
 
@@ -39,15 +38,15 @@ func (v Verb) reads() bool { return v == ReadList || v == ReadRegister }
 type Step struct {
 	Verb   Verb   `json:"verb"`
 	Object Object `json:"object"`
-	// Value of Append and Write. No two steps of a history put the same value
-	// into the same object.
+	// Value is the argument of Append and Write. No two steps in a history may write the same value
+	// to the same object.
 	Value int64 `json:"value,omitempty"`
-	// Seen is what a read of an operation that is OK saw: the list, or the
-	// value of the register, empty for none.
+	// Seen is the result of a read in a successful operation: the list's elements, or the
+	// register's value. It is empty for an unset register.
 	Seen []int64 `json:"seen,omitempty"`
 }
 
-// String returns the step as it stands in reports.
+// String formats the step for reports.
 func (s Step) String() string {
 	switch s.Verb {
 	case Append:
@@ -59,7 +58,7 @@ func (s Step) String() string {
 	}
 }
 
-// values writes a list; of a long one the end, where things happen.
+// values formats a list. For a long list, it shows only the newest elements.
 func values(list []int64) string {
 	const most = 12
 	text := strings.Trim(fmt.Sprint(list[max(0, len(list)-most):]), "[]")
@@ -69,36 +68,35 @@ func values(list []int64) string {
 	return "[" + text + "]"
 }
 
-// Outcome is how an operation ended.
+// Outcome is the result of an operation, as its client knows it.
 type Outcome uint8
 
 // The outcomes.
 const (
-	// OK: it took effect, once.
+	// OK means that the operation took effect exactly once.
 	OK Outcome = iota
-	// Failed: it had no effect, and never will.
+	// Failed means that the operation had no effect, and never will.
 	Failed
-	// Unknown: it may have taken effect, or may still do so.
+	// Unknown means that the operation may have taken effect, or may still do so.
 	Unknown
 )
 
-// String returns the outcome in a word.
+// String returns the name of the outcome.
 func (o Outcome) String() string { return [...]string{"ok", "failed", "unknown"}[o] }
 
-// Operation is one transaction as its client knows it.
+// Operation is one transaction, as observed by its client.
 type Operation struct {
 	Client int `json:"client"`
-	// Invoke and Return are times of one monotonic clock, before the request
-	// was sent and after the answer had come. Return means nothing if the
-	// outcome is unknown.
+	// Invoke is the time before the request was sent, and Return the time after the response
+	// arrived, both on the same monotonic clock. Return is meaningless if the outcome is unknown.
 	Invoke  time.Duration `json:"invoke"`
 	Return  time.Duration `json:"return"`
 	Outcome Outcome       `json:"outcome"`
-	// Steps in order. The steps on one object take effect in this order.
+	// Steps lists the operation's steps. Steps on the same object take effect in this order.
 	Steps []Step `json:"steps"`
 }
 
-// String returns the operation as it stands in reports.
+// String formats the operation for reports.
 func (o Operation) String() string {
 	steps := make([]string, len(o.Steps))
 	for i, s := range o.Steps {
@@ -114,10 +112,10 @@ func (o Operation) String() string {
 	return fmt.Sprintf("client %d, %v to %s, %v: %s", o.Client, o.Invoke, until, o.Outcome, strings.Join(steps, ", "))
 }
 
-// History is what all clients recorded, in any order.
+// History holds the operations of all clients, in any order.
 type History []Operation
 
-// Count returns the number of operations with an outcome.
+// Count returns the number of operations with outcome o.
 func (h History) Count(o Outcome) int {
 	n := 0
 	for i := range h {
@@ -128,7 +126,7 @@ func (h History) Count(o Outcome) int {
 	return n
 }
 
-// Write writes the history, one JSON object a line.
+// Write writes the history to w, one JSON object per line.
 func (h History) Write(w io.Writer) error {
 	e := json.NewEncoder(w)
 	for i := range h {
@@ -139,7 +137,7 @@ func (h History) Write(w io.Writer) error {
 	return nil
 }
 
-// ReadHistory reads what Write wrote.
+// ReadHistory reads a history in the format of [History.Write].
 func ReadHistory(r io.Reader) (History, error) {
 	var h History
 	for d := json.NewDecoder(r); ; {

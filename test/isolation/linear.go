@@ -13,28 +13,27 @@ import (
 
 // Linear is the result of Linearizable.
 type Linear struct {
-	// Illegal are the instances that no order of operations explains.
+	// Illegal lists the instances whose operations have no valid order.
 	Illegal []Object
-	// Undecided are those for which the time did not suffice.
+	// Undecided lists the instances whose check timed out.
 	Undecided []Object
-	// Objects is the number of all.
+	// Objects is the total number of instances.
 	Objects int
 }
 
-// Valid reports whether no instance was found to be wrong.
+// Valid reports whether no instance is illegal.
 func (l Linear) Valid() bool { return len(l.Illegal) == 0 }
 
-// String tells the result.
+// String summarizes the result.
 func (l Linear) String() string {
 	return fmt.Sprintf("%d instances: %d not linearizable %v, %d undecided", l.Objects, len(l.Illegal), l.Illegal, len(l.Undecided))
 }
 
-// Linearizable looks at each instance for itself: the parts of transactions
-// that touch it must have an order that agrees with the clock and explains
-// every read. limit bounds the time spent on one instance.
+// Linearizable checks each instance separately. The steps that access it must have an order that
+// respects real time and explains every read. limit bounds the time spent on one instance.
 //
-// Strict serializability implies it. Where only reads tell the order of a
-// register's values, it finds what Check cannot.
+// Strict serializability implies linearizability. This check finds anomalies that [Check] misses
+// when a register is overwritten without being read first.
 func Linearizable(h History, limit time.Duration) Linear {
 	firstRead := firstReads(h)
 	byObject := map[Object][]porcupine.Operation{}
@@ -48,7 +47,7 @@ func Linearizable(h History, limit time.Duration) Linear {
 			a := access{reads: s.Verb.reads(), list: s.Verb == Append || s.Verb == ReadList, value: s.Value}
 			if a.reads {
 				if op.Outcome != OK {
-					continue // nobody knows what it saw
+					continue // its result is unknown
 				}
 				for _, v := range s.Seen {
 					a.want = a.want.with(v, a.list)
@@ -95,7 +94,7 @@ type element struct {
 	value  int64
 }
 
-// firstReads returns, for each value that was read, when the earliest such read returned.
+// firstReads returns the earliest time at which a read returned each value.
 func firstReads(h History) map[element]time.Duration {
 	first := map[element]time.Duration{}
 	for i := range h {
@@ -114,8 +113,8 @@ func firstReads(h History) map[element]time.Duration {
 	return first
 }
 
-// content is an instance: of a list the number of elements and a hash of them,
-// of a register the same of its value.
+// content is the model's state for an instance: the number of elements and their hash. A register
+// has at most one element.
 type content struct {
 	elements int
 	hash     uint64
@@ -125,22 +124,22 @@ func (c content) with(v int64, list bool) content {
 	if !list {
 		c = content{}
 	}
-	// A multiplier and shifts that spread every bit (splitmix64).
+	// Mix the bits as splitmix64 does.
 	x := c.hash ^ uint64(v)*0x9e3779b97f4a7c15 + uint64(c.elements) + 1
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return content{elements: c.elements + 1, hash: x ^ x>>31}
 }
 
-// access is a step, reduced to its instance.
+// access is a step without its object.
 type access struct {
 	reads, list bool
 	value       int64
 	want        content
 }
 
-// instance is the model of lists and registers. An operation of unknown outcome
-// whose time has no end may be put behind all others, where nothing sees it.
+// instance is the porcupine model of a list or register. An operation with an unknown outcome has
+// no end time, so it can be ordered last, where no read sees it.
 var instance = porcupine.Model{
 	Init: func() any { return content{} },
 	Step: func(state, input, _ any) (bool, any) {

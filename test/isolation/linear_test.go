@@ -26,8 +26,8 @@ func TestLinearizableFinds(t *testing.T) {
 	}
 }
 
-// The parts of a transaction on two instances may take effect apart: that is
-// what Check is for.
+// Linearizable accepts a transaction whose effects on two instances are not atomic. Only Check
+// detects that.
 func TestLinearizableIsLocal(t *testing.T) {
 	h := history(t, "0-9 r x; r y 1", "0-9 a x 1; a y 1", "0-9 r x 1")
 	if l := Linearizable(h, time.Minute); !l.Valid() || l.Objects != 2 {

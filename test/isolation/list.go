@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// listOrder finds the order of a list's elements, which the longest read
-// gives, and holds every other read against it.
+// listOrder takes the order of a list's elements from the longest read, and checks that every other
+// read is a prefix of it.
 func (c *checker) listOrder(o *object) {
 	longest := -1
 	for i, r := range o.reads {
@@ -36,7 +36,8 @@ func (c *checker) listOrder(o *object) {
 	c.lostWrites(o)
 }
 
-// elements judges what a read saw, and returns it as far as it is sound.
+// elements checks the elements that r saw, and returns them without duplicates and values that were
+// never written.
 func (c *checker) elements(o *object, r read) []int64 {
 	sound := make([]int64, 0, len(r.seen))
 	seen := make(map[int64]bool, len(r.seen))
@@ -54,7 +55,7 @@ func (c *checker) elements(o *object, r read) []int64 {
 	return sound
 }
 
-// lostWrites finds acknowledged appends that nobody saw who should have.
+// lostWrites reports acknowledged appends that no read saw, although a read started after them.
 func (c *checker) lostWrites(o *object) {
 	seen := make(map[int64]bool, len(o.order))
 	for _, v := range o.order {
@@ -75,11 +76,11 @@ func (c *checker) lostWrites(o *object) {
 	}
 }
 
-// listEdges adds the dependencies that a list shows. What happened and was not
-// seen comes after all that was.
+// listEdges adds the dependencies implied by a list. Committed appends that no read saw are ordered
+// after all observed ones.
 func (c *checker) listEdges(at int32, o *object) {
 	if len(o.reads) == 0 {
-		return // nothing is known of the order
+		return // the order is unknown
 	}
 	position := make(map[int64]int, len(o.order))
 	for i, v := range o.order {
@@ -97,7 +98,7 @@ func (c *checker) listEdges(at int32, o *object) {
 	if n := len(o.order); n > 0 {
 		c.g.fan(ww, []int32{o.writes[o.order[n-1]].op}, unseen, at)
 	}
-	var newest []int32 // readers of all that was seen
+	var newest []int32 // operations that read the whole observed list
 	replaced := map[int64][]int32{}
 	writers := map[int32]bool{}
 	for _, w := range o.writes {
@@ -116,7 +117,7 @@ func (c *checker) listEdges(at int32, o *object) {
 		} else {
 			newest = append(newest, r.op)
 		}
-		// It appends to what it saw only if it looked first.
+		// Only a read that precedes the operation's own appends can cause a lost update.
 		if writers[r.op] && len(r.base) == len(r.seen) {
 			replaced[int64(len(r.seen))] = append(replaced[int64(len(r.seen))], r.op)
 		}

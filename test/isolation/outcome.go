@@ -9,9 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// OutcomeOf tells what the answer to a transaction means, as its client has it
-// over gRPC. An error says that such an answer must not come from transactions
-// that are well formed.
+// OutcomeOf classifies the error that a gRPC client received for a transaction. It returns err if a
+// well-formed transaction should never fail in that way.
 func OutcomeOf(err error) (Outcome, error) {
 	if err == nil {
 		return OK, nil
@@ -27,8 +26,8 @@ func OutcomeOf(err error) (Outcome, error) {
 	case codes.FailedPrecondition, codes.ResourceExhausted:
 		return Failed, nil
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted:
-		// Only the platform's own word counts: what gRPC says of a broken
-		// connection leaves open what became of the request.
+		// Only an error from the platform proves that the request had no effect. A transport error
+		// leaves the outcome unknown.
 		if info == nil || info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown {
 			return Unknown, nil
 		}

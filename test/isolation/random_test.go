@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// serial makes a history by running transactions one after another, at points
-// in time that lie within the interval of each. overlap is how far intervals
-// reach beyond the point.
+// serial generates a valid history by running transactions one at a time. Each operation's interval
+// contains its execution time, and extends beyond it by up to overlap on each side.
 func serial(rng *rand.Rand, operations, keys, perKey int, overlap int) History {
 	lists, registers := map[string][]int64{}, map[string][]int64{}
 	var h History
@@ -74,8 +73,8 @@ func TestSerialHistoriesPass(t *testing.T) {
 	}
 }
 
-// In a history without concurrency what each read must see is certain, so any
-// change of it must be found.
+// Without concurrency, each read has only one valid result, so the checker must detect any mutation
+// of it.
 func TestMutationsAreCaught(t *testing.T) {
 	done := map[string]int{}
 	for seed := range uint64(400) {
@@ -120,8 +119,8 @@ func TestMutationsAreCaught(t *testing.T) {
 			what = "invent"
 			s.Seen = slices.Insert(s.Seen, at, int64(1)<<40)
 		}
-		// Cutting off what an unknown operation appended may be invisible: it
-		// may not have happened yet.
+		// Removing the append of an operation with an unknown outcome may be undetectable, because
+		// that operation may not have taken effect yet.
 		unknown := false
 		for i := range h {
 			for _, w := range h[i].Steps {
@@ -139,12 +138,12 @@ func TestMutationsAreCaught(t *testing.T) {
 	t.Log(done)
 	for _, what := range []string{"cut", "leave out", "swap", "repeat", "invent"} {
 		if done[what] < 20 {
-			t.Errorf("%s: found %d times only", what, done[what])
+			t.Errorf("%s: detected only %d times", what, done[what])
 		}
 	}
 }
 
-// An acknowledged write that did not happen, and a failed one that did.
+// The checker detects an operation that took effect although it is recorded as failed.
 func TestWrongOutcomesAreCaught(t *testing.T) {
 	caught := 0
 	for seed := range uint64(100) {
@@ -167,7 +166,7 @@ func TestWrongOutcomesAreCaught(t *testing.T) {
 	}
 }
 
-// A large history is judged in seconds, also one that is wrong all over.
+// A large history is checked in seconds, even if it has many anomalies.
 func TestCheckIsFast(t *testing.T) {
 	rng := rand.New(rand.NewPCG(9, 9))
 	h := serial(rng, 100_000, 20, 50, 300)
@@ -188,8 +187,8 @@ func TestCheckIsFast(t *testing.T) {
 	}
 	start = time.Now()
 	r = mustCheck(t, h)
-	t.Logf("wrong all over: %v, %v", r.Kinds(), time.Since(start))
+	t.Logf("with many anomalies: %v, %v", r.Kinds(), time.Since(start))
 	if r.Valid() {
-		t.Error("nothing was found")
+		t.Error("no anomaly was found")
 	}
 }

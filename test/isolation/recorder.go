@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Recorder takes down what clients do. Safe for concurrent use.
+// Recorder records the operations of clients. It is safe for concurrent use.
 type Recorder struct {
 	start time.Time
 
@@ -15,17 +15,17 @@ type Recorder struct {
 	ops []Operation
 }
 
-// NewRecorder returns a recorder whose clock begins now.
+// NewRecorder returns a Recorder that measures times from now.
 func NewRecorder() *Recorder { return &Recorder{start: time.Now()} }
 
-// Pending is an operation that has begun.
+// Pending is an operation that has started but not ended.
 type Pending struct {
 	r     *Recorder
 	index int
 }
 
-// Begin records that a client is about to send a transaction. Until it ends
-// its outcome is unknown.
+// Begin records that a client is about to send a transaction. The outcome is Unknown until End is
+// called.
 func (r *Recorder) Begin(client int, steps ...Step) *Pending {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -33,8 +33,8 @@ func (r *Recorder) Begin(client int, steps ...Step) *Pending {
 	return &Pending{r: r, index: len(r.ops) - 1}
 }
 
-// End records the outcome. seen has, if it is OK, what each read saw, in the
-// order of the reads. It is called at most once.
+// End records the outcome. If it is OK, seen must contain the result of each read, in order. End
+// may be called at most once.
 func (p *Pending) End(o Outcome, seen ...[]int64) {
 	now := time.Since(p.r.start)
 	p.r.mu.Lock()
@@ -57,14 +57,14 @@ func (p *Pending) End(o Outcome, seen ...[]int64) {
 	}
 }
 
-// History returns what was recorded so far.
+// History returns the operations recorded so far.
 func (r *Recorder) History() History {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.ops)
 }
 
-// Succeeded returns how many operations are OK so far.
+// Succeeded returns the number of successful operations so far.
 func (r *Recorder) Succeeded() (n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

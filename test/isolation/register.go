@@ -1,6 +1,6 @@
 package isolation
 
-// registerReads judges what reads of a register saw.
+// registerReads checks the values returned by a register's reads.
 func (c *checker) registerReads(o *object) {
 	for i := range o.reads {
 		r := &o.reads[i]
@@ -11,12 +11,12 @@ func (c *checker) registerReads(o *object) {
 	}
 }
 
-// registerEdges adds the dependencies that a register shows. Of the order of
-// its values is known: none comes before the first; and what an operation saw
-// comes right before what it wrote then.
+// registerEdges adds the dependencies implied by a register. The order of its values is only partly
+// known: the unset state precedes all values, and a value that an operation read directly precedes
+// the value that it then wrote.
 func (c *checker) registerEdges(at int32, o *object) {
 	readers := map[int64][]int32{} // by value
-	var first []int32              // readers of nothing
+	var first []int32              // operations that read the unset register
 	for _, r := range o.reads {
 		switch {
 		case !r.agrees:
@@ -40,10 +40,10 @@ func (c *checker) registerEdges(at int32, o *object) {
 	}
 	c.g.fan(rw, first, all, at)
 
-	nothing := int64(-1) << 62 // as a version
+	nothing := int64(-1) << 62 // the version of an unset register
 	replaced := map[int64][]int32{}
 	looked := map[int32]bool{}
-	for _, r := range o.reads { // in the order of steps: the first of an operation is what it found
+	for _, r := range o.reads { // in step order, so an operation's first read shows the value that it replaced
 		value, writes := lastOf[r.op]
 		if !r.agrees || looked[r.op] || !writes {
 			continue
@@ -55,7 +55,7 @@ func (c *checker) registerEdges(at int32, o *object) {
 		}
 		found := r.seen[0]
 		if o.writes[found].op == r.op {
-			continue // its own
+			continue // it read its own write
 		}
 		replaced[found] = append(replaced[found], r.op)
 		c.g.add(ww, o.writes[found].op, r.op, at, value)

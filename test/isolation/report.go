@@ -10,50 +10,51 @@ import (
 // Kind names an anomaly.
 type Kind string
 
-// The kinds that are no circles.
+// Anomalies that are not cycles.
 const (
 	// Internal: a transaction did not see its own writes, or saw two versions
 	// of one object.
 	Internal Kind = "internal"
-	// Garbage: a read saw what nobody wrote.
+	// Garbage: a read saw a value that was never written.
 	Garbage Kind = "garbage-read"
-	// Duplicate: a list has an element twice.
+	// Duplicate: a list contains an element twice.
 	Duplicate Kind = "duplicate"
 	// Incompatible: two reads of a list do not agree on its order.
 	Incompatible Kind = "incompatible-order"
-	// G1a, aborted read: a read saw what a failed transaction wrote.
+	// G1a, aborted read: a read saw a write of a failed transaction.
 	G1a Kind = "G1a"
-	// G1b, intermediate read: a read saw what a transaction wrote before the
-	// last of its writes to that object.
+	// G1b, intermediate read: a read saw a write that was not the transaction's last write to that
+	// object.
 	G1b Kind = "G1b"
 	// LostUpdate: two transactions saw the same version of an object and both
 	// wrote the next one.
 	LostUpdate Kind = "lost-update"
-	// LostWrite: an acknowledged append is in no read that began afterwards.
+	// LostWrite: an acknowledged append is missing from all reads that started after it.
 	LostWrite Kind = "lost-write"
 )
 
-// The kinds of circles. Each may have Realtime behind it.
+// Anomalies that are cycles. Each may have the suffix Realtime.
 const (
-	// G0: a circle of ww.
+	// G0: a cycle of ww edges.
 	G0 Kind = "G0"
-	// G1c: a circle of ww and wr.
+	// G1c: a cycle of ww and wr edges.
 	G1c Kind = "G1c"
-	// GSingle: a circle with one rw.
+	// GSingle: a cycle with one rw edge.
 	GSingle Kind = "G-single"
-	// G2: a circle with several rw.
+	// G2: a cycle with several rw edges.
 	G2 Kind = "G2-item"
-	// Realtime is the ending of a circle that needs rt.
+	// Realtime is the suffix for a cycle that includes an rt edge.
 	Realtime Kind = "-realtime"
 )
 
-// Edge is one link of a circle.
+// Edge is one dependency in a cycle.
 type Edge struct {
 	// From and To are indices of operations.
 	From, To int
 	// Type is ww, wr, rw or rt.
 	Type string
-	// Object and Value say by what it is known; not for rt.
+	// Object and Value identify the write from which the dependency was inferred. They are unset
+	// for rt.
 	Object Object
 	Value  int64
 }
@@ -63,23 +64,23 @@ func (e Edge) String() string {
 	var why string
 	switch e.Type {
 	case "ww":
-		why = fmt.Sprintf("T%d put %d into %v, after T%d's write", e.To, e.Value, e.Object, e.From)
+		why = fmt.Sprintf("T%d wrote %d to %v, after T%d's write", e.To, e.Value, e.Object, e.From)
 	case "wr":
-		why = fmt.Sprintf("T%d saw %d in %v, which T%d put there", e.To, e.Value, e.Object, e.From)
+		why = fmt.Sprintf("T%d saw %d in %v, which T%d wrote", e.To, e.Value, e.Object, e.From)
 	case "rw":
-		why = fmt.Sprintf("T%d did not see %d in %v, which T%d put there", e.From, e.Value, e.Object, e.To)
+		why = fmt.Sprintf("T%d did not see %d in %v, which T%d wrote", e.From, e.Value, e.Object, e.To)
 	default:
 		why = fmt.Sprintf("T%d had ended before T%d began", e.From, e.To)
 	}
 	return fmt.Sprintf("T%d -%s-> T%d: %s", e.From, e.Type, e.To, why)
 }
 
-// Anomaly is something that no order of the transactions explains.
+// Anomaly is an observation that no serial order of the transactions explains.
 type Anomaly struct {
 	Kind Kind
-	// Operations are the indices of those that take part.
+	// Operations holds the indices of the operations involved.
 	Operations []int
-	// Text says what is wrong; empty if Cycle does.
+	// Text describes the anomaly. It is empty if Cycle is set.
 	Text  string
 	Cycle []Edge
 }
@@ -87,19 +88,19 @@ type Anomaly struct {
 // Report is the result of Check.
 type Report struct {
 	history History
-	// Anomalies found: of each kind a few.
+	// Anomalies lists the first few anomalies of each kind.
 	Anomalies []Anomaly
-	// More counts, by kind, those that were found and are not listed.
+	// More counts the unlisted anomalies of each kind.
 	More map[Kind]int
-	// OK, Failed and Unknown count operations; Observed are those of unknown
-	// outcome whose writes were seen.
+	// OK, Failed and Unknown count operations by outcome. Observed counts the operations with an
+	// unknown outcome whose writes were seen by a read.
 	OK, Failed, Unknown, Observed int
-	// Objects is the number of instances, Edges that of known dependencies
-	// without rt.
+	// Objects is the number of instances. Edges is the number of edges in the dependency graph,
+	// excluding rt.
 	Objects, Edges int
 }
 
-// most is how many anomalies of a kind are listed.
+// maxListed is the maximum number of anomalies listed per kind.
 const most = 4
 
 // Valid reports whether no anomaly was found.
@@ -128,7 +129,7 @@ func (r *Report) add(a Anomaly) {
 	r.Anomalies = append(r.Anomalies, a)
 }
 
-// String tells everything, anomalies with their operations.
+// String formats the full report, including the operations of each anomaly.
 func (r *Report) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d operations ok, %d failed, %d of unknown outcome (%d of them seen); %d instances, %d dependencies: ",

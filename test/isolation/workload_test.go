@@ -14,9 +14,9 @@ import (
 )
 
 var (
-	seed     = flag.Uint64("seed", uint64(time.Now().UnixNano()), "decides what the clients of the workload do")
+	seed     = flag.Uint64("seed", uint64(time.Now().UnixNano()), "random seed for the workload")
 	duration = flag.Duration("duration", 12*time.Second, "how long the workload runs")
-	disturb  = flag.Duration("disturb", 0, "how often a processor is replaced or killed (default 2s, on Apache Kafka 4s, where a rebalance takes longer)")
+	disturb  = flag.Duration("disturb", 0, "interval between faults (default 2s, or 4s on Apache Kafka)")
 	keep     = flag.String("history", "", "write the history of the workload to this file")
 )
 
@@ -25,8 +25,7 @@ func TestMain(m *testing.M) {
 	os.Exit(platformtest.Main(m))
 }
 
-// The checker must find what goes wrong when nothing holds instances, or it would not
-// tell us anything.
+// Negative control: with locks disabled, the checker must find an anomaly.
 func TestMissingHoldsAreFound(t *testing.T) {
 	failpoint.Disable(failpoint.Holds)
 	defer failpoint.Reset()
@@ -42,18 +41,18 @@ func TestMissingHoldsAreFound(t *testing.T) {
 			t.Fatal(err)
 		}
 		if report.OK < 100 {
-			t.Fatalf("%d operations prove too little: %+v", report.OK, stats)
+			t.Fatalf("only %d operations succeeded: %+v", report.OK, stats)
 		}
 		if !report.Valid() {
 			t.Logf("seed %d: %d operations, found %v", seed, report.OK, report.Kinds())
 			return
 		}
 	}
-	t.Error("no holds, and no anomaly found")
+	t.Error("no anomaly was found with locks disabled")
 }
 
-// The platform under load, with partitions that move and a processor that is
-// killed: what its clients see must be strictly serializable.
+// The history of a platform under load must be strictly serializable, even while partitions move
+// and processors are killed.
 func TestWorkload(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
@@ -75,7 +74,7 @@ func TestWorkload(t *testing.T) {
 		write(t, h)
 	}
 	if err != nil {
-		t.Error(err) // what was recorded may tell why
+		t.Error(err) // continue, because the history may show the cause
 	}
 	start := time.Now()
 	report, err := isolation.Check(h)
@@ -87,21 +86,21 @@ func TestWorkload(t *testing.T) {
 	t.Log(report)
 	t.Log(linear)
 	if !report.Valid() || !linear.Valid() {
-		t.Error("see above")
+		t.Error("the history has anomalies; see the reports above")
 	}
-	// What is not judged proves nothing, nor a run in which nothing happens.
+	// A run proves nothing if too few instances were checked or too little happened.
 	if len(linear.Undecided) > linear.Objects/4 {
 		t.Errorf("%d of %d instances were not decided", len(linear.Undecided), linear.Objects)
 	}
 	if report.OK < least() || report.Edges < least() {
-		t.Errorf("%d operations and %d dependencies in %v prove too little", report.OK, report.Edges, *duration)
+		t.Errorf("too little activity: %d operations and %d dependencies in %v", report.OK, report.Edges, *duration)
 	}
 	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.Parked == 0 || stats.Engine.Markers == 0 {
-		t.Errorf("nothing disturbed it: %+v", stats)
+		t.Errorf("the run lacks faults or conflicts: %+v", stats)
 	}
 }
 
-// least is how many operations, and dependencies between them, prove something.
+// least returns the minimum number of operations, and of dependencies, for a meaningful run.
 func least() int { return 10 * int(duration.Seconds()) }
 
 func write(t *testing.T, h isolation.History) {

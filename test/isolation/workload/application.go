@@ -34,8 +34,8 @@ const (
 	commandRefuse = "Refuse"
 )
 
-// instance is a list or a register: a message that happens to have a key and a
-// list of texts.
+// instance is a list or a register. It reuses an existing message that has a key and a list of
+// strings.
 type instance = rkcyv1.UpdatePayload
 
 func newInstance() *instance    { return &instance{} }
@@ -68,7 +68,7 @@ func definition(name string) concern.Definition {
 	}
 }
 
-// step makes the transaction's step of a recorded one.
+// step converts a recorded step to a transaction step.
 func step(s isolation.Step) txn.TypedStep[*instance] {
 	command, access := commandLook, rkcyv1.Access_ACCESS_READ
 	payload := newInstance()
@@ -85,18 +85,18 @@ func step(s isolation.Step) txn.TypedStep[*instance] {
 	return txn.NewStep(s.Object.Concern, s.Object.Key, command, access, proto.Message(payload), newInstance)
 }
 
-// refusal makes a step that is always refused.
+// refusal returns a step that always fails.
 func refusal(o isolation.Object) txn.TypedStep[*instance] {
 	return txn.NewStep(o.Concern, o.Key, commandRefuse, rkcyv1.Access_ACCESS_WRITE, proto.Message(newInstance()), newInstance)
 }
 
-// create makes the step that brings an instance about.
+// create returns a step that creates the instance.
 func create(o isolation.Object) txn.TypedStep[*instance] {
 	return txn.NewStep(o.Concern, o.Key, txn.CommandCreate, rkcyv1.Access_ACCESS_WRITE,
 		proto.Message(&instance{Value: []byte(o.Key)}), newInstance)
 }
 
-// seen decodes what a read returned.
+// seen decodes the result of a read.
 func seen(m *instance) ([]int64, error) {
 	out := make([]int64, len(m.GetPaths()))
 	for i, p := range m.GetPaths() {
@@ -109,14 +109,14 @@ func seen(m *instance) ([]int64, error) {
 	return out, nil
 }
 
-// site is where everything is: what a process needs to know to take part.
+// site holds the settings that a process needs to join the workload.
 type site struct {
 	Bootstrap  string
 	Prefix     string
 	Partitions int32
 	Workers    int
 	Session    time.Duration
-	// Cooperative is how processors get their partitions.
+	// Cooperative selects cooperative partition assignment.
 	Cooperative bool
 }
 
@@ -136,7 +136,7 @@ func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
 		Stream: log, Group: s.Prefix + ".process", ResponseTopic: s.responses(), Router: s,
 		Loader: nothing{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
-		// Small, so that snapshots of the state happen all the time.
+		// Keep this small, so that state snapshots are frequent.
 		StateRecords: 500,
 	}
 	for _, name := range concerns {

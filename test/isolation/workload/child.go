@@ -13,12 +13,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
-// envChild carries a site to a child process.
+// envChild is the environment variable that passes a site to a child process.
 const envChild = "RKCY_ISOLATION_CHILD"
 
-// Child runs a processor and does not return, if this process was started as
-// one; else it returns at once. The program that Config.Child names calls it
-// first of all.
+// Child runs a processor and never returns if this process was started as a workload child.
+// Otherwise it returns immediately. The program named by Config.Child must call it first.
 func Child() { childproc.Run(envChild, child) }
 
 func child(s site) error {
@@ -49,9 +48,9 @@ func startProcess(program string, s site) (*process, error) {
 	return &process{cmd: cmd, stdin: stdin}, nil
 }
 
-// kill ends the process at once (SIGKILL) and waits until it is gone.
+// kill sends SIGKILL to the process and waits for it to exit.
 func (p *process) kill() error {
 	err := p.cmd.Process.Kill()
-	_ = p.cmd.Wait() // says that it was killed
+	_ = p.cmd.Wait() // the error only reports the kill
 	return err
 }

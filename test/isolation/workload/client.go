@@ -14,11 +14,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// patience is the deadline of a transaction. Its client waits a little longer,
-// for the refusal of what came too late.
+// txnTimeout is the timeout of a transaction. The client waits a little longer, to receive the
+// error for an expired transaction.
 const patience = 3 * time.Second
 
-// client sends one transaction after another.
+// client runs one transaction at a time.
 type client struct {
 	id       int
 	rng      *rand.Rand
@@ -27,11 +27,12 @@ type client struct {
 	recorder *isolation.Recorder
 }
 
-// run works until ctx ends; what it began, it finishes under base.
+// run starts transactions until ctx is done. Each transaction runs under base, so the last one can
+// finish.
 func (c *client) run(ctx, base context.Context) error {
 	for ctx.Err() == nil {
 		steps, slots := c.choose()
-		// Now and then one is refused, when some of it is prepared.
+		// Occasionally add a failing step, to abort a partly prepared transaction.
 		var refuse *isolation.Object
 		if c.rng.IntN(8) == 0 {
 			o := c.keys.object(c.keys.pick(c.rng, concerns[c.rng.IntN(len(concerns))]))
@@ -49,7 +50,7 @@ func (c *client) run(ctx, base context.Context) error {
 	return nil
 }
 
-// choose makes up a transaction; slots are the instances that it writes.
+// choose returns a random transaction, and the slots of the instances that it writes.
 func (c *client) choose() (steps []isolation.Step, slots []*slot) {
 	read := func(concern string) {
 		s := isolation.Step{Verb: isolation.ReadList, Object: c.keys.object(c.keys.pick(c.rng, concern))}
@@ -68,15 +69,15 @@ func (c *client) choose() (steps []isolation.Step, slots []*slot) {
 	}
 	any := func() string { return concerns[c.rng.IntN(len(concerns))] }
 	switch c.rng.IntN(10) {
-	case 0, 1: // a single read, which waits for nobody
+	case 0, 1: // a single read, which takes no lock
 		read(any())
-	case 2, 3: // reads that must fit together
+	case 2, 3: // several reads that must be consistent
 		for range 2 + c.rng.IntN(3) {
 			read(any())
 		}
-	case 4: // a single write, which takes no hold
+	case 4: // a single write, which takes no lock
 		write(any())
-	case 5: // a register is read and written
+	case 5: // a read-modify-write of a register
 		write(register)
 		steps = append([]isolation.Step{{Verb: isolation.ReadRegister, Object: steps[0].Object}}, steps...)
 		read(any())
@@ -92,12 +93,11 @@ func (c *client) choose() (steps []isolation.Step, slots []*slot) {
 	return steps, slots
 }
 
-// errMustFail says that a transaction took effect although a step refuses.
-var errMustFail = errors.New("a transaction was acknowledged that one of its steps refuses")
+// errMustFail reports that a transaction committed although one of its steps fails.
+var errMustFail = errors.New("a transaction with a failing step was acknowledged")
 
-// do runs a transaction and records it, with a step behind it that refuses if
-// refuse is set. An error means that the platform answered with what makes no
-// sense.
+// do runs and records a transaction. If refuse is not nil, it adds a failing step on that object.
+// It returns an error only if the platform's response is invalid.
 func (c *client) do(ctx context.Context, steps []isolation.Step, refuse *isolation.Object) (isolation.Outcome, error) {
 	b := txn.New()
 	handles := make([]*txn.Handle[*instance], len(steps))
@@ -136,7 +136,7 @@ func (c *client) do(ctx context.Context, steps []isolation.Step, refuse *isolati
 	return isolation.OK, nil
 }
 
-// refusals are the codes with which a transaction ends without effect.
+// refusals lists the codes of transactions that ended without effect.
 var refusals = []errcode.Code{
 	errcode.Aborted, errcode.Unavailable, errcode.ResourceExhausted, errcode.DeadlineExceeded, errcode.NotFound, errcode.FailedPrecondition,
 }

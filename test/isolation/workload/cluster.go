@@ -12,18 +12,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// cluster is the processors. It is used by one goroutine.
+// cluster manages the processors. It is not safe for concurrent use.
 type cluster struct {
 	cfg       Config
 	site      site
 	inside    []*running
 	processes []*process
 	stats     *Stats
-	// disturbed is closed once a processor has moved, which comes after the first kill.
+	// disturbed is closed after the first processor is replaced, which follows the first kill.
 	disturbed chan struct{}
 }
 
-// running is a processor of this process.
+// running is a processor that runs in this process.
 type running struct {
 	p      *processor.Processor
 	cancel context.CancelFunc
@@ -88,8 +88,9 @@ func (c *cluster) stop() error {
 	return errors.Join(faults...)
 }
 
-// disturb makes partitions move, until ctx ends: processors come and go, and
-// processes die. In between, some operations succeed: a slow machine needs longer.
+// disturb moves partitions until ctx is done, by alternately killing a child process and replacing
+// a processor. Between faults it waits for ten successful operations, so that a slow machine still
+// makes progress.
 func (c *cluster) disturb(ctx context.Context, rng *rand.Rand, r *isolation.Recorder) error {
 	if c.cfg.Disturb <= 0 {
 		close(c.disturbed)
@@ -115,7 +116,7 @@ func (c *cluster) disturb(ctx context.Context, rng *rand.Rand, r *isolation.Reco
 			c.stats.Kills++
 			err = errors.Join(err, c.startOutside())
 		} else {
-			// The new one first, so that somebody is always there.
+			// Start the replacement first, so that a processor is always running.
 			err = c.startInside()
 			err = errors.Join(err, c.stopInside(rng.IntN(len(c.inside)-1)))
 			if c.stats.Moves++; c.stats.Moves == 1 {
@@ -128,7 +129,7 @@ func (c *cluster) disturb(ctx context.Context, rng *rand.Rand, r *isolation.Reco
 	}
 }
 
-// topics makes what the site needs.
+// topics creates the workload's topics.
 func (s site) topics(ctx context.Context, log kafka.Config) error {
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {

@@ -1,12 +1,9 @@
-// Package workload drives real processors with transactions over lists and
-// registers on few hot keys, disturbs them, and records what clients see, for
-// package isolation to judge.
+// Package workload runs transactions on a few hot lists and registers against real processors,
+// injects faults, and records a history for package isolation to check.
 //
-// The application has three Concerns without a database: list_a and list_b,
-// whose instances are lists, and register. Processors run in this process and,
-// where Config.Child names a program that calls Child, in processes of their
-// own that are killed in the middle of their work.
+// The application has three Concerns and no database. The instances of list_a and list_b are lists,
+// and those of register are registers. Processors run in this process and, if Config.Child is set,
+// in a child process that is killed repeatedly.
 //
-// It is not for users. It is a package rather than a test because tests of
-// several packages run it.
+// It is a package instead of a test because the tests of several packages use it.
 package workload

@@ -13,11 +13,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// perKey is how often an instance is written before another takes its place:
-// long enough for conflicts, short enough for lists to stay small.
+// perKey is the number of writes after which an instance is replaced. It is high enough to cause
+// conflicts, and low enough to keep lists short.
 const perKey = 60
 
-// keys are the hot instances. Safe for concurrent use.
+// keys tracks the hot instances. It is safe for concurrent use.
 type keys struct {
 	client *txnclient.Client
 
@@ -48,7 +48,7 @@ func newKeys(ctx context.Context, client *txnclient.Client, perConcern int) (*ke
 	return k, nil
 }
 
-// create brings an instance about, however often that has to be tried.
+// create creates an instance, retrying until it exists or ctx is done.
 func (k *keys) create(ctx context.Context, o isolation.Object) error {
 	for {
 		once, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -66,7 +66,7 @@ func (k *keys) create(ctx context.Context, o isolation.Object) error {
 	}
 }
 
-// pick returns a hot instance of a Concern, the first ones more often.
+// pick returns a random hot instance of a Concern, with a bias toward the first ones.
 func (k *keys) pick(rng *rand.Rand, concern string) *slot {
 	s := k.slots[concern]
 	return s[min(rng.IntN(len(s)), rng.IntN(len(s)))]
@@ -78,7 +78,7 @@ func (k *keys) object(s *slot) isolation.Object {
 	return s.object
 }
 
-// next returns a value that was never used.
+// next returns an unused value.
 func (k *keys) next() int64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -86,7 +86,7 @@ func (k *keys) next() int64 {
 	return k.value
 }
 
-// wrote counts a write, and replaces an instance that has had enough.
+// wrote counts a write, and replaces the instance after perKey writes.
 func (k *keys) wrote(ctx context.Context, s *slot) error {
 	k.mu.Lock()
 	s.writes++
@@ -111,7 +111,7 @@ func (k *keys) wrote(ctx context.Context, s *slot) error {
 	return nil
 }
 
-// objects returns every instance there ever was.
+// objects returns all instances, including replaced ones.
 func (k *keys) objects() []isolation.Object {
 	k.mu.Lock()
 	defer k.mu.Unlock()

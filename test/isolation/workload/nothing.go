@@ -7,8 +7,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// nothing is a database without rows: what is created stays in memory and in
-// the log.
+// emptyDatabase is a database without rows. Instances exist only in memory and in the log.
 type nothing struct{}
 
 // Load implements processor.Loader.

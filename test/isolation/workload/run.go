@@ -20,29 +20,28 @@ import (
 // Config configures a run.
 type Config struct {
 	Stream kafka.Config
-	// Prefix of all topics, not used by others.
+	// Prefix is a unique prefix for all topic names.
 	Prefix string
-	// Seed decides what clients do. What happens depends on the timing, too.
+	// Seed determines the clients' requests. The outcome also depends on timing.
 	Seed uint64
-	// Duration of the load. It goes on, up to six times as long, until so many
-	// operations have succeeded, and it was disturbed in every way: a slow machine
-	// takes longer to prove as much.
+	// Duration is the minimum duration of the load. On a slow machine, the load continues for up to
+	// six times as long, until Least operations have succeeded and each kind of fault has occurred.
 	Duration time.Duration
 	Least    int
-	// Clients, Keys per Concern, Partitions per topic, Processors in this
-	// process and Workers in each. Defaults 10, 3, 4, 2, 2.
+	// The number of clients (default 10), hot keys per Concern (3), partitions per topic (4),
+	// processors in this process (2), and workers per processor (2).
 	Clients, Keys, Partitions, Processors, Workers int
-	// Child is a program that calls Child; it runs one processor more, and is
-	// killed now and then. Empty: none.
+	// Child is the path of a program that calls [Child]. If it is set, the program runs an
+	// additional processor and is killed periodically.
 	Child string
-	// Disturb is how often a processor is replaced or a process killed; 0 is
-	// never.
+	// Disturb is the interval between faults, each of which replaces a processor or kills a
+	// process. Zero disables faults.
 	Disturb time.Duration
-	// Session is how long a dead processor keeps its partitions. Default 1 s.
+	// Session is the processors' session timeout. The default is 1 s.
 	Session time.Duration
-	// Cooperative is how processors get their partitions, see kafka.GroupConfig.
+	// Cooperative selects cooperative partition assignment; see kafka.GroupConfig.
 	Cooperative bool
-	// Now is the clock of the processors of this process. Default time.Now.
+	// Now is the clock of the processors in this process. The default is time.Now.
 	Now func() time.Time
 }
 
@@ -61,18 +60,18 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Stats says what went on.
+// Stats counts the events of a run.
 type Stats struct {
-	// Kills of processes, and Moves: a processor came and another went.
+	// Kills counts killed processes, and Moves counts replaced processors.
 	Kills, Moves int
-	// Engine counts of the processors of this process.
+	// Engine sums the counters of the processors in this process.
 	Engine processor.Stats
 }
 
-// longest is how many times its duration a load may last.
+// longest is the maximum duration of the load, as a multiple of Config.Duration.
 const longest = 6
 
-// enough comes back when a load has lasted long enough.
+// enough blocks until the load has met the conditions described at Config.Duration.
 func (c Config) enough(ctx context.Context, r *isolation.Recorder, disturbed <-chan struct{}) {
 	for wait := c.Duration; ; wait = c.Duration / 10 {
 		select {
@@ -90,12 +89,11 @@ func (c Config) enough(ctx context.Context, r *isolation.Recorder, disturbed <-c
 	}
 }
 
-// grace is how long a run may take beyond its load.
+// grace is the time allowed for setup and the final reads.
 const grace = 45 * time.Second
 
-// Run drives processors for a while and returns what clients saw. At the end,
-// when nothing is disturbed any more, every instance is read. The history is
-// worth a look also if there is an error.
+// Run runs the workload and returns its history. After the last fault, it reads every instance. If
+// it fails, it still returns the history recorded so far.
 func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err error) {
 	cfg = cfg.withDefaults()
 	ctx, cancel := context.WithTimeout(ctx, longest*cfg.Duration+grace)
@@ -146,7 +144,7 @@ func Run(ctx context.Context, cfg Config) (h isolation.History, stats Stats, err
 	return recorder.History(), stats, readAll(ctx, cfg, keys, txns, recorder)
 }
 
-// readAll reads every instance: the last word.
+// readAll reads the final value of every instance.
 func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client, recorder *isolation.Recorder) error {
 	var g errgroup.Group
 	g.SetLimit(8)
@@ -171,7 +169,7 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client
 	return g.Wait()
 }
 
-// connect returns a client of transactions, and what ends it.
+// connect returns a transaction client and a function that closes it.
 func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func(), error) {
 	producer, err := kafka.NewPacker(cfg.Stream, nil)
 	if err != nil {
@@ -191,7 +189,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 	started, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
-		// A topic that was just made may have no leader yet.
+		// A new topic may have no leader yet.
 		next, once := int64(0), sync.OnceFunc(func() { close(started) })
 		for follow.Err() == nil {
 			err := reader.Follow(follow, record.TopicPartition{Topic: s.responses()}, next, once, func(r record.Record) {
@@ -201,7 +199,7 @@ func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func()
 				}
 			})
 			if err != nil {
-				cfg.Stream.Logger.Info("workload: answers; trying again", "error", err)
+				cfg.Stream.Logger.Info("workload: reading responses failed; retrying", "error", err)
 				pause, stop := context.WithTimeout(follow, 100*time.Millisecond)
 				<-pause.Done()
 				stop()
