@@ -25,7 +25,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The Concerns. Amounts move from left to right and back.
+// The Concerns. Transfers move amounts between left and right accounts.
 const (
 	left    = "left"
 	right   = "right"
@@ -37,33 +37,33 @@ var concerns = [...]string{left, right, list, counter}
 
 // The commands.
 const (
-	commandEnter = "Enter" // adds an entry; refused if it makes an account negative
+	commandEnter = "Enter" // appends an entry; fails if the balance would be negative
 	commandMove  = "Move"  // adds an amount to the only entry
 	commandLook  = "Look"  // returns all entries
 	commandPanic = "Panic"
 	commandBlock = "Block"
-	commandExit  = "Exit" // ends the process
-	commandHuge  = "Huge" // returns more than a record may have
+	commandExit  = "Exit" // exits the process
+	commandHuge  = "Huge" // returns a result that exceeds the record size limit
 )
 
-// purse is the first entry of every account.
+// purse is the opening balance of every account.
 const purse = 1000
 
-// instance is what every Concern has: a message that happens to have a key and
-// a list of texts. These are entries: operation, colon, amount.
+// instance is the state of every Concern. It reuses an existing message that has a key and a list
+// of strings. Each string is an entry of the form "operation:amount".
 type instance = rkcyv1.UpdatePayload
 
 func newInstance() *instance    { return &instance{} }
 func newMessage() proto.Message { return newInstance() }
 
-// entry is one change of an instance by an operation.
+// entry records one operation's change to an instance.
 type entry struct{ op, amount int64 }
 
 func (e entry) String() string {
 	return strconv.FormatInt(e.op, 10) + ":" + strconv.FormatInt(e.amount, 10)
 }
 
-// entries decodes an instance, and adds up what it has.
+// entries decodes an instance's entries and sums their amounts.
 func entries(m *instance) (list []entry, sum int64, err error) {
 	for _, text := range m.GetPaths() {
 		op, amount, _ := strings.Cut(text, ":")
@@ -135,9 +135,9 @@ func definition(name string) concern.Definition {
 type step struct {
 	Concern string `json:"concern"`
 	Key     string `json:"key"`
-	// Command is one of ours, or txn.CommandCreate.
+	// Command is one of the commands above, or txn.CommandCreate.
 	Command string `json:"command"`
-	// Entry is what Enter adds and Create begins with.
+	// Entry is the entry that Enter appends, or the first entry for Create.
 	Entry string `json:"entry,omitempty"`
 }
 
@@ -156,8 +156,8 @@ func (s step) typed() txn.TypedStep[*instance] {
 	return txn.NewStep(s.Concern, s.Key, s.Command, access, proto.Message(payload), newInstance)
 }
 
-// service is the edge of the application: one method that runs any steps. A
-// request is the JSON of a []step, an answer that of a [][]string, the entries
+// service is the application's edge service. Its only method runs arbitrary steps as one
+// transaction. The request is a JSON []step, and the response is a JSON [][]string with the entries
 // that each step returned.
 type service struct{ runner txn.Runner }
 
@@ -193,7 +193,7 @@ func (s service) run(ctx context.Context, in *wrapperspb.BytesValue) (*wrappersp
 	return wrapperspb.Bytes(out), err
 }
 
-// describe makes the service known to the process, as generated code would.
+// describe registers the service's descriptor, as generated code would.
 func describe() error {
 	bytesValue := proto.String(".google.protobuf.BytesValue")
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{

@@ -11,28 +11,27 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// session is how long a dead process keeps its partitions. It is generous: the
-// machine may be busy.
+// session is the consumer group session timeout. It is generous, because the machine may be busy.
 const session = 3 * time.Second
 
-// arena is a platform of its own, on servers that others may use, too.
+// arena is one scenario's platform. Its servers may be shared with other arenas.
 type arena struct {
 	t    testing.TB
 	site site
-	// directKafka and directDSN lead to the servers, not through a proxy.
+	// directKafka and directDSN are the servers' addresses, bypassing any proxy.
 	directKafka, directDSN string
 	processes              []*process
 }
 
-// newArena makes topics and tables.
+// newArena creates a platform's topics and tables.
 func newArena(t testing.TB, bootstrap, dsn string) *arena {
 	t.Helper()
 	a := &arena{
 		t: t, directKafka: bootstrap, directDSN: dsn,
 		site: site{Bootstrap: bootstrap, DSN: dsn, Name: "chaos-" + strings.ToLower(rand.Text()[:8]), Session: session},
 	}
-	// Brokers that have just come up may be too slow for the short time-outs here.
-	eventually(t, "topics and tables are made", func() error { return a.site.prepare(t.Context()) })
+	// Retry, because freshly started brokers may be too slow for the suite's short timeouts.
+	eventually(t, "topics and tables are created", func() error { return a.site.prepare(t.Context()) })
 	return a
 }
 
@@ -44,8 +43,8 @@ var (
 	both      = node.Roles{Processor: true, Storage: true}
 )
 
-// launch starts a process with some roles; change may change where it finds
-// everything. It does not wait.
+// launch starts a process with the given roles, without waiting for it. Each change function can
+// modify the process's settings.
 func (a *arena) launch(name string, roles node.Roles, change ...func(*site)) *process {
 	a.t.Helper()
 	s := a.site
@@ -65,7 +64,7 @@ func (a *arena) launch(name string, roles node.Roles, change ...func(*site)) *pr
 	return p
 }
 
-// throughKafka returns a proxy to the brokers, and what makes a process use it.
+// throughKafka returns a new proxy to the brokers, and a launch option that uses it.
 func (a *arena) throughKafka() (*kafkaProxy, func(*site)) {
 	a.t.Helper()
 	p, err := newKafkaProxy(a.directKafka)
@@ -76,7 +75,7 @@ func (a *arena) throughKafka() (*kafkaProxy, func(*site)) {
 	return p, func(s *site) { s.Bootstrap = p.bootstrap() }
 }
 
-// throughPostgres is the same for the database.
+// throughPostgres returns a new proxy to the database, and a launch option that uses it.
 func (a *arena) throughPostgres() (*tcpProxy, func(*site)) {
 	a.t.Helper()
 	u, err := url.Parse(a.directDSN)

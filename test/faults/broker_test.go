@@ -10,8 +10,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// threeBrokers starts three brokers, whose data is in a folder, a temporary one if it
-// has no name, and two processors on them, at work.
+// threeBrokers starts three brokers, an edge and two processors, and puts them under load. The
+// brokers keep their data in dir, or in a temporary directory if dir is empty.
 func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process, *load) {
 	t.Helper()
 	if err := stopSharedBrokers(); err != nil { // six brokers are too many for a small machine
@@ -35,15 +35,14 @@ func threeBrokers(t *testing.T, dir string) (*devbroker.Kafka, *arena, *process,
 	return k, a, edge, l
 }
 
-// brokers kills each of three brokers in turn, so that controller and
-// coordinators move, freezes one, and takes two away at once, so that there are
-// too few replicas in sync.
+// brokers kills each of three brokers in turn, which moves the controller and the group
+// coordinators. It then freezes one and kills another, which leaves too few in-sync replicas.
 func brokers(t *testing.T) {
 	k, a, edge, l := threeBrokers(t, "")
 	report := func(what string, began time.Time) {
 		took := l.succeed(1)
 		l.succeed(40)
-		t.Logf("%s: operations succeed again %v after it, the first after %v more", what, time.Since(began).Round(10*time.Millisecond), took.Round(10*time.Millisecond))
+		t.Logf("%s: 41 operations succeeded within %v, the first within %v", what, time.Since(began).Round(10*time.Millisecond), took.Round(10*time.Millisecond))
 	}
 	must := func(err error) {
 		t.Helper()
@@ -64,13 +63,13 @@ func brokers(t *testing.T) {
 	report("broker 2 frozen", began)
 	must(k.KillBroker(2))
 	at := l.ok.Load()
-	for range 30 { // until requests under way have ended
+	for range 30 { // let in-flight requests end
 		time.Sleep(100 * time.Millisecond)
 	}
-	t.Logf("two of three away: %d operations succeeded in 3 s", l.ok.Load()-at)
+	t.Logf("two of three brokers down: %d operations succeeded in 3 s", l.ok.Load()-at)
 	began = time.Now()
 	must(errors.Join(k.ResumeBroker(1), k.StartBroker(t.Context(), 2)))
-	report("all are back", began)
+	report("all brokers restored", began)
 	l.stop()
 	l.verify(a, 300, edge)
 }

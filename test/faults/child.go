@@ -27,10 +27,10 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// envChild carries a site to a child process.
+// envChild is the environment variable that passes a site to a child process.
 const envChild = "RKCY_CHAOS_CHILD"
 
-// site is where everything is, and what a process does there.
+// site configures a child process: its servers, roles and injected faults.
 type site struct {
 	Bootstrap string
 	DSN       string
@@ -39,32 +39,33 @@ type site struct {
 	Session   time.Duration
 	// SendTimeout bounds the delivery of a record to the brokers; 0 means 4 s.
 	SendTimeout time.Duration
-	// ClientID is what brokers call the process; "" is the default. A group gives partition 0 to the first by name.
+	// ClientID is the Kafka client id, or empty for the default. The group assigns partition 0 to
+	// the member whose id sorts first.
 	ClientID string
 	// CacheBytes bounds the processor's cache; 0 is the default.
 	CacheBytes int64
-	// Assignment is how processors get their partitions; "" is the default.
+	// Assignment is the partition assignment protocol, or empty for the default.
 	Assignment string
-	// MaxInFlight bounds the edge; 0 is the default.
+	// MaxInFlight limits the edge's concurrent requests; 0 is the default.
 	MaxInFlight int
-	// ResultBytes bounds what the edge keeps of results; 0 is the default.
+	// ResultBytes limits the edge's response cache; 0 is the default.
 	ResultBytes int64
-	// Exact makes the process collect its garbage before it says what lives in its heap.
+	// Exact makes the process run the garbage collector before it reports its live heap.
 	Exact bool
-	// Profiles is where it leaves heap profiles when it is asked for one, see
-	// profileHeap; "": nowhere.
+	// Profiles is the directory for heap profiles (see profileHeap). Empty disables profiling.
 	Profiles string
-	// KillAt says at which hit of a point the process kills itself.
+	// KillAt maps a failpoint to the hit on which the process kills itself.
 	KillAt map[failpoint.Name]int
-	// FreezeAt says at which hit it stops itself (SIGSTOP).
+	// FreezeAt maps a failpoint to the hit on which the process stops itself with SIGSTOP.
 	FreezeAt map[failpoint.Name]int
-	// Clock is a file that says by how much the process' clock is wrong.
+	// Clock is the path of a file that contains the process's clock offset.
 	Clock string
-	// Embedded is a folder: the process is an embedded broker at Bootstrap, whose data is there.
+	// Embedded, if set, makes the process run an embedded broker at Bootstrap, with its data in
+	// this directory.
 	Embedded string
-	// Program is what runs as the process. Default: this program.
+	// Program is the executable to run. The default is the current one.
 	Program string `json:"-"`
-	// Off are mechanisms that are switched off.
+	// Off lists the safety mechanisms to disable.
 	Off []failpoint.Switch
 }
 
@@ -92,7 +93,7 @@ func (s site) platform() platformfile.Config {
 	return cfg
 }
 
-// prepare makes the topics and tables.
+// prepare creates the topics and tables.
 func (s site) prepare(ctx context.Context) error {
 	logger := slog.New(slog.DiscardHandler)
 	p := s.platform()
@@ -107,9 +108,8 @@ func (s site) prepare(ctx context.Context) error {
 	return err
 }
 
-// Child runs a node and does not return, if this process was started as one;
-// else it returns at once. The program that starts children calls it first of
-// all.
+// Child runs a node and never returns if this process was started as a child of the suite.
+// Otherwise it returns immediately. TestMain must call it first.
 func Child() { childproc.Run(envChild, child) }
 
 func child(s site) error {
@@ -127,7 +127,7 @@ func child(s site) error {
 		failpoint.Set(name, n, func() {
 			fmt.Fprintln(os.Stderr, "chaos: frozen at", name)
 			_ = syscall.Kill(os.Getpid(), syscall.SIGSTOP)
-			// The signal may reach another thread first, while this one runs on.
+			// The signal may be delivered to another thread while this one keeps running.
 			time.Sleep(100 * time.Millisecond)
 		})
 	}
@@ -155,7 +155,7 @@ func child(s site) error {
 	go func() { done <- n.Run(ctx) }()
 	select {
 	case err := <-done:
-		return errors.Join(err, errors.New("the node ended by itself"))
+		return errors.Join(err, errors.New("the node exited before it was ready"))
 	case <-n.Ready():
 	}
 	if err := json.NewEncoder(os.Stdout).Encode(ready{GRPC: n.GRPCAddr()}); err != nil {
@@ -165,7 +165,7 @@ func child(s site) error {
 	return <-done
 }
 
-// embedded runs an embedded broker, and says where it listens.
+// embedded runs an embedded broker and prints its address.
 func embedded(ctx context.Context, s site) error {
 	b, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: s.Embedded, Addr: s.Bootstrap})
 	if err != nil {
@@ -179,11 +179,10 @@ func embedded(ctx context.Context, s site) error {
 	return nil
 }
 
-// ready is what a child says once it serves.
+// ready is the JSON line that a child prints once it is serving.
 type ready struct{ GRPC, Kafka string }
 
-// report writes down from time to time what the process needs and the processor is
-// doing.
+// report periodically logs the process's resource use and the processor's status.
 func report(ctx context.Context, n *node.Node, exact bool) {
 	tick := time.NewTicker(2 * time.Second)
 	defer tick.Stop()

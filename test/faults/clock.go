@@ -8,15 +8,14 @@ import (
 	"time"
 )
 
-// clock is that of a process, which the test lets jump: a file says by how much it
-// is wrong. What measures lengths of time goes on as ever, as it does where an
-// operator sets the clock of a machine.
+// clock controls a child's wall clock through a file that contains an offset. Timers and timeouts
+// are unaffected, as when an operator sets a machine's clock.
 type clock struct {
 	t    testing.TB
 	file string
 }
 
-// clocked returns a clock, and what makes a process go by it.
+// clocked returns a new clock, and a launch option that uses it.
 func (a *arena) clocked() (*clock, func(*site)) {
 	a.t.Helper()
 	c := &clock{a.t, filepath.Join(a.t.TempDir(), "clock")}
@@ -24,7 +23,7 @@ func (a *arena) clocked() (*clock, func(*site)) {
 	return c, func(s *site) { s.Clock = c.file }
 }
 
-// jump makes the clock wrong by d.
+// jump sets the clock's offset to d.
 func (c *clock) jump(d time.Duration) {
 	c.t.Helper()
 	next := c.file + ".next"
@@ -36,8 +35,8 @@ func (c *clock) jump(d time.Duration) {
 	}
 }
 
-// clockFrom returns the clock that a file describes; "": the true one. The file is
-// looked at as long as the process lives.
+// clockFrom returns a clock whose offset follows the given file for the life of the process. If
+// file is empty, it returns nil, which selects the real clock.
 func clockFrom(file string) func() time.Time {
 	if file == "" {
 		return nil

@@ -21,8 +21,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation/workload"
 )
 
-// clocks lets clocks jump by an hour, in either direction: of processors under the
-// workload of package isolation, and of any process of a platform.
+// clocks makes clocks jump by an hour in either direction: first in the processors of the isolation
+// workload, and then in every process of a platform.
 func clocks(t *testing.T) {
 	t.Run("processors", clocksOfProcessors)
 	t.Run("processes", clocksOfProcesses)
@@ -65,8 +65,8 @@ func clocksOfProcessors(t *testing.T) {
 	t.Logf("MEASURED clocks: %d ok, %d failed, %d unknown (%d of them seen); %d anomalies; %+v", report.OK, report.Failed, report.Unknown, report.Observed, len(report.Anomalies), stats)
 }
 
-// clocksOfProcesses: first at random, then one by one, to see that deadlines and
-// timers do what docs/faults.md says.
+// clocksOfProcesses first makes random clocks jump under load. It then sets them one at a time, to
+// check that deadlines and timers behave as docs/faults.md describes.
 func clocksOfProcesses(t *testing.T) {
 	a := shared(t)
 	var all []*clock
@@ -107,7 +107,7 @@ func clocksOfProcesses(t *testing.T) {
 	t.Logf("%d jumps; after the last operations succeed within %v", jumps, l.succeed(30).Round(10*time.Millisecond))
 	l.stop()
 
-	// A start that is due in half an hour, by the clock of its processor.
+	// Submit a transaction that is due in half an hour, by its processor's clock.
 	ran := l.submitDelayed(a, 30*time.Minute)
 	set := func(d time.Duration, clocks ...*clock) {
 		t.Helper()
@@ -116,7 +116,7 @@ func clocksOfProcesses(t *testing.T) {
 		}
 	}
 	one := []step{{Concern: counter, Key: key(1), Command: commandEnter, Entry: "1"}}
-	// Both processors have counters, so every key is tried.
+	// Try every key, to reach both processors.
 	want := func(when string, code codes.Code) {
 		t.Helper()
 		for i := range perConcern {
@@ -131,7 +131,7 @@ func clocksOfProcesses(t *testing.T) {
 					return fmt.Errorf("%v: %w", got, o.err)
 				}
 				if code != codes.OK && o.outcome != isolation.Failed {
-					t.Errorf("%s: the caller does not know that nothing took effect: %v", when, o.err)
+					t.Errorf("%s: the outcome is unknown, want failed: %v", when, o.err)
 				}
 				return nil
 			})
@@ -164,8 +164,8 @@ func clocksOfProcesses(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// submitDelayed submits an operation that is due later, and returns a function that
-// looks for its effect in the feed. Once that is there, the operation counts as acknowledged.
+// submitDelayed submits a delayed operation. The returned function looks for its effect in the
+// change feed, and records the operation as acknowledged once it finds it.
 func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 	l.t.Helper()
 	cfg := a.site.platform()
@@ -198,7 +198,7 @@ func (l *load) submitDelayed(a *arena, after time.Duration) (ran func() error) {
 			l.t.Fatal(err)
 		}
 		if f.ops[o.number] == nil {
-			return errors.New("it has had no effect")
+			return errors.New("it has not run yet")
 		}
 		return l.finish(o, pending, nil, nil)
 	}

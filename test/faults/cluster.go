@@ -21,7 +21,7 @@ const offsetsTopic = "__consumer_offsets"
 // Kafka client, which cannot reassign partitions.
 type cluster struct{ client *kgo.Client }
 
-// placement says where a partition is.
+// placement describes the replicas of a partition.
 type placement struct {
 	topic     string
 	partition int32

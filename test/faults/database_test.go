@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// database takes PostgreSQL away in every way, and lets others lock it. What is
-// cached goes on meanwhile.
+// database makes PostgreSQL unavailable in several ways, including locks held by other clients.
+// Transactions on cached instances must continue.
 func database(t *testing.T) {
 	s := devpostgres.Own(t)
 	a := newArena(t, broker(t), s.DSN())
@@ -36,7 +36,7 @@ func database(t *testing.T) {
 		}
 	}
 	ctx := t.Context()
-	// other does something as somebody else who uses the database.
+	// other runs statements in an open transaction of another database client.
 	other := func(sql ...string) (*pgx.Conn, pgx.Tx) {
 		t.Helper()
 		conn, err := pgx.Connect(ctx, a.directDSN)
@@ -90,7 +90,7 @@ func database(t *testing.T) {
 						err = errors.New("none")
 					}
 					if err == nil {
-						t.Logf("%d deadlocks, in %d of which the other side was refused", n, met)
+						t.Logf("%d deadlocks, in %d of which the other client was the victim", n, met)
 					}
 					return err
 				})
@@ -107,15 +107,15 @@ func database(t *testing.T) {
 		end()
 		began = time.Now()
 		rows(a, 15)
-		t.Logf("%s: 50 operations succeeded in %v; after the end the rows went on within %v", f.name,
+		t.Logf("%s: 50 operations succeeded in %v; after recovery, storage resumed within %v", f.name,
 			went.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 	}
 	l.stop()
 	l.verify(a, 300, edge)
 }
 
-// deadlock takes locks in the order that the writer does not, and returns 1 if
-// this side was refused for it.
+// deadlock takes locks in the opposite order from the storage worker. It returns 1 if PostgreSQL
+// chose its transaction as the deadlock victim, and otherwise 0.
 func deadlock(ctx context.Context, dsn string) int {
 	conn, err := pgx.Connect(ctx, dsn)
 	if err != nil {
@@ -139,8 +139,7 @@ func deadlock(ctx context.Context, dsn string) int {
 	return 0
 }
 
-// diskFull fills the file system of the database, a small one in memory, and
-// makes room again.
+// diskFull fills the database's file system, a small tmpfs, and then frees the space.
 func diskFull(t *testing.T) {
 	dir, err := os.MkdirTemp("", "rkcy-chaos-disk-")
 	if err != nil {
@@ -148,7 +147,7 @@ func diskFull(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=160m,mode=755"); err != nil {
-		t.Skipf("a file system cannot be mounted (%v), which needs root", err)
+		t.Skipf("cannot mount a tmpfs (needs root): %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
@@ -172,9 +171,9 @@ func diskFull(t *testing.T) {
 	}
 	bulk := make(chan error, 1)
 	go func() { bulk <- more(a, edge, 40, 100<<10) }() // rows that need new blocks
-	eventually(t, "the writer meets a full disk", func() error {
+	eventually(t, "the storage worker reports the full disk", func() error {
 		if !storage.says("storage is held up") {
-			return errors.New("it says nothing")
+			return errors.New("no report in its log")
 		}
 		return nil
 	})
@@ -189,18 +188,18 @@ func diskFull(t *testing.T) {
 	eventually(t, "the database is up", func() error {
 		conn, err := pgx.Connect(t.Context(), a.directDSN)
 		if err != nil {
-			_ = s.Restart(t.Context()) // a full disk may have ended it
+			_ = s.Restart(t.Context()) // the full disk may have crashed it
 			return err
 		}
 		return conn.Close(t.Context())
 	})
 	rows(a, 15)
-	t.Logf("50 operations succeeded on the full disk; after room was made the rows went on within %v", time.Since(began).Round(10*time.Millisecond))
+	t.Logf("50 operations succeeded on the full disk; after space was freed, storage resumed within %v", time.Since(began).Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 100, edge)
 }
 
-// fill writes until there is no room, and returns how much it wrote.
+// fill writes to file until the disk is full, and returns the number of bytes written.
 func fill(t *testing.T, file string) int {
 	t.Helper()
 	f, err := os.Create(file)
@@ -223,8 +222,8 @@ func fill(t *testing.T, file string) int {
 	}
 }
 
-// more creates n further lists of some size, one after the other. Those that
-// are acknowledged are in the feed, which must be what the database has.
+// more creates n additional lists of the given size, one at a time. The final check covers them,
+// because it compares the database with the whole change feed.
 func more(a *arena, edge *process, n, size int) error {
 	for i := range n {
 		if err := bulky(a.t.Context(), edge, i, size); err != nil && status.Code(err) != codes.ResourceExhausted {
@@ -234,8 +233,7 @@ func more(a *arena, edge *process, n, size int) error {
 	return nil
 }
 
-// bulky creates a list whose first entry is long, and does not compress to
-// nothing.
+// bulky creates a list with about size bytes of poorly compressible entries.
 func bulky(ctx context.Context, edge *process, i, size int) error {
 	rng := source(uint64(100 + i))
 	var b strings.Builder
@@ -248,8 +246,8 @@ func bulky(ctx context.Context, edge *process, i, size int) error {
 	return err
 }
 
-// memory: the database is away for longer than the processor's cache lasts. New
-// writes are shed with the right code, and what was accepted is kept.
+// memory keeps the database down until unflushed changes fill the processor's cache. New writes
+// must be rejected with RESOURCE_EXHAUSTED, and accepted ones must be kept.
 func memory(t *testing.T) {
 	s := devpostgres.Own(t)
 	a := newArena(t, broker(t), s.DSN())
@@ -286,14 +284,14 @@ func memory(t *testing.T) {
 		}
 	}
 	if shed == 0 || accepted < 10 {
-		t.Errorf("with a cache of 4 MiB %d entries of 100 KiB were accepted, and %d refused", accepted, shed)
+		t.Errorf("with a cache of 4 MiB %d entries of 100 KiB were accepted, and %d rejected", accepted, shed)
 	}
 	if err := s.Restart(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	began := time.Now()
 	rows(a, 5)
-	t.Logf("%d entries of 100 KiB accepted, then %d shed; after the end the rows went on within %v", accepted, shed, time.Since(began).Round(10*time.Millisecond))
+	t.Logf("%d entries of 100 KiB accepted, then %d shed; after recovery, storage resumed within %v", accepted, shed, time.Since(began).Round(10*time.Millisecond))
 	l.succeed(50)
 	l.stop()
 	l.verify(a, 60, edge)

@@ -1,23 +1,20 @@
-// Package chaos is the fault suite: what docs/faults.md promises, made
-// executable.
+// Package chaos is the fault suite. It tests the behavior that docs/faults.md describes.
 //
-// Every scenario runs a small application in several processes of their own
-// (processor, storage worker, edge) on three Apache Kafka brokers and PostgreSQL,
-// drives it over gRPC, and does harm meanwhile. The application has accounts of
-// two Concerns between which amounts are transferred, lists that are appended
-// to, and counters; each operation has a number of its own that stays in every
-// instance it changes. The client writes down for each whether it is ok, failed
-// or unknown, and afterwards, whatever was killed:
+// Each scenario runs a small application in separate processes (processor, storage worker, edge) on
+// three Apache Kafka brokers and PostgreSQL, drives it over gRPC, and injects faults. The
+// application has lists, counters, and two Concerns of accounts between which amounts are
+// transferred. Each operation leaves its unique number in every instance that it changes. Clients
+// record each outcome as ok, failed or unknown. After the faults, the suite checks that:
 //
-//   - what is ok took effect once, what failed did not, what is unknown did at
-//     most once, each in all its instances or in none;
-//   - all responses to one idempotency key are equal;
-//   - the versions of an instance in the change feed are 1, 2, 3 and so on;
-//   - feed, rows and what every edge reads are the same, and sums are what they
-//     were;
+//   - ok operations took effect once, failed ones never, and unknown ones at most once,
+//     each in all its instances or in none;
+//   - all responses for one idempotency key are equal;
+//   - the versions of each instance in the change feed are consecutive;
+//   - the change feed, the database and reads through every edge agree, and the total
+//     balance is unchanged;
 //   - package isolation finds no anomaly;
-//   - nothing is held any more, and enough operations succeeded.
+//   - no locks remain, and enough operations succeeded.
 //
-// "make chaos" runs all of it. A plain "go test" runs the tests that need no
-// servers of their own, which are those of the proxies.
+// "make chaos" runs all scenarios. A plain "go test" runs only the tests that do not need Apache
+// Kafka, such as those of the proxies.
 package chaos

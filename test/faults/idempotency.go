@@ -19,11 +19,13 @@ import (
 )
 
 const (
-	// maxAttempts is how often a client sends a keyed request while its outcome is unknown.
+	// maxAttempts limits how often a client sends a keyed request while its outcome is unknown.
 	maxAttempts = 4
-	// repeatOneIn is the inverse probability that a client repeats a request that has its response.
+	// repeatOneIn is the inverse probability that a client repeats a request after receiving its
+	// response.
 	repeatOneIn = 8
-	// replaySample is about how many requests that never needed a retry are repeated after the faults.
+	// replaySample is the approximate number of requests that are repeated after the faults
+	// although they needed no retry.
 	replaySample = 200
 )
 
@@ -64,7 +66,7 @@ func (l *load) send(c *grpc.ClientConn, o *operation) (result [][]string, stored
 }
 
 // doKeyed runs an operation with an idempotency key, and retries it through any edge while its
-// outcome is unknown and ctx has not ended. An error means that a response makes no sense.
+// outcome is unknown and ctx is not done. It returns an error only for an invalid response.
 func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key string, steps []step) (*operation, error) {
 	o := l.begin(steps)
 	o.key = key
@@ -90,8 +92,8 @@ func (l *load) doKeyed(ctx context.Context, client int, rng *rand.Rand, key stri
 	return o, nil
 }
 
-// replay repeats keyed operations after the faults have ended, until each has a response: all whose
-// outcome was unknown at some time, and a sample of the others.
+// replay repeats keyed operations after the faults have ended, until each has a response. It
+// repeats every operation whose outcome was ever unknown, and a sample of the others.
 func (l *load) replay(edges []*process) (replayed int) {
 	l.t.Helper()
 	var group errgroup.Group
@@ -122,7 +124,7 @@ func (l *load) replay(edges []*process) (replayed int) {
 	return replayed
 }
 
-// finalOutcome is the outcome of an operation, including what a replay has revealed.
+// finalOutcome returns the outcome of an operation, taking replays into account.
 func (o *operation) finalOutcome() isolation.Outcome {
 	switch {
 	case o.outcome != isolation.Unknown || len(o.responses) == 0:

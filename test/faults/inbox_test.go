@@ -19,8 +19,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// A command that a program inserts in its own transaction runs once if that commits, and never if it
-// does not, whatever dies meanwhile.
+// A command in the inbox runs exactly once if its database transaction commits, and never
+// otherwise, even while processes are killed.
 func TestInbox(t *testing.T) {
 	kafka, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
 	if err != nil {
@@ -44,12 +44,12 @@ func TestInbox(t *testing.T) {
 	for i, r := range roles {
 		running[i] = a.launch(fmt.Sprint("process-", i), r)
 	}
-	// ask has a command answered, and returns the code and the entries that it returned.
+	// ask inserts a command, waits for its response, and returns the status code and entries.
 	ask := func(concern, key, command, payload string) (code string, entries []string) {
 		t.Helper()
 		var number int64
 		must(db.QueryRow(t.Context(), "INSERT INTO rkcy_inbox (concern, key, command, payload) VALUES ($1, $2, $3, $4) RETURNING number", concern, key, command, payload).Scan(&number))
-		eventually(t, "there is an answer", func() error {
+		eventually(t, "the command has a response", func() error {
 			return db.QueryRow(t.Context(), `SELECT code, ARRAY(SELECT jsonb_array_elements_text(result->'paths')) FROM rkcy_inbox WHERE number = $1 AND answered IS NOT NULL`, number).Scan(&code, &entries)
 		})
 		return code, entries
@@ -75,11 +75,11 @@ func TestInbox(t *testing.T) {
 		{left, "a", "read", `{}`, "OK [0:999]"},
 	} {
 		if code, entries := ask(c.concern, c.key, c.command, c.payload); fmt.Sprint(code, " ", entries) != c.want {
-			t.Errorf("%s %s is answered with %s %v, want %s", c.command, c.payload, code, entries, c.want)
+			t.Errorf("%s %s returned %s %v, want %s", c.command, c.payload, code, entries, c.want)
 		}
 	}
 
-	// Programs sell: a row of their own, and an entry in both Concerns.
+	// Each sale inserts a row into the program's own table, and a command for each of two Concerns.
 	const programs, kills = 4, 4
 	rng, undone := source(11), errors.New("undone")
 	var all sync.WaitGroup
@@ -132,7 +132,8 @@ INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT id, 
 		killed.Add(1)
 	}
 	all.Wait()
-	// A program that does not know whether its transaction was committed may insert the same again.
+	// A program that does not know whether its transaction committed may insert the same commands
+	// again.
 	_, err = db.Exec(t.Context(), `INSERT INTO rkcy_inbox (transaction, concern, key, command, payload) SELECT transaction, concern, key, command, payload FROM rkcy_inbox
 WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' AND code = 'OK' LIMIT 1) ORDER BY number`)
 	must(err)
@@ -145,7 +146,7 @@ WHERE transaction = (SELECT transaction FROM rkcy_inbox WHERE command = 'Enter' 
 	var bad int
 	must(db.QueryRow(t.Context(), "SELECT count(*) FROM rkcy_inbox WHERE command = 'Enter' AND code <> 'OK'").Scan(&bad))
 	if bad != 2 {
-		t.Errorf("%d commands were refused", bad)
+		t.Errorf("%d commands failed, want 2", bad)
 	}
 	total := 0
 	for _, key := range keys {

@@ -15,8 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// lateAppend: a batch is on its way to its journal when its processor dies, and arrives there
-// after others have taken over. Nothing may come of it.
+// lateAppend kills a processor while a journal append is in transit, and delivers that append after
+// the takeover. The late batch must have no effect.
 func lateAppend(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)
@@ -38,13 +38,13 @@ func lateAppend(t *testing.T) {
 				return forward
 			}
 			once.Do(func() { lost <- r })
-			return lose // it must not come again
+			return lose // also drop the retries
 		}, nil)
 		var late *request
 		select {
 		case late = <-lost:
 		case <-time.After(patience):
-			t.Fatal("nothing was on its way to a journal")
+			t.Fatal("no journal append was intercepted")
 		}
 		victim.kill()
 		proxy.judge(nil, nil)
@@ -54,15 +54,15 @@ func lateAppend(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-		t.Logf("round %d: the broker answers the late batch with code %d", round, code)
+		t.Logf("round %d: the broker responded to the late batch with code %d", round, code)
 		l.succeed(20)
 	}
 	l.stop()
 	l.verify(a, 200, edge)
 }
 
-// unguarded shows that the suite notices: the harm of other scenarios, with one mechanism
-// switched off, must lose or double something.
+// unguarded is the suite's negative control. With one safety mechanism disabled, the usual faults
+// must cause a loss or a duplicate that the suite detects.
 func unguarded(t *testing.T) {
 	for _, c := range []struct {
 		off    failpoint.Switch
@@ -80,12 +80,14 @@ func unguarded(t *testing.T) {
 			steady := a.launch("steady", processor, without, func(s *site) { s.ClientID = "steady" }).await()
 			l := startKeylessLoad(t, edge) // keys could hide the duplicates that this scenario must find
 			rng := source(6)
-			// Most rounds do no harm: nothing went from one process to the other just then.
+			// Most rounds are harmless, because no message happens to be in transit between the
+			// processes.
 			var f *feed
 			for rounds := 0; f == nil || len(f.faults) == 0 && rounds < 60; rounds++ {
 				victim := a.launch("victim", processor, without, func(s *site) {
-					// Names decide who gets partition 0. Without a seal that must be steady: else it would claim the
-					// victim's journal, which ends a writer, too. The other cases try both.
+					// Client ids determine who gets partition 0. With seals disabled, that must be
+					// steady, which would otherwise fence the victim by acquiring its journal. The
+					// other cases alternate.
 					if s.ClientID = "victim"; c.off != failpoint.JournalSeal && rounds%2 == 0 {
 						s.ClientID = "first-victim"
 					}
@@ -97,7 +99,7 @@ func unguarded(t *testing.T) {
 					}
 				})
 				if !soon(func() bool { return victim.says(" at " + string(c.point)) }) {
-					break // nothing goes on any more, which is harm enough
+					break // the platform has stopped making progress
 				}
 				ownsAll(steady)
 				at := l.ok.Load()
@@ -110,14 +112,14 @@ func unguarded(t *testing.T) {
 			l.stop()
 			wrong := l.judge(a.feed())
 			if len(wrong) == 0 {
-				t.Error("the suite noticed nothing")
+				t.Error("the suite found no violation with the mechanism disabled")
 			}
-			t.Logf("noticed, as it must be: %d faults, e.g. %s", len(wrong), strings.Join(wrong[:min(len(wrong), 3)], "\n"))
+			t.Logf("found %d violations, as expected, e.g. %s", len(wrong), strings.Join(wrong[:min(len(wrong), 3)], "\n"))
 		})
 	}
 }
 
-// embeddedBroker kills the embedded broker while everybody writes to it.
+// embeddedBroker repeatedly kills the embedded broker under load.
 func embeddedBroker(t *testing.T) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -144,7 +146,7 @@ func embeddedBroker(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// feed reads what the storage topics have.
+// feed reads the storage topics.
 func (a *arena) feed() *feed {
 	a.t.Helper()
 	f, err := readFeed(a.t.Context(), a.stream(), a.site)
@@ -154,7 +156,7 @@ func (a *arena) feed() *feed {
 	return f
 }
 
-// soon reports whether something holds within a while.
+// soon reports whether a condition becomes true within 15 s.
 func soon(holds func() bool) bool {
 	for range 150 {
 		if holds() {

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// The judge must be able to find each kind of fault.
-func TestJudgeFinds(t *testing.T) {
+// judge detects each kind of violation.
+func TestJudgeDetectsEachViolation(t *testing.T) {
 	at := func(c string) isolation.Object { return isolation.Object{Concern: c, Key: "k0"} }
 	world := func() (*load, *feed) {
 		l := &load{t: t}
@@ -30,7 +30,7 @@ func TestJudgeFinds(t *testing.T) {
 	}
 	l, f := world()
 	if wrong := l.judge(f); len(wrong) > 0 {
-		t.Errorf("nothing is wrong, and it says %q", wrong)
+		t.Errorf("valid history: got violations %q", wrong)
 	}
 	for name, c := range map[string]struct {
 		spoil func(*feed)
@@ -40,9 +40,9 @@ func TestJudgeFinds(t *testing.T) {
 		"half lost": {func(f *feed) { delete(f.ops[1], at(left)) }, "1 of 2 effects are lost"},
 		"refused":   {func(f *feed) { f.ops[2] = map[isolation.Object]string{at(left): "2:-5"} }, "was refused"},
 		"torn":      {func(f *feed) { delete(f.ops[3], at(right)) }, "torn"},
-		"elsewhere": {func(f *feed) { f.ops[1][at(counter)] = "1:5" }, "asked for was"},
+		"elsewhere": {func(f *feed) { f.ops[1][at(counter)] = "1:5" }, "but should be only in"},
 		"altered":   {func(f *feed) { f.ops[1][at(left)] = "1:-6" }, "not \"1:-5\""},
-		"invented":  {func(f *feed) { f.ops[9] = map[isolation.Object]string{at(left): "9:1"} }, "nobody asked for"},
+		"invented":  {func(f *feed) { f.ops[9] = map[isolation.Object]string{at(left): "9:1"} }, "no client sent"},
 		"sum":       {func(f *feed) { f.last[at(left)] = row{"0:1000", 1} }, "all accounts together have"},
 		"negative":  {func(f *feed) { f.last[at(list)] = row{"0:-1", 1} }, "has -1"},
 		"feed":      {func(f *feed) { f.fault("gap") }, "gap"},
@@ -50,7 +50,7 @@ func TestJudgeFinds(t *testing.T) {
 		l, f := world()
 		c.spoil(f)
 		if wrong := strings.Join(l.judge(f), "\n"); !strings.Contains(wrong, c.want) {
-			t.Errorf("%s: it says %q", name, wrong)
+			t.Errorf("%s: got %q", name, wrong)
 		}
 	}
 	ok, rejected := response{codes.OK, "a"}, response{codes.FailedPrecondition, "too little"}

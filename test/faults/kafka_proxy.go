@@ -15,9 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kafkaProxy stands between a process and all brokers. It has a listener per
-// broker and rewrites addresses in answers, so that clients never leave it. A
-// rule may look at every request and decide what becomes of it.
+// kafkaProxy sits between a process and all brokers. It has a listener per broker, and rewrites the
+// addresses in responses so that clients never bypass it. An optional rule decides the verdict for
+// each request.
 type kafkaProxy struct {
 	link *link
 
@@ -30,28 +30,28 @@ type kafkaProxy struct {
 	first     []string
 }
 
-// verdict is what becomes of a request.
+// verdict is the proxy's action on a request.
 type verdict int
 
 const (
 	forward verdict = iota
-	// lose closes the connection; the broker never gets the request, unless
-	// somebody delivers it.
+	// lose drops the request and closes the connection. The request can still be sent later with
+	// deliver.
 	lose
-	// loseAnswer lets the broker do it and closes the connection then.
+	// loseAnswer forwards the request, then drops the response and closes the connection.
 	loseAnswer
 	// notLeader fails a produce request with NOT_LEADER_OR_FOLLOWER. The broker never sees it.
 	notLeader
 )
 
-// request is one request of a client. frame is all of it.
+// request is a client's request. frame holds its encoding, without the size prefix.
 type request struct {
 	key     kmsg.Key
 	version int16
 	id      int32
 	frame   []byte
 	broker  string
-	// topics are those that a produce request writes to.
+	// topics lists the topics of a produce request.
 	topics []string
 	// produce is the body of a produce request, else nil.
 	produce *kmsg.ProduceRequest
@@ -71,18 +71,18 @@ func newKafkaProxy(bootstrap string) (*kafkaProxy, error) {
 	return p, nil
 }
 
-// bootstrap is what clients are told.
+// bootstrap returns the bootstrap addresses for the proxy's clients.
 func (p *kafkaProxy) bootstrap() string { return strings.Join(p.first, ",") }
 
-// judge sets the rule for requests that come from now on; answered is told of
-// those that the broker has answered, before the client is. Either may be nil.
+// judge sets the rule for future requests. answered is called for each response, before it is
+// forwarded to the client. Either may be nil.
 func (p *kafkaProxy) judge(rule func(*request) verdict, answered func(*request)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rule, p.answered = rule, answered
 }
 
-// listen returns the address that stands for a broker.
+// listen returns the proxy's address for a broker, and starts a listener if necessary.
 func (p *kafkaProxy) listen(broker string) (string, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -137,8 +137,8 @@ func (p *kafkaProxy) serve(l net.Listener, broker string) {
 	}
 }
 
-// deliver sends a request that was lost to its broker after all, on a
-// connection of its own, and returns the first error code of the answer.
+// deliver sends a dropped produce request to its broker on a new connection, and returns the first
+// error code in the response.
 func deliver(r *request) (int16, error) {
 	c, err := (&net.Dialer{}).DialContext(context.Background(), "tcp", r.broker)
 	if err != nil {
@@ -158,7 +158,7 @@ func deliver(r *request) (int16, error) {
 	}
 	a, ok := answer.(*kmsg.ProduceResponse)
 	if !ok {
-		return 0, fmt.Errorf("a %s cannot be late", r.key.Name())
+		return 0, fmt.Errorf("cannot deliver a %s request late", r.key.Name())
 	}
 	for _, t := range a.Topics {
 		for _, q := range t.Partitions {
@@ -274,7 +274,7 @@ func notLeaderResponse(r *request) []byte {
 	return response.AppendTo(header)
 }
 
-// decodeRequest reads the header, and where a produce request goes.
+// decodeRequest decodes a request's header, and the body of a produce request.
 func decodeRequest(frame []byte) (*request, error) {
 	if len(frame) < 10 {
 		return nil, errors.New("a request is too short")
@@ -311,14 +311,14 @@ func decodeRequest(frame []byte) (*request, error) {
 	return r, nil
 }
 
-// decodeAnswer returns the answer, and how long its header is.
+// decodeAnswer returns the response to r and the length of its header.
 func decodeAnswer(r *request, frame []byte) (kmsg.Response, int, error) {
 	answer := kmsg.ResponseForKey(r.key.Int16())
 	answer.SetVersion(r.version)
 	header := 4
 	if answer.IsFlexible() {
 		if len(frame) < 5 || frame[4] != 0 {
-			return nil, 0, errors.New("an answer has tags in its header")
+			return nil, 0, errors.New("a response has tags in its header")
 		}
 		header = 5
 	}
@@ -328,7 +328,7 @@ func decodeAnswer(r *request, frame []byte) (kmsg.Response, int, error) {
 	return answer, header, nil
 }
 
-// rewrite replaces the brokers' addresses in an answer.
+// rewrite replaces the brokers' addresses in a response with the proxy's.
 func (p *kafkaProxy) rewrite(r *request, frame []byte) ([]byte, error) {
 	switch r.key {
 	case kmsg.Metadata, kmsg.FindCoordinator, kmsg.DescribeCluster:
@@ -396,7 +396,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	}
 	n := binary.BigEndian.Uint32(size[:])
 	if n > 200<<20 {
-		return nil, fmt.Errorf("a frame of %d bytes", n)
+		return nil, fmt.Errorf("frame of %d bytes is too large", n)
 	}
 	frame := make([]byte, n)
 	_, err := io.ReadFull(r, frame)

@@ -14,8 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// killRoles kills one process after the other, of every role, and starts it
-// again.
+// killRoles kills and restarts the processes of every role in turn.
 func killRoles(t *testing.T) {
 	a := shared(t)
 	roles := []struct {
@@ -54,7 +53,7 @@ func killRoles(t *testing.T) {
 	l.verify(a, succeeded, running[3], running[4])
 }
 
-// killAtPoints lets a process kill itself at every failpoint, soon and later.
+// killAtPoints makes a process kill itself at each failpoint, after a random number of hits.
 func killAtPoints(t *testing.T) {
 	a := shared(t)
 	steady := a.launch("processor", processor)
@@ -70,13 +69,13 @@ func killAtPoints(t *testing.T) {
 			s.KillAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}
 		})
 		if database {
-			// All of the work is the victim's.
+			// Leave all storage work to the victim.
 			writer.kill()
 		}
 		select {
 		case <-victim.done:
 		case <-time.After(patience):
-			t.Fatalf("nothing came to %s", point)
+			t.Fatalf("failpoint %s was not reached", point)
 		}
 		if !victim.says("chaos: killed at " + string(point)) {
 			t.Fatalf("%s: %v", point, victim.cmd.ProcessState)
@@ -93,9 +92,8 @@ func killAtPoints(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// zombie freezes the owner of partitions beyond its session, so that another
-// takes over, and lets it go on: at points where it is in the middle of a
-// commit, or of a transaction of PostgreSQL.
+// zombie freezes a process at each failpoint, in the middle of a journal commit or a database
+// transaction. It resumes the process after another one has taken over.
 func zombie(t *testing.T) {
 	a := shared(t)
 	steady := a.launch("steady", both)
@@ -107,23 +105,22 @@ func zombie(t *testing.T) {
 		victim := a.launch(string(point), both, func(s *site) {
 			s.FreezeAt = map[failpoint.Name]int{point: 5 + rng.IntN(20)}
 		})
-		eventually(t, "it freezes", func() error {
+		eventually(t, "the victim freezes", func() error {
 			if !victim.says("chaos: frozen at " + string(point)) {
-				return fmt.Errorf("nothing came to %s", point)
+				return fmt.Errorf("failpoint %s was not reached", point)
 			}
 			return nil
 		})
 		began := time.Now()
-		// Somebody else serves its partitions, and writes its rows, before it
-		// wakes up.
+		// Before it resumes, the other process must serve its partitions and write its rows.
 		ownsAll(steady)
 		l.succeed(60)
 		logs := time.Since(began)
 		rows(a, 15)
-		t.Logf("%s: frozen; operations go on after %v, rows after %v", point, logs.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
+		t.Logf("%s: frozen; operations resumed after %v, storage after %v", point, logs.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 		before := strings.Count(victim.log(64<<20), "partitions revoked")
 		victim.signal(syscall.SIGCONT)
-		eventually(t, "the frozen one finds out", func() error {
+		eventually(t, "the zombie gives up its partitions", func() error {
 			if strings.Count(victim.log(64<<20), "partitions revoked") == before {
 				return fmt.Errorf("nothing was revoked")
 			}
@@ -136,7 +133,7 @@ func zombie(t *testing.T) {
 	l.verify(a, 300, edge)
 }
 
-// ownsAll waits until a process has every partition.
+// ownsAll waits until p owns every partition.
 func ownsAll(p *process) {
 	p.t.Helper()
 	eventually(p.t, "others take over", func() error {
@@ -147,7 +144,7 @@ func ownsAll(p *process) {
 	})
 }
 
-// members returns how many partitions a process said last that it has.
+// members returns the number of partitions that p owns, according to its log.
 func members(p *process) int {
 	n := 0
 	for line := range strings.Lines(p.log(64 << 20)) {
@@ -161,7 +158,7 @@ func members(p *process) int {
 	return n
 }
 
-// rows waits until the database has n more changes of every Concern.
+// rows waits until the database has applied n more changes of every Concern.
 func rows(a *arena, n int64) {
 	a.t.Helper()
 	var start map[string]int64

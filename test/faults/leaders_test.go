@@ -50,7 +50,7 @@ type leaderMover struct {
 	stop    func()
 
 	burstEnd atomic.Int64 // in Unix milliseconds
-	moved    atomic.Int64 // leaders
+	moved    atomic.Int64 // number of leader changes
 	lastErr  atomic.Pointer[error]
 }
 
@@ -60,7 +60,7 @@ func startLeaderMover(a *arena, c cluster, l *load) *leaderMover {
 	m := &leaderMover{cluster: c, arena: a, rng: source(30), stop: func() { cancel(); wg.Wait() }}
 	a.t.Cleanup(m.stop)
 	wg.Go(func() {
-		var took time.Duration // by the previous move
+		var took time.Duration // duration of the previous move
 		for due := l.ok.Load(); ; {
 			select {
 			case <-ctx.Done():
@@ -123,8 +123,8 @@ func (m *leaderMover) awaitMove(before int64) {
 	})
 }
 
-// leaders moves partition leaders all the time. Meanwhile processes are replaced, killed and frozen,
-// in an order that the seed decides, so that new producers first write during a move.
+// leaders moves partition leaders continuously while it replaces, kills and freezes processes in a
+// seeded order, so that new producers make their first write during a move.
 func leaders(t *testing.T) {
 	a, c := replicated(t)
 	// On a slow machine, a move can outlast the suite's short timeout. Each timeout costs a restore.

@@ -13,8 +13,9 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// lethal: a handler ends its process, and a supervisor starts a new one each time. After four processes the
-// transaction is dead-lettered, and the load goes on without loss.
+// lethal runs a handler that exits its process, and restarts the process each time, as a supervisor
+// would. After four crashes the transaction must be dead-lettered, and the load must continue
+// without loss.
 func lethal(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)

@@ -14,15 +14,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 )
 
-// mountSmall mounts a file system of some size, in memory, on a folder. It needs
-// root, which CI is.
+// mountSmall mounts a tmpfs with the given options on dir. It skips the test without root
+// privileges.
 func mountSmall(t *testing.T, dir, options string) {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		t.Fatal(err)
 	}
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
-		t.Skipf("a file system cannot be mounted (%v), which needs root", err)
+		t.Skipf("cannot mount a tmpfs (needs root): %v", err)
 	}
 	t.Cleanup(func() {
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
@@ -31,9 +31,8 @@ func mountSmall(t *testing.T, dir, options string) {
 	})
 }
 
-// brokerDiskFull fills the disk of one of three brokers. Kafka's answer to that is to
-// end; the others go on, and once there is room and it is started again, it catches
-// up.
+// brokerDiskFull fills the disk of one of three brokers, which makes that broker exit. The others
+// must continue, and the broker must catch up after it is restarted with free space.
 func brokerDiskFull(t *testing.T) {
 	dir := t.TempDir()
 	const full = 1
@@ -45,9 +44,9 @@ func brokerDiskFull(t *testing.T) {
 		t.Fatalf("%d bytes were free", n)
 	}
 	began := time.Now()
-	eventually(t, "the broker with the full disk ends", func() error {
+	eventually(t, "the broker with the full disk exits", func() error {
 		if k.Running(full) {
-			return errors.New("it runs")
+			return errors.New("it is still running")
 		}
 		return nil
 	})
@@ -62,13 +61,13 @@ func brokerDiskFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.succeed(50)
-	// It has caught up if the others can do without one that has not.
+	// With another broker down, writes succeed only if the restarted one has caught up.
 	if err := k.KillBroker(2); err != nil {
 		t.Fatal(err)
 	}
 	began = time.Now()
 	l.succeed(50)
-	t.Logf("with room again and another broker killed: 50 operations within %v", time.Since(began).Round(10*time.Millisecond))
+	t.Logf("with space freed and another broker killed: 50 operations within %v", time.Since(began).Round(10*time.Millisecond))
 	if err := k.StartBroker(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +75,7 @@ func brokerDiskFull(t *testing.T) {
 	l.verify(a, 200, edge)
 }
 
-// memoryLimit lets the operating system kill a processor that needs more memory than
-// it may have, in the middle of its work.
+// memoryLimit makes the kernel kill a busy processor for exceeding its memory limit.
 func memoryLimit(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)
@@ -96,7 +94,7 @@ func memoryLimit(t *testing.T) {
 			if n == 1000 {
 				t.Fatal("it has not been killed")
 			}
-			// Whatever becomes of it: while the victim dies nobody knows.
+			// Ignore the error: the outcome is unknown while the victim is dying.
 			_ = bulky(t.Context(), edge, n, 500<<10)
 		}
 	}
@@ -111,8 +109,7 @@ func memoryLimit(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// limitMemory puts a process into a control group that may use so many bytes more
-// than the process does now.
+// limitMemory moves p to a control group that allows it to allocate more additional bytes.
 func limitMemory(t *testing.T, p *process, more int64) {
 	t.Helper()
 	now := residentBytes(t, p.cmd.Process.Pid)
@@ -124,13 +121,13 @@ func limitMemory(t *testing.T, p *process, more int64) {
 		_ = os.WriteFile(filepath.Join(v2, "cgroup.subtree_control"), []byte("+memory"), 0o600) // may be on already
 	}
 	if err := os.Mkdir(dir, 0o750); err != nil {
-		t.Skipf("a control group cannot be made (%v), which needs root", err)
+		t.Skipf("cannot create a control group (needs root): %v", err)
 	}
 	t.Cleanup(func() { _ = os.Remove(dir) })
 	if _, err := os.Stat(filepath.Join(dir, limit)); err != nil {
 		t.Skipf("control groups here do not limit memory: %v", err)
 	}
-	// Only what comes from now on counts for the group.
+	// Only memory allocated from now on is charged to the group.
 	set := func(file string, value int64) {
 		t.Helper()
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(strconv.FormatInt(value, 10)), 0o600); err != nil {
@@ -145,7 +142,7 @@ func limitMemory(t *testing.T, p *process, more int64) {
 	t.Logf("%d MiB resident, %d MiB more allowed", now>>20, more>>20)
 }
 
-// residentBytes returns what a process has in memory.
+// residentBytes returns the resident set size of a process.
 func residentBytes(t testing.TB, pid int) int64 {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))

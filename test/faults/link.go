@@ -7,13 +7,12 @@ import (
 	"time"
 )
 
-// link is what lies between a process and a server: faults are switched on and
-// off here, and take effect for connections that are there and new ones. What is
-// held back is delivered when the fault ends, as TCP does.
+// link is a simulated network between a process and a server. Its faults apply to both existing and
+// new connections. As with TCP, blocked data is delivered when the fault ends.
 type link struct {
 	mu      sync.Mutex
 	changed chan struct{}
-	// noRequests and noAnswers hold back one direction each.
+	// noRequests and noAnswers each block one direction.
 	noRequests, noAnswers bool
 	refuse                bool
 	delay                 time.Duration
@@ -31,15 +30,15 @@ func (l *link) set(fn func()) {
 	l.changed = make(chan struct{})
 }
 
-// cut holds back what goes to the server, what comes from it, or both.
+// cut blocks traffic to the server, from the server, or both.
 func (l *link) cut(requests, answers bool) {
 	l.set(func() { l.noRequests, l.noAnswers = requests, answers })
 }
 
-// slow delays each piece of data, in each direction.
+// slow delays each chunk of data by d, in both directions.
 func (l *link) slow(d time.Duration) { l.set(func() { l.delay = d }) }
 
-// shut refuses connections, those that are there included, until it is opened.
+// shut controls whether new connections are refused. Turning it on also closes existing ones.
 func (l *link) shut(on bool) {
 	l.set(func() { l.refuse = on })
 	if on {
@@ -61,7 +60,7 @@ func (l *link) reset() {
 	}
 }
 
-// admit registers a connection; false says that it is refused.
+// admit registers a connection. It closes the connection and returns false if the link is shut.
 func (l *link) admit(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -85,7 +84,7 @@ func (l *link) close() {
 	l.reset()
 }
 
-// pass returns when data may go on its way; false says that the link is gone.
+// pass blocks until data may be forwarded. It returns false if the link is closed.
 func (l *link) pass(answer bool) bool {
 	waited := false
 	for {

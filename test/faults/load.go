@@ -22,19 +22,19 @@ import (
 )
 
 const (
-	// perConcern is how many instances a Concern has, and clients how many
-	// operations are under way at a time.
+	// perConcern is the number of instances per Concern, and clients is the number of concurrent
+	// clients.
 	perConcern = 6
 	clients    = 16
-	// opTimeout is the deadline of an operation.
+	// opTimeout is the timeout of an operation.
 	opTimeout = 8 * time.Second
-	// pace is the pause of a client between two operations, and rest that after
-	// one of unknown outcome.
+	// pace is a client's pause between operations. rest is the longer pause after an unknown
+	// outcome.
 	pace = 20 * time.Millisecond
 	rest = 150 * time.Millisecond
 )
 
-// operation is what the client did and knows.
+// operation records a client's request and its outcome.
 type operation struct {
 	number  int64
 	steps   []step
@@ -50,7 +50,7 @@ type operation struct {
 	responses []response
 }
 
-// writes returns what the operation adds, by instance.
+// writes returns the entry that the operation appends to each instance.
 func (o *operation) writes() map[isolation.Object]string {
 	out := map[isolation.Object]string{}
 	for _, s := range o.steps {
@@ -61,7 +61,7 @@ func (o *operation) writes() map[isolation.Object]string {
 	return out
 }
 
-// load is the workload and what its clients wrote down.
+// load runs the clients and records their operations.
 type load struct {
 	t        testing.TB
 	seed     uint64
@@ -89,7 +89,7 @@ func newLoad(t testing.TB, seed uint64, edges ...*process) *load {
 	return l
 }
 
-// replace makes clients use another edge in place of the i-th.
+// replace makes the clients use e in place of the i-th edge.
 func (l *load) replace(i int, e *process) {
 	c := e.connect()
 	l.mu.Lock()
@@ -121,7 +121,7 @@ func firstEntry(concern string) string {
 	return entry{0, 0}.String()
 }
 
-// create brings every instance about.
+// create creates all instances.
 func (l *load) create() {
 	l.t.Helper()
 	c := l.edge(rand.New(rand.NewPCG(l.seed, 1))) //nolint:gosec // to be repeatable
@@ -152,7 +152,7 @@ func call(ctx context.Context, c *grpc.ClientConn, steps []step) ([][]string, er
 	return answer, json.Unmarshal(out.GetValue(), &answer)
 }
 
-// start lets the clients work until stop.
+// start runs the clients until stop is called.
 func (l *load) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	l.cancel = cancel
@@ -187,7 +187,7 @@ func (l *load) start() {
 	l.t.Cleanup(func() { cancel(); l.wg.Wait() })
 }
 
-// stop ends the clients and returns when the last answer is there.
+// stop stops the clients and waits for their last responses.
 func (l *load) stop() {
 	l.t.Helper()
 	l.cancel()
@@ -197,7 +197,7 @@ func (l *load) stop() {
 	}
 }
 
-// choose makes up the steps of an operation; number is given later.
+// choose returns the steps of a random operation. begin adds the operation's number later.
 func (l *load) choose(rng *rand.Rand) []step {
 	enter := func(concern string, amount int64) step {
 		return step{Concern: concern, Key: key(min(rng.IntN(perConcern), rng.IntN(perConcern))), Command: commandEnter, Entry: fmt.Sprint(amount)}
@@ -206,7 +206,7 @@ func (l *load) choose(rng *rand.Rand) []step {
 		return step{Concern: concerns[rng.IntN(len(concerns))], Key: key(rng.IntN(perConcern)), Command: commandLook}
 	}
 	switch rng.IntN(10) {
-	case 0, 1, 2, 3: // the square makes some accounts run low
+	case 0, 1, 2, 3: // the skewed amounts make some transfers overdraw their account
 		amount := 1 + rng.Int64N(20)*rng.Int64N(20)
 		if rng.IntN(2) == 0 {
 			amount = -amount
@@ -231,8 +231,7 @@ func (l *load) choose(rng *rand.Rand) []step {
 	}
 }
 
-// do runs one operation and writes it down. An error means that the answer
-// makes no sense.
+// do runs and records one operation. It returns an error only for an invalid response.
 func (l *load) do(client int, c *grpc.ClientConn, steps []step) (*operation, error) {
 	o := l.begin(steps)
 	pending := l.recorder.Begin(client, recorded(o)...)
@@ -240,7 +239,7 @@ func (l *load) do(client int, c *grpc.ClientConn, steps []step) (*operation, err
 	return o, l.finish(o, pending, answer, err)
 }
 
-// begin gives an operation its number.
+// begin records a new operation and assigns its number.
 func (l *load) begin(steps []step) *operation {
 	o := &operation{number: l.number.Add(1), steps: steps, outcome: isolation.Unknown, began: time.Now()}
 	for i, s := range o.steps {
@@ -267,7 +266,7 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 		}
 		numbers := []int64{}
 		for _, e := range list {
-			if e.op != 0 { // with which it was created
+			if e.op != 0 { // skip the initial entry
 				numbers = append(numbers, e.op)
 			}
 		}
@@ -286,7 +285,7 @@ func (l *load) finish(o *operation, pending *isolation.Pending, answer [][]strin
 // unexpectedError returns an error if no fault can explain the error that a request returned.
 func unexpectedError(o *operation, err error) error {
 	if status.Code(err) == codes.Unimplemented && strings.Contains(err.Error(), "unknown service "+serviceName) {
-		return nil // the edge was killed, and another program listens at its port
+		return nil // the edge was killed, and another program now listens on its port
 	}
 	if _, unexpected := isolation.OutcomeOf(err); unexpected != nil {
 		return fmt.Errorf("operation %d: %w", o.number, unexpected)
@@ -294,7 +293,7 @@ func unexpectedError(o *operation, err error) error {
 	return nil
 }
 
-// recorded is the operation as package isolation knows it.
+// recorded converts an operation to steps for package isolation.
 func recorded(o *operation) (out []isolation.Step) {
 	for _, s := range o.steps {
 		r := isolation.Step{Verb: isolation.ReadList, Object: isolation.Object{Concern: s.Concern, Key: s.Key}}
@@ -306,8 +305,8 @@ func recorded(o *operation) (out []isolation.Step) {
 	return out
 }
 
-// succeed waits until n more operations are acknowledged, and returns how long
-// the first of them took.
+// succeed waits until n more operations are acknowledged, and returns the time until the first of
+// them.
 func (l *load) succeed(n int) time.Duration {
 	l.t.Helper()
 	began := time.Now()
@@ -325,7 +324,7 @@ func (l *load) succeed(n int) time.Duration {
 			first = time.Since(began)
 		}
 		if got < int64(n) {
-			return fmt.Errorf("%d have", got)
+			return fmt.Errorf("only %d succeeded", got)
 		}
 		return nil
 	})

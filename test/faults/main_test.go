@@ -13,14 +13,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// EnvChaos runs the suite where it is set; else only the tests that need no servers
-// run. With the value "embedded", scenarios share the embedded broker instead of three Apache Kafka brokers.
+// EnvChaos is the environment variable that enables the scenarios. With the value "embedded", they
+// share the embedded broker instead of three Apache Kafka brokers.
 const EnvChaos = "RKCY_CHAOS"
 
 var (
-	seed     = flag.Uint64("seed", rand.Uint64(), "decides what clients do and when processes die")
+	seed     = flag.Uint64("seed", rand.Uint64(), "random seed for the requests and the faults")
 	seeds    = flag.Int("seeds", 1, "run each scenario with this many consecutive seeds, starting at -seed")
-	duration = flag.Duration("duration", 10*time.Second, "how long a scenario that repeats its harm does so")
+	duration = flag.Duration("duration", 10*time.Second, "duration of scenarios that repeat their faults")
 )
 
 func TestMain(m *testing.M) {
@@ -34,7 +34,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// common is the cluster that scenarios share unless they harm brokers. Scenarios run one at a time.
+// common is the cluster shared by all scenarios that do not inject broker faults. Scenarios run one
+// at a time.
 var common struct {
 	at   string       // empty until the cluster is needed
 	stop func() error // nil if the suite did not start it
@@ -76,12 +77,13 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 		return at, nil, nil
 	}
 	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 384, Properties: map[string]string{
-		// No scenario harms these brokers, so a busy machine must not make them give up on each other.
+		// No scenario injects faults into these brokers, so a busy machine must not make them time
+		// each other out.
 		"broker.session.timeout.ms":            "60000",
 		"broker.heartbeat.interval.ms":         "2000",
 		"controller.quorum.fetch.timeout.ms":   "30000",
 		"controller.quorum.request.timeout.ms": "15000",
-		// A follower that asks a new leader too early delays every write for this long.
+		// A follower that fetches from a new leader too early delays every write for this long.
 		"replica.fetch.backoff.ms": "100",
 	}})
 	if err != nil {
@@ -90,7 +92,7 @@ func startBroker(ctx context.Context) (at string, stop func() error, err error) 
 	return k.Bootstrap(), k.Close, nil
 }
 
-// scenario is one kind of harm.
+// scenario tests one kind of fault.
 type scenario struct {
 	name string
 	run  func(t *testing.T)
@@ -120,7 +122,7 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-// shared is an arena on the shared servers.
+// shared returns a new arena on the shared servers.
 func shared(t testing.TB) *arena {
 	t.Helper()
 	a := newArena(t, broker(t), devpostgres.Test(t).NewDatabase(t))
@@ -137,7 +139,7 @@ func shared(t testing.TB) *arena {
 	return a
 }
 
-// startLoad lets clients work on instances of their own, through the edges.
+// startLoad creates the instances and starts clients that use the given edges.
 func startLoad(t testing.TB, edges ...*process) *load {
 	t.Helper()
 	l := newLoad(t, *seed, edges...)
@@ -156,10 +158,10 @@ func startKeylessLoad(t testing.TB, edges ...*process) *load {
 	return l
 }
 
-// source returns the random numbers of a scenario.
+// source returns the n-th random number generator for the current seed.
 func source(n uint64) *rand.Rand { return rand.New(rand.NewPCG(*seed, n)) }
 
-// during does something again and again, for about d.
+// during calls fn repeatedly for about d.
 func during(t testing.TB, d time.Duration, fn func()) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); {

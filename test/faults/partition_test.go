@@ -8,14 +8,15 @@ import (
 	"time"
 )
 
-// networks cuts processes off from the brokers and the database, in both
-// directions and in one, for longer than a session.
+// networks disconnects processes from the brokers and the database, in one or both directions, for
+// longer than the session timeout.
 func networks(t *testing.T) {
 	a := shared(t)
 	type way struct {
 		name string
 		link *link
-		// shared: with the partitions of the processor that is cut off.
+		// shared is true if the link belongs to a processor, which must own partitions before the
+		// fault.
 		shared bool
 	}
 	var ways []way
@@ -38,7 +39,7 @@ func networks(t *testing.T) {
 	for _, w := range ways {
 		for i, direction := range []string{"both ways", "requests only", "answers only", "connections closed"} {
 			l.succeed(20)
-			if w.shared { // else it has nothing that could be missed
+			if w.shared { // otherwise the fault would affect nothing
 				shareOut(t, processors...)
 			}
 			switch i {
@@ -61,7 +62,7 @@ func networks(t *testing.T) {
 			w.link.heal()
 			began = time.Now()
 			l.succeed(30)
-			t.Logf("%s, %s: operations went on after %v, and after the end within %v", w.name, direction,
+			t.Logf("%s, %s: 30 operations succeeded in %v during the fault, and in %v after it", w.name, direction,
 				meanwhile.Round(10*time.Millisecond), time.Since(began).Round(10*time.Millisecond))
 		}
 	}
@@ -69,12 +70,12 @@ func networks(t *testing.T) {
 	l.verify(a, 600, edges...)
 }
 
-// served finds how many partitions a processor says that it serves, and how many of
-// them are being restored.
+// served matches a processor's status line, and captures its numbers of owned and restoring
+// partitions.
 var served = regexp.MustCompile(` Partitions:(\d+) Restoring:(\d+) `)
 
-// shareOut returns once each processor serves some of the partitions, and they are
-// at one about whose they are. What they said before does not count.
+// shareOut waits until each processor serves some partitions, and together they serve all of them.
+// It ignores status lines from before the call.
 func shareOut(t testing.TB, processors ...*process) {
 	t.Helper()
 	said := func(p *process) [][]string { return served.FindAllStringSubmatch(p.log(64<<20), -1) }
@@ -86,8 +87,8 @@ func shareOut(t testing.TB, processors ...*process) {
 		sum := 0
 		for _, p := range processors {
 			all := said(p)
-			if len(all) < before[p]+2 { // the first one may be older
-				return fmt.Errorf("%s says nothing", p.name)
+			if len(all) < before[p]+2 { // the first new line may have been sampled before the call
+				return fmt.Errorf("%s has logged no new status", p.name)
 			}
 			last := all[len(all)-1]
 			n, err := strconv.Atoi(last[1])

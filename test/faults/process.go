@@ -23,7 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
-// patience bounds every wait for something that must happen.
+// patience is the timeout for every condition that must eventually hold.
 const patience = 2 * time.Minute
 
 // process is a child of the test.
@@ -34,14 +34,13 @@ type process struct {
 	stdin   io.Closer
 	logFile string
 	started time.Time
-	// served is closed once the child has said where it serves, done once it
-	// has ended.
+	// served is closed when the child has printed its address, and done when it has exited.
 	served, done chan struct{}
 	at           ready
 	conn         *grpc.ClientConn
 }
 
-// launch starts a program, this one as a rule, as a child and does not wait for it.
+// launch starts program, usually the test binary itself, as a child. It does not wait.
 func launch(t testing.TB, program, name string, s site) *process {
 	t.Helper()
 	cmd, stdin, err := childproc.Command(program, envChild, s)
@@ -78,7 +77,7 @@ func start(t testing.TB, name string, cmd *exec.Cmd, stdin io.Closer) *process {
 			close(p.served)
 		}
 		_, _ = io.Copy(io.Discard, r)
-		_ = p.cmd.Wait() // how it ended is in ProcessState
+		_ = p.cmd.Wait() // the exit status is in ProcessState
 		_ = log.Close()
 		close(p.done)
 	}()
@@ -86,20 +85,20 @@ func start(t testing.TB, name string, cmd *exec.Cmd, stdin io.Closer) *process {
 	return p
 }
 
-// await returns once the process serves.
+// await waits until the process is serving.
 func (p *process) await() *process {
 	p.t.Helper()
 	select {
 	case <-p.served:
 	case <-p.done:
-		p.t.Fatalf("%s ended before it served: %v\n%s", p.name, p.cmd.ProcessState, p.log(4<<10))
+		p.t.Fatalf("%s exited before it was ready: %v\n%s", p.name, p.cmd.ProcessState, p.log(4<<10))
 	case <-time.After(patience):
-		p.t.Fatalf("%s does not serve\n%s", p.name, p.log(4<<10))
+		p.t.Fatalf("%s did not become ready\n%s", p.name, p.log(4<<10))
 	}
 	return p
 }
 
-// connect returns a connection to the process' edge.
+// connect returns a connection to the process's edge.
 func (p *process) connect() *grpc.ClientConn {
 	p.t.Helper()
 	if p.conn == nil {
@@ -120,13 +119,13 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// kill ends the process as a crash does, and returns when it is gone.
+// kill sends SIGKILL to the process and waits for it to exit.
 func (p *process) kill() {
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
-// stop interrupts the process and expects it to end in order.
+// stop interrupts the process and expects a graceful exit.
 func (p *process) stop() {
 	p.t.Helper()
 	p.signal(syscall.SIGINT)
@@ -136,15 +135,15 @@ func (p *process) stop() {
 			p.t.Errorf("%s: exit code %d after an interrupt\n%s", p.name, code, p.log(4<<10))
 		}
 	case <-time.After(patience):
-		p.t.Errorf("%s does not end after an interrupt", p.name)
+		p.t.Errorf("%s did not exit after an interrupt", p.name)
 		p.kill()
 	}
 }
 
-// crashed finds where a process says that it goes down, or has a data race.
+// crashed matches log lines that report a crash or a data race.
 var crashed = regexp.MustCompile(`(?m)^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|Assertion .* failed`)
 
-// log returns the end of what the process has written.
+// log returns the last most bytes of the process's log.
 func (p *process) log(most int) string {
 	text, err := os.ReadFile(p.logFile)
 	if err != nil {
@@ -153,7 +152,7 @@ func (p *process) log(most int) string {
 	return string(text[max(0, len(text)-most):])
 }
 
-// says reports whether the process has written a text.
+// says reports whether the process's log contains text.
 func (p *process) says(text string) bool { return strings.Contains(p.log(64<<20), text) }
 
 func (p *process) cleanup() {
@@ -163,7 +162,7 @@ func (p *process) cleanup() {
 	p.kill()
 	log := []byte(p.log(64 << 20))
 	if at := crashed.FindIndex(log); at != nil {
-		p.t.Errorf("%s went down by itself:\n%s", p.name, log[max(0, at[0]-1000):min(len(log), at[0]+6000)])
+		p.t.Errorf("%s crashed:\n%s", p.name, log[max(0, at[0]-1000):min(len(log), at[0]+6000)])
 	}
 	if !p.t.Failed() {
 		return
@@ -181,7 +180,7 @@ func (p *process) cleanup() {
 	p.t.Logf("%s (pid %d): the last warnings:\n%s", p.name, p.cmd.Process.Pid, bytes.Join(kept[max(0, len(kept)-12):], nil))
 }
 
-// eventually tries until check returns nil.
+// eventually calls check until it returns nil, and fails the test after patience.
 func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	tick := time.NewTicker(100 * time.Millisecond)

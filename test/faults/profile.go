@@ -12,11 +12,11 @@ import (
 	"syscall"
 )
 
-// profileRate is one sample in so many bytes: what is looked for is small.
+// profileRate is the heap sampling interval in bytes. It is short, to reveal small leaks.
 const profileRate = 8 << 10
 
-// profileHeap writes a profile of what lives in the heap into a folder, each time that
-// the process gets SIGUSR1. It does so until ctx ends, and waits for nothing itself.
+// profileHeap starts a goroutine that writes a heap profile to dir on each SIGUSR1, until ctx is
+// done.
 func profileHeap(ctx context.Context, dir string) {
 	wanted := make(chan os.Signal, 1)
 	signal.Notify(wanted, syscall.SIGUSR1)
@@ -39,7 +39,7 @@ func profileFile(dir string, pid, n int) string {
 	return filepath.Join(dir, fmt.Sprintf("heap-%d-%d.pprof", pid, n))
 }
 
-// writeHeap makes a file that is complete as soon as it is there.
+// writeHeap writes a heap profile to file atomically.
 func writeHeap(file string) error {
 	f, err := os.Create(file + ".part") //nolint:gosec // named by the test
 	if err != nil {

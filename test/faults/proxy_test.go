@@ -14,8 +14,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// What is cut arrives when the link is whole again, and not before.
-func TestLinkHoldsBack(t *testing.T) {
+// Blocked data is delivered when the link heals, and not before.
+func TestCutLinkDelaysDataUntilHealed(t *testing.T) {
 	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestLinkHoldsBack(t *testing.T) {
 	for _, way := range [][2]bool{{true, false}, {false, true}, {true, true}} {
 		p.link.cut(way[0], way[1])
 		if echo("b", 50*time.Millisecond) == nil {
-			t.Errorf("cut %v: an answer came", way)
+			t.Errorf("cut %v: a response arrived", way)
 		}
 		p.link.heal()
 		_ = c.SetReadDeadline(time.Now().Add(patience))
@@ -66,7 +66,7 @@ func TestLinkHoldsBack(t *testing.T) {
 	p.link.shut(true)
 	_ = c.SetReadDeadline(time.Now().Add(patience))
 	if _, err := c.Read(make([]byte, 1)); err == nil {
-		t.Error("a connection outlives that its link is shut")
+		t.Error("a connection stayed open after its link was shut")
 	}
 }
 
@@ -95,7 +95,7 @@ func proxied(t *testing.T) (*kafkaProxy, kafka.Config) {
 	return p, cfg
 }
 
-// Clients that began at the proxy stay there, and a rule sees all they send.
+// Clients that bootstrap from the proxy never bypass it, and a rule sees all their requests.
 func TestKafkaProxyKeepsClients(t *testing.T) {
 	p, cfg := proxied(t)
 	seen := make(chan kmsg.Key, 10_000)
@@ -128,7 +128,7 @@ func TestKafkaProxyKeepsClients(t *testing.T) {
 	}
 }
 
-// A produce request that is lost on its way can arrive later.
+// A dropped produce request can be delivered later.
 func TestKafkaProxyDeliversLate(t *testing.T) {
 	p, cfg := proxied(t)
 	cfg.SendTimeout = time.Second
@@ -148,7 +148,7 @@ func TestKafkaProxyDeliversLate(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	for len(lost) == 0 { // on a slow machine the time may be up before the record is sent
+	for len(lost) == 0 { // on a slow machine, Send may time out before the record is sent
 		if err := producer.Send(t.Context(), "t", 0, nil, []byte("v")); err == nil {
 			t.Fatal("a record was acknowledged that no broker has")
 		}

@@ -28,14 +28,15 @@ import (
 )
 
 const (
-	goods     = 3    // products
-	inStock   = 1000 // of each
+	goods     = 3    // number of products
+	inStock   = 1000 // initial stock of each product
 	customers = 8
 )
 
-// shop runs examples/shop in two processes, which are killed in turn, with a payment provider and a
-// mail service that fail, hang and answer twice. Afterwards nobody is charged twice or for nothing,
-// nothing is sold twice, every paid order has its mail, and the report has the exact sum.
+// shop runs examples/shop in two processes and kills them in turn, while the payment provider and
+// the mail service fail, hang and respond twice. Afterwards, each paid order must have exactly one
+// charge and a receipt, there must be no other charges, the stock must add up, and the report's
+// total must be exact.
 func shop(t *testing.T) {
 	kafka := broker(t)
 	partners := &partner.Fake{}
@@ -91,7 +92,7 @@ func shop(t *testing.T) {
 		have := c.orders()
 		eventually(t, "customers buy", func() error {
 			if c.orders() < have+3 {
-				return errors.New("they do not")
+				return errors.New("too few new orders")
 			}
 			return nil
 		})
@@ -126,7 +127,7 @@ func freeAddr(t testing.TB) string {
 	return l.Addr().String()
 }
 
-// shopper buys, and remembers what it was told of.
+// shopper places orders and records the acknowledged ones.
 type shopper struct {
 	t      testing.TB
 	shop   shopv1.ShopServiceClient
@@ -151,7 +152,7 @@ func (c *shopper) stock() {
 	}
 }
 
-// buy makes an order of two products. Every fifth customer has an empty card.
+// buy orders two products. Every fifth customer's card is declined.
 func (c *shopper) buy(i int) {
 	cart, err := c.shop.CreateCart(c.within(), &shopv1.CreateCartRequest{})
 	for j := 0; err == nil && j < 2; j++ {
@@ -182,7 +183,7 @@ func (c *shopper) orders() int {
 	return len(c.bought)
 }
 
-// sum returns what was paid, as far as it was answered.
+// sum returns the total of the acknowledged orders.
 func (c *shopper) sum() (sum int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -192,7 +193,7 @@ func (c *shopper) sum() (sum int64) {
 	return sum
 }
 
-// report makes a report. Each has another number.
+// report creates a report. Each call must pass a different number.
 func (c *shopper) report(number int) *shopv1.Report {
 	at := timestamppb.New(time.Unix(int64(number), 0))
 	report, err := c.shop.MakeReport(c.within(), &shopv1.MakeReportRequest{At: at})
@@ -202,7 +203,8 @@ func (c *shopper) report(number int) *shopv1.Report {
 	return report
 }
 
-// audit compares the database with what the partners did, and counts the orders.
+// audit compares the database with the partners' charges and emails, and returns the number of
+// orders.
 func (c *shopper) audit(dsn string, done map[string]partner.Done) (orders int, err error) {
 	db, err := pgx.Connect(c.t.Context(), dsn)
 	if err != nil {
@@ -241,7 +243,7 @@ func (c *shopper) audit(dsn string, done map[string]partner.Done) (orders int, e
 	defer c.mu.Unlock()
 	switch {
 	case !maps.Equal(totals, c.bought):
-		return 0, fmt.Errorf("%d orders are stored, %d were answered", len(totals), len(c.bought))
+		return 0, fmt.Errorf("%d orders are stored, %d were acknowledged", len(totals), len(c.bought))
 	case orders != len(totals):
 		return 0, fmt.Errorf("%d orders are not paid", orders-len(totals))
 	case !maps.Equal(totals, charges):

@@ -26,24 +26,23 @@ import (
 )
 
 var (
-	soakFor  = flag.Duration("soak", 20*time.Second, "how long the soak takes")
-	profiles = flag.String("profiles", "", "folder for what the soak measures, and for heap profiles of its processes, early and at the end")
+	soakFor  = flag.Duration("soak", 20*time.Second, "duration of the soak scenario")
+	profiles = flag.String("profiles", "", "directory for the soak's measurements, and for heap profiles taken early and at the end")
 )
 
-// soakResults is what the edge of a soak keeps of results, so that it has what it keeps
-// within a minute. The product's default, 16 MiB, would take it more than ten.
+// soakResults is the size of the edge's response cache during a soak. It fills within a minute,
+// whereas the default of 16 MiB would take more than ten.
 const soakResults = 1 << 20
 
-// usage is what a process needs over time.
+// usage tracks a process's use of one resource over time.
 type usage struct {
 	what string
-	// most is by how much it may grow in all, and share by which part of its mean
-	// in addition.
+	// The allowed growth is most, plus the fraction share of the mean.
 	most, share float64
 	trend       trend
 }
 
-// check looks at what was measured from a time on.
+// check returns an error if the samples since from grew more than allowed.
 func (u *usage) check(from float64) error {
 	t := u.trend.since(from)
 	slope, mean := t.line()
@@ -53,7 +52,7 @@ func (u *usage) check(from float64) error {
 	return nil
 }
 
-// A measurement that grows is found; one that is only restless, or falls, is not.
+// Growth is detected, but noise and decline are accepted.
 func TestTrendFindsGrowth(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // to be repeatable
 	series := func(slope, noise float64) error {
@@ -71,8 +70,7 @@ func TestTrendFindsGrowth(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	// A window that fills and is full then is level; what goes on growing beneath it is
-	// not.
+	// A cache that fills and then levels off is accepted, unless there is also a leak.
 	for _, leak := range []float64{0, 0.2} {
 		u := &usage{what: "x", most: 2}
 		for i := range 120 {
@@ -84,7 +82,7 @@ func TestTrendFindsGrowth(t *testing.T) {
 	}
 	var none trend
 	if none.growth() != 0 {
-		t.Error("nothing grows")
+		t.Error("an empty trend has nonzero growth")
 	}
 	one := trend{x: []float64{1}, y: []float64{5}}
 	if slope, mean := one.line(); slope != 0 || math.Abs(mean-5) > 1e-9 {
@@ -92,15 +90,16 @@ func TestTrendFindsGrowth(t *testing.T) {
 	}
 }
 
-// soak moves amounts between accounts that do not grow, and watches memory,
-// goroutines and open files of every process. In the second half all of it must stay
-// level. What lives in a heap is measured right after a collection, and may grow by
-// 1 MiB then, which is about 10 bytes a move if the soak takes 15 minutes; an id has
-// 16. Before, windows fill: what an edge keeps of results, made small here, and the ids
-// that it has submitted.
+// soak transfers amounts between accounts of constant size, and samples the memory, goroutines and
+// open files of every process. The first half lets the bounded caches fill, such as the edge's
+// responses and submitted ids. In the second half, all measurements must stay level.
+//
+// The live heap is measured directly after a garbage collection, and may grow by 1 MiB. In a
+// 15-minute soak that is about 10 bytes per transfer, less than one leaked id.
 func soak(t *testing.T) {
 	a := shared(t)
-	// In a short one they do not get full, and heaps grow to what the collector aims at.
+	// In a short soak the caches do not fill, and heaps are still growing to the collector's
+	// target.
 	memory, live, results := 4.0, 1.0, int64(soakResults)
 	if *soakFor < 10*time.Minute {
 		memory, live, results = 48, 3, soakResults/16
@@ -192,7 +191,7 @@ func soak(t *testing.T) {
 		slope, mean := late.line()
 		left := ""
 		if strings.HasSuffix(u.what, heapOf) && perSecond > 0 {
-			left = fmt.Sprintf(", %+.1f bytes a move", slope*(1<<20)/perSecond)
+			left = fmt.Sprintf(", %+.1f bytes per transfer", slope*(1<<20)/perSecond)
 		}
 		t.Logf("%-40s mean %8.1f, %+.3f a minute%s, %d samples: %s", u.what, mean, 60*slope, left, len(late.x), u.trend.some(16))
 		if len(late.x) < 3 {
@@ -203,18 +202,18 @@ func soak(t *testing.T) {
 		}
 	}
 	if want := 4 * len(running); len(of) != want {
-		t.Errorf("%d things were measured, want %d", len(of), want)
+		t.Errorf("%d resources were measured, want %d", len(of), want)
 	}
 	settle(a)
 	a.checkMoves(ok.Load(), unknown.Load())
 	t.Logf("MEASURED soak: %v, %d ok, %d unknown", soakFor, ok.Load(), unknown.Load())
 }
 
-// heapOf ends the names of what is measured of heaps.
-const heapOf = ": MiB that live in its heap"
+// heapOf is the suffix of the names of live heap measurements.
+const heapOf = ": MiB of live heap"
 
-// keepProfiles makes every process write the n-th profile of its heap, and gives it a
-// name that says what it is.
+// keepProfiles makes every process write its n-th heap profile, and renames the file after the
+// process and when.
 func keepProfiles(t *testing.T, of map[string]*process, when string, n int) {
 	t.Helper()
 	for _, p := range of {
@@ -228,7 +227,7 @@ func keepProfiles(t *testing.T, of map[string]*process, when string, n int) {
 	}
 }
 
-// keepMeasured writes down what was measured, with the second of the soak.
+// keepMeasured writes all samples to soak.tsv, with their times in seconds.
 func keepMeasured(t *testing.T, all []*usage) {
 	t.Helper()
 	var text strings.Builder
@@ -242,8 +241,8 @@ func keepMeasured(t *testing.T, all []*usage) {
 	}
 }
 
-// checkMoves checks that sums are what they were, and that every move that was
-// acknowledged is one version of each of its two accounts.
+// checkMoves checks that the total balance is unchanged, and that each acknowledged transfer
+// created one version of each of its two accounts.
 func (a *arena) checkMoves(ok, unknown int64) {
 	t := a.t
 	t.Helper()
@@ -257,7 +256,7 @@ func (a *arena) checkMoves(ok, unknown int64) {
 				return err
 			}
 			if was := last[change.GetKey()].GetAfter().GetVersion(); change.GetAfter().GetVersion() != was+1 {
-				t.Errorf("%s/%s: version %d follows on %d", c, change.GetKey(), change.GetAfter().GetVersion(), was)
+				t.Errorf("%s/%s: version %d follows %d", c, change.GetKey(), change.GetAfter().GetVersion(), was)
 			}
 			last[change.GetKey()] = change
 			return nil
@@ -304,7 +303,7 @@ var (
 	lastLive       = regexp.MustCompile(`live_bytes=(\d+)`)
 )
 
-// said returns the last number of a kind that a process has written down.
+// said returns the number that what captures in its last match in the process's log.
 func said(p *process, what *regexp.Regexp) (n float64, told bool) {
 	all := what.FindAllStringSubmatch(p.log(64<<10), -1)
 	if len(all) == 0 {

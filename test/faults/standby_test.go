@@ -7,9 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// failOver kills the primary database while rows are written, and lets its standby
-// take over. What was committed is in both, and the writers find the one that takes
-// writes by themselves.
+// failOver kills the primary database server during writes and promotes its standby. Both have all
+// committed rows, and the storage workers must find the new primary by themselves.
 func failOver(t *testing.T) {
 	primary, err := devpostgres.Start(t.Context(), devpostgres.Config{})
 	if err != nil {
@@ -42,9 +41,9 @@ func failOver(t *testing.T) {
 	}
 	promoted := time.Now()
 	rows(a, 15)
-	t.Logf("50 operations succeeded in %v without a database; the rows went on %v after the standby had been promoted",
+	t.Logf("50 operations succeeded in %v without a database; storage resumed %v after the standby had been promoted",
 		without.Round(10*time.Millisecond), time.Since(promoted).Round(10*time.Millisecond))
-	// A processor that comes now reads its misses from the new primary.
+	// A processor that starts now must load its cache misses from the new primary.
 	a.launch("late", processor).await()
 	l.succeed(50)
 	l.stop()

@@ -24,7 +24,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// storm lets a processor join or leave every 2 s, in order or killed.
+// storm makes a processor join or leave every 2 s, either gracefully or by being killed.
 func storm(t *testing.T, assignment string) {
 	a := shared(t)
 	a.site.Assignment = assignment
@@ -53,13 +53,12 @@ func storm(t *testing.T, assignment string) {
 		others = append(others, a.launch(fmt.Sprintf("member-%d", changes), processor))
 	})
 	recovery := l.succeed(40)
-	t.Logf("%d members came or went; after that operations succeed within %v", changes, recovery.Round(10*time.Millisecond))
+	t.Logf("%d members joined or left; after that operations succeed within %v", changes, recovery.Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 10*changes, edge)
 }
 
-// poison: handlers that panic, results that are too large, and records that are
-// no messages.
+// poison injects handlers that panic, oversized results, and undecodable records.
 func poison(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)
@@ -81,7 +80,7 @@ func poison(t *testing.T) {
 				command string
 				want    codes.Code
 			}{{commandPanic, codes.Internal}, {commandHuge, codes.ResourceExhausted}} {
-				// Behind another step, so that something is prepared by then.
+				// Add an earlier step, so that the transaction already holds a lock.
 				_, err := call(t.Context(), edge.connect(), []step{
 					{Concern: counter, Key: key(i), Command: commandLook}, {Concern: c, Key: key(i), Command: f.command},
 				})
@@ -99,7 +98,7 @@ func poison(t *testing.T) {
 		l.succeed(20)
 	}
 	reasons := map[string]int{}
-	eventually(t, "poison is in the error topics", func() error {
+	eventually(t, "the bad records are dead-lettered", func() error {
 		clear(reasons)
 		n := 0
 		for _, c := range concerns {
@@ -110,7 +109,7 @@ func poison(t *testing.T) {
 					return err
 				}
 				if q.GetReason() == "" || q.GetTopic() != names.ProcessTopic(c) {
-					return fmt.Errorf("a quarantined record of %q without a reason: %q", q.GetTopic(), q.GetReason())
+					return fmt.Errorf("a dead letter from %q without a reason: %q", q.GetTopic(), q.GetReason())
 				}
 				reasons[q.GetReason()]++
 				return nil
@@ -129,8 +128,8 @@ func poison(t *testing.T) {
 	l.verify(a, 100, edge)
 }
 
-// blocked: a handler never returns. Its worker stands still and says so; others
-// go on; a new process goes on where the deadline has passed.
+// blocked runs a handler that never returns. Its worker must report it, and the other worker must
+// continue. A new process then takes over, after the transaction's deadline has passed.
 func blocked(t *testing.T) {
 	a := shared(t)
 	edge := a.launch("edge", edger)
@@ -144,16 +143,16 @@ func blocked(t *testing.T) {
 	if code := status.Code(err); code != codes.DeadlineExceeded {
 		t.Errorf("a handler that does not return: %v, want %v", err, codes.DeadlineExceeded)
 	}
-	eventually(t, "somebody is told", func() error {
+	eventually(t, "the blocked handler is reported", func() error {
 		for _, p := range a.processes {
 			if p.says("a handler does not come back") && p.says("command=Block") {
 				stuck = p
 				return nil
 			}
 		}
-		return fmt.Errorf("nothing is said")
+		return fmt.Errorf("no report in any log")
 	})
-	l.succeed(10) // on partitions of the other one
+	l.succeed(10) // on the other processor's partitions
 	began := time.Now()
 	stuck.kill()
 	a.launch("processor-3", processor).await()
@@ -163,8 +162,8 @@ func blocked(t *testing.T) {
 	l.verify(a, 70, edge)
 }
 
-// duplicates sends every operation several times with an idempotency key: at the
-// same time, through two edges, and again after processes were killed.
+// duplicates sends every operation three times concurrently, through two edges and with the same
+// idempotency key, while a processor is killed.
 func duplicates(t *testing.T) {
 	a := shared(t)
 	edges := []*process{a.launch("edge-1", edger), a.launch("edge-2", edger)}
@@ -218,11 +217,10 @@ func duplicates(t *testing.T) {
 					default:
 						repeats.Add(1)
 						if fmt.Sprint(first.answer, status.Code(first.err)) != fmt.Sprint(r.answer, status.Code(r.err)) {
-							// An outcome without effect that may be tried again is
-							// not kept, so the next one may do better.
+							// A retryable outcome is not stored, so a later request may succeed.
 							if status.Code(first.err) == codes.FailedPrecondition || first.err == nil && r.err != nil {
 								conflicts.Add(1)
-								t.Errorf("operation %d was answered with %v, %v and with %v, %v", o.number, first.answer, first.err, r.answer, r.err)
+								t.Errorf("operation %d got different responses: %v, %v and %v, %v", o.number, first.answer, first.err, r.answer, r.err)
 							}
 							if first.err != nil && r.err == nil {
 								first = &r
@@ -246,11 +244,11 @@ func duplicates(t *testing.T) {
 	victim.kill()
 	a.launch("processor-1", processor).await()
 	wg.Wait()
-	t.Logf("%d answers to repeated requests, %d of them not the same", repeats.Load(), conflicts.Load())
+	t.Logf("%d responses to repeated requests, of which %d differ", repeats.Load(), conflicts.Load())
 	l.verify(a, 40, edges...)
 }
 
-// overload sends far more than the edge takes, and all of it to one key.
+// overload sends far more requests than the edge admits, most of them for one key.
 func overload(t *testing.T) {
 	a := shared(t)
 	const most = 24
@@ -304,7 +302,7 @@ func overload(t *testing.T) {
 	l.start()
 	recovery := l.succeed(1)
 	l.succeed(30)
-	t.Logf("%d accepted (p50 %v, p99 %v), %d shed with RESOURCE_EXHAUSTED, other codes %v; after the end the first operation succeeds within %v", len(took),
+	t.Logf("%d accepted (p50 %v, p99 %v), %d shed with RESOURCE_EXHAUSTED, other codes %v; after the overload, the first operation succeeds within %v", len(took),
 		took[len(took)/2].Round(time.Millisecond), took[len(took)*99/100].Round(time.Millisecond), shed, other, recovery.Round(10*time.Millisecond))
 	l.stop()
 	l.verify(a, 60, edge)

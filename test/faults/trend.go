@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-// trend is the straight line that fits measurements best, by least squares.
+// trend fits a line to measurements by least squares.
 type trend struct{ x, y []float64 }
 
 func (t *trend) add(x, y float64) { t.x, t.y = append(t.x, x), append(t.y, y) }
 
-// line returns the slope, and the mean of what was measured.
+// line returns the slope of the line and the mean of the measurements.
 func (t *trend) line() (slope, mean float64) {
 	n := float64(len(t.x))
 	if n == 0 {
@@ -32,7 +32,7 @@ func (t *trend) line() (slope, mean float64) {
 	return slope, sy / n
 }
 
-// growth returns by how much the line rises from the first measurement to the last.
+// growth returns the rise of the line from the first measurement to the last.
 func (t *trend) growth() float64 {
 	if len(t.x) == 0 {
 		return 0
@@ -41,7 +41,7 @@ func (t *trend) growth() float64 {
 	return slope * (t.x[len(t.x)-1] - t.x[0])
 }
 
-// since leaves out what was measured before x.
+// since returns the measurements from x onward.
 func (t *trend) since(x float64) *trend {
 	out := &trend{}
 	for i := range t.x {
@@ -52,7 +52,7 @@ func (t *trend) since(x float64) *trend {
 	return out
 }
 
-// some returns n of the measurements, evenly spread, as text.
+// some formats n evenly spaced measurements.
 func (t *trend) some(n int) string {
 	var out []string
 	for i := range min(n, len(t.y)) {

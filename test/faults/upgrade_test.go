@@ -25,15 +25,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// envPrevious names the commit whose program stands for the previous one, instead of
-// previousCommit.
+// envPrevious is the environment variable that overrides previousCommit.
 const envPrevious = "RKCY_CHAOS_PREVIOUS"
 
-// previousCommit is the last release. There is none yet, so processes are replaced by others
-// of the same program.
+// previousCommit is the commit of the last release. There is none yet, so the scenario upgrades
+// from HEAD.
 const previousCommit = "HEAD"
 
-// previousProgram builds the program of this suite as of that commit.
+// previousProgram builds the suite's test binary from the previous commit.
 func previousProgram(t *testing.T) string {
 	t.Helper()
 	commit := previousCommit
@@ -66,9 +65,9 @@ func previousProgram(t *testing.T) string {
 	return program
 }
 
-// upgrade replaces the previous program by this one, process by process and under
-// load, processors first; goes back, edges first; and does it again. Then comes a
-// transaction of the next version of the protocol, too early.
+// upgrade does a rolling upgrade under load (processors first), a rollback (edges first), and
+// another upgrade. It then submits a transaction of the next protocol version before the processors
+// support it.
 func upgrade(t *testing.T) {
 	old := previousProgram(t)
 	a := shared(t)
@@ -87,7 +86,7 @@ func upgrade(t *testing.T) {
 	replace := func(name, suffix string, change ...func(*site)) {
 		t.Helper()
 		next := a.launch(name+suffix, roles[name], change...).await()
-		l.succeed(15) // both are there
+		l.succeed(15) // while both versions are running
 		if name == "edge" {
 			l.replace(0, next)
 			l.succeed(5)
@@ -103,7 +102,7 @@ func upgrade(t *testing.T) {
 	for i := range names {
 		replace(names[len(names)-1-i], "-back", before)
 	}
-	t.Log("went back")
+	t.Log("rolled back")
 	for _, n := range names {
 		replace(n, "-again")
 	}
@@ -119,8 +118,8 @@ func upgrade(t *testing.T) {
 	l.verify(a, 300, running["edge"])
 }
 
-// nextVersion submits a transaction of the next version of the protocol, which
-// processors of this one refuse and keep; after the upgrade it is redriven.
+// nextVersion submits a transaction of the next protocol version, which the current processors must
+// reject and dead-letter. It then calls upgrade and redrives the transaction.
 func (l *load) nextVersion(a *arena, upgrade func()) {
 	t := l.t
 	t.Helper()

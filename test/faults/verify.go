@@ -19,18 +19,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-// row is an instance as the feed or the database has it.
+// row is an instance's state in the change feed or the database.
 type row struct {
 	entries string
 	version uint64
 }
 
-// feed is what the storage topics have.
+// feed summarizes the contents of the storage topics.
 type feed struct {
 	last map[isolation.Object]row
-	// ops has how often an operation is in each instance.
+	// ops maps an operation's number to the entry that it added to each instance.
 	ops map[int64]map[isolation.Object]string
-	// faults are what no feed may have.
+	// faults lists the violations found in the feed itself.
 	faults []string
 }
 
@@ -38,9 +38,8 @@ func (f *feed) fault(format string, args ...any) {
 	f.faults = append(f.faults, fmt.Sprintf(format, args...))
 }
 
-// readFeed reads the storage topics and checks that the versions of each
-// instance are 1, 2, 3 and so on, and that each adds one entry to the one
-// before.
+// readFeed reads the storage topics. It checks that the versions of each instance are consecutive
+// from 1, and that each version appends exactly one entry.
 func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 	f := &feed{last: map[isolation.Object]row{}, ops: map[int64]map[isolation.Object]string{}}
 	names := s.platform().Names()
@@ -61,7 +60,7 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 			before, now := f.last[o], row{strings.Join(m.GetPaths(), " "), change.GetAfter().GetVersion()}
 			f.last[o] = now
 			if now.version != before.version+1 {
-				f.fault("%s[%d]@%d: %v: version %d follows on %d", r.Topic, r.Partition, r.Offset, o, now.version, before.version)
+				f.fault("%s[%d]@%d: %v: version %d follows %d", r.Topic, r.Partition, r.Offset, o, now.version, before.version)
 			}
 			if before.version == 0 {
 				return nil // created
@@ -94,8 +93,7 @@ func readFeed(ctx context.Context, cfg kafka.Config, s site) (*feed, error) {
 
 func tail(s string) string { return s[max(0, len(s)-60):] }
 
-// judge compares what clients know with the feed, and returns everything that
-// is wrong.
+// judge compares the clients' outcomes with the feed, and returns all violations.
 func (l *load) judge(f *feed) (wrong []string) {
 	wrong = append(wrong, f.faults...)
 	known := map[int64]bool{}
@@ -117,18 +115,18 @@ func (l *load) judge(f *feed) (wrong []string) {
 		switch {
 		case len(want) == 0:
 		case len(got) > len(want):
-			wrong = append(wrong, fmt.Sprintf("operation %d is in %v, asked for was %v", o.number, got, want))
+			wrong = append(wrong, fmt.Sprintf("operation %d is in %v, but should be only in %v", o.number, got, want))
 		case outcome == isolation.OK && missing > 0:
 			wrong = append(wrong, fmt.Sprintf("operation %d was acknowledged, and %d of %d effects are lost: %v", o.number, missing, len(want), o.steps))
 		case outcome == isolation.Failed && len(got) > 0:
 			wrong = append(wrong, fmt.Sprintf("operation %d was refused (%v) and took effect: %v", o.number, o.err, got))
 		case missing > 0 && missing < len(want):
-			wrong = append(wrong, fmt.Sprintf("operation %d is torn: %d of %d effects are there", o.number, len(want)-missing, len(want)))
+			wrong = append(wrong, fmt.Sprintf("operation %d is torn: %d of %d effects are present", o.number, len(want)-missing, len(want)))
 		}
 	}
 	for op, at := range f.ops {
 		if !known[op] {
-			wrong = append(wrong, fmt.Sprintf("operation %d, which nobody asked for, is in %v", op, at))
+			wrong = append(wrong, fmt.Sprintf("operation %d, which no client sent, is in %v", op, at))
 		}
 	}
 	var sum int64
@@ -150,11 +148,12 @@ func (l *load) judge(f *feed) (wrong []string) {
 	return wrong
 }
 
-// settle waits until nothing is held: operations of unknown outcome have ended.
+// settle waits until all input is processed and no locks remain, so that operations with an unknown
+// outcome have ended.
 func settle(a *arena) {
 	a.t.Helper()
 	names := a.site.platform().Names()
-	eventually(a.t, "every hold ends", func() error {
+	eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
 			if n, err := audit.Undone(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {
 				return fmt.Errorf("%d offsets of %s are left (%w)", n, c, err)
@@ -163,21 +162,21 @@ func settle(a *arena) {
 		for _, c := range concerns {
 			n, err := audit.OpenHolds(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
 			if err != nil || n > 0 {
-				return fmt.Errorf("%d holds or parked visits of %s are left (%w)", n, c, err)
+				return fmt.Errorf("%d locks or waiters of %s are left (%w)", n, c, err)
 			}
 		}
 		return nil
 	})
 }
 
-// verify checks everything that must hold after a fault. At least want
-// operations must have succeeded. edges are those that answer.
+// verify checks all invariants after a scenario. At least want operations must have succeeded.
+// edges lists the running edges.
 func (l *load) verify(a *arena, want int, edges ...*process) {
 	t := l.t
 	t.Helper()
 	replayed := l.replay(edges)
-	// Reads are operations, too: the last word of the history. They also wait
-	// for what is still under way.
+	// Record a final read of every instance in the history. These reads also wait for transactions
+	// that are still running.
 	f := &feed{}
 	cache := map[isolation.Object]string{}
 	for _, o := range objects() {
@@ -217,7 +216,7 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 		}
 	}
 	began := time.Now()
-	eventually(t, "the rows are what the feed has", func() error { return a.compareRows(f) })
+	eventually(t, "the database matches the feed", func() error { return a.compareRows(f) })
 	caughtUp := time.Since(began)
 
 	h := l.recorder.History()
@@ -239,7 +238,7 @@ func (l *load) verify(a *arena, want int, edges ...*process) {
 		l.longestPause().Round(10*time.Millisecond), caughtUp.Round(10*time.Millisecond), len(wrong)+len(report.Anomalies))
 }
 
-// longestPause is the longest time in which no operation succeeded.
+// longestPause returns the longest interval between two successful operations.
 func (l *load) longestPause() (longest time.Duration) {
 	var ends []time.Time
 	for _, o := range l.ops {
@@ -287,7 +286,7 @@ func (a *arena) compareRows(f *feed) error {
 	return nil
 }
 
-// stream is how the test itself reads the log: not through a proxy.
+// stream returns the Kafka configuration with which the test reads the log, bypassing any proxy.
 func (a *arena) stream() kafka.Config {
 	return node.Stream(site{Bootstrap: a.directKafka, Name: a.site.Name}.platform(), "chaos-verify", slog.New(slog.DiscardHandler))
 }

@@ -1,14 +1,14 @@
-// Command run runs the tests: "make test" and "make test-all".
+// Command run is the test runner for "make test" and "make test-all".
 //
 //	make test                   before each push: every package once
-//	make test-all               everything that takes longer, slice by slice
+//	make test-all               the full suite, slice by slice
 //	make test-all SLICE=NAME    one slice
 //	make test-all SLICE=list    names of the slices
 //
-// All packages share one PostgreSQL, and those that test on Apache Kafka one of
-// that. An embedded broker starts in 0.1 ms, so every test has its own. A program or
-// server that is missing fails the run in continuous integration (CI is set), and in
-// every slice; otherwise what needs it is skipped, in one clear line.
+// All packages share one PostgreSQL server, and the packages that need Apache Kafka share one
+// broker. An embedded broker starts in 0.1 ms, so each test starts its own. A missing program or
+// server fails the run in continuous integration (when CI is set) and in every slice. Otherwise the
+// tests that need it are skipped, with a one-line notice.
 package main
 
 import (
@@ -64,7 +64,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	if os.Getenv(devpostgres.EnvPostgres) == "" {
 		s, err := devpostgres.Start(ctx, devpostgres.Config{
-			// Several packages run at a time, and their databases live for seconds.
+			// Several packages run concurrently, and their databases are short-lived.
 			Settings: map[string]string{"max_connections": "500", "autovacuum": "off"},
 			Progress: func(what string) { fmt.Println(what) },
 		})
@@ -90,22 +90,22 @@ func run(ctx context.Context, args []string) error {
 	return r.summary()
 }
 
-// runner runs commands and remembers what they said.
+// runner runs test commands and collects their results.
 type runner struct {
 	packages []string
 	start    time.Time
 	env      []string
-	// strict: what is missing is a failure.
+	// strict makes a missing program or server a failure instead of a skip.
 	strict bool
 
 	starting sync.Mutex // guards kafka
 	kafka    *devbroker.Kafka
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	out    io.Writer
 	failed bool
 	times  []timing
-	again  []string // how to run again what failed
+	again  []string // commands that rerun the failed tests
 }
 
 func (r *runner) say(format string, args ...any) {
@@ -132,7 +132,7 @@ func (r *runner) test(ctx context.Context, c call, width int) error {
 	}
 	args := c.command(r.packages, width)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...) //nolint:gosec // see slices.go
-	// go does not end the tests that it has started; a signal to all of them does.
+	// Killing go would leave its test binaries running, so signal the whole process group.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
 	cmd.WaitDelay = 20 * time.Second
@@ -176,8 +176,8 @@ func (r *runner) stopKafka() {
 	}
 }
 
-// read passes on what a command says, a package at a time, and notes how long packages
-// took and how to run again what failed.
+// read copies a command's output one package at a time. It records each package's duration, and the
+// commands that rerun its failed tests.
 func (r *runner) read(from io.Reader, c call) error {
 	var failed []string
 	var seed, said string
@@ -188,12 +188,12 @@ func (r *runner) read(from io.Reader, c call) error {
 		if s := seedFlag.FindString(line); s != "" {
 			seed = s
 		}
-		// Both as go test writes them: "--- FAIL: TestX (0.1s)", "ok  \tPACKAGE\t1.2s".
+		// go test prints "--- FAIL: TestX (0.1s)" and "ok  \tPACKAGE\t1.2s".
 		if name, ok := strings.CutPrefix(strings.TrimSpace(line), "--- FAIL: "); ok {
 			failed = append(failed, strings.Fields(name)[0])
 		}
 		f := strings.Fields(line)
-		ends := len(f) >= 3 && (f[0] == "ok" || f[0] == "FAIL") // a package
+		ends := len(f) >= 3 && (f[0] == "ok" || f[0] == "FAIL") // the last line of a package
 		if ends || len(c.targets) > 0 || err != nil {
 			r.say("%s", said)
 			said = ""
@@ -228,14 +228,14 @@ func (r *runner) summary() error {
 		r.say("%8.1fs  %s\n", t.took.Seconds(), t.name)
 	}
 	if len(r.again) > 0 {
-		r.say("\nto run again what failed, and only that:\n")
+		r.say("\nto rerun the failed tests:\n")
 		for _, a := range r.again {
 			r.say("  %s\n", a)
 		}
 	}
 	took := time.Since(r.start).Round(time.Second)
 	if r.failed {
-		return fmt.Errorf("tests failed, after %v", took)
+		return fmt.Errorf("tests failed after %v", took)
 	}
 	r.say("\nok (%v)\n", took)
 	return nil

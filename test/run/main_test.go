@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestReadTellsHowToRunAgain(t *testing.T) {
+func TestReadCollectsRerunCommands(t *testing.T) {
 	const said = `ok  	github.com/rocketcycle/rocketcycle/pkg/txn	1.500s
 --- FAIL: TestWhole (0.01s)
     a_test.go:9: run it again with -sim.seed=42
@@ -25,7 +25,7 @@ FAIL
 		t.Fatal(err)
 	}
 	if out.String() != said {
-		t.Errorf("go test's own words were changed:\n%s", out.String())
+		t.Errorf("the output of go test was altered:\n%s", out.String())
 	}
 	const do = "A=1 go run ./internal/dev/devbroker/cmd kafka run -- go test -count=1 ./"
 	want := []string{do + "pkg/concern -race -sim.seed=42 -run '^TestWhole$'", do + `pkg/concern -race -sim.seed=42 -run '^TestParts$/^a_\(b\)$/^c$'`, do + "internal/kafka -race"}
@@ -37,7 +37,7 @@ FAIL
 	}
 }
 
-// go test takes what follows a flag of a test for its arguments, not for packages.
+// go test treats everything after a test binary's flag as arguments, so packages must come first.
 func TestPackagesComeFirst(t *testing.T) {
 	for _, s := range all {
 		for _, c := range s.calls {
@@ -54,8 +54,8 @@ func TestPackagesComeFirst(t *testing.T) {
 	}
 }
 
-// Whatever is left out before a push, all slices together have every package.
-func TestSlicesHaveEveryPackage(t *testing.T) {
+// The pre-push run covers every package, and so do all slices together.
+func TestSlicesCoverEveryPackage(t *testing.T) {
 	t.Chdir("../..")
 	want, err := packages()
 	if err != nil {
@@ -65,7 +65,8 @@ func TestSlicesHaveEveryPackage(t *testing.T) {
 		got := map[string]bool{}
 		for _, s := range tier {
 			for _, c := range s.calls {
-				// A package is tested as a whole, or another call runs what this one skips.
+				// A call covers a package if it runs all its tests, or if another call runs the
+				// skipped ones.
 				whole := len(c.choice) == 0 || c.choice[0] == "-skip" && slices.ContainsFunc(s.calls, func(other call) bool {
 					return slices.Equal(other.packages, c.packages) && slices.Equal(other.choice, []string{"-run", c.choice[1]})
 				})

@@ -12,36 +12,39 @@ import (
 
 const module = "github.com/rocketcycle/rocketcycle/"
 
-// slice is a part of the tests that can be run by itself.
+// slice is a named subset of the tests that can run independently.
 type slice struct {
 	name, what string
 	calls      []call
 }
 
-// call is one run of go test, or of make.
+// call is one invocation of go test or make.
 type call struct {
-	targets []string // of make
-	// packages are patterns below the repository, in the order in which they begin; those
-	// of but are left out. All are in test/, which is a module of its own, or none is.
+	targets []string // make targets; empty for go test
+	// packages lists patterns relative to the repository root, in start order, and but lists
+	// patterns to exclude. Either all or none of the packages must be in the test/ module.
 	packages, but []string
-	// env and flags are needed to run one of the tests again; choice (-run, -skip) is not.
+	// env and flags are repeated when a failed test is rerun. choice holds the -run and -skip
+	// flags, which are not.
 	env, flags, choice []string
-	// kafka: on Apache Kafka.
+	// kafka runs the tests on Apache Kafka.
 	kafka bool
-	// alone: no other call of its slice runs beside it. Tests that compile programs and start brokers starve otherwise.
+	// alone makes the calls of the slice run one at a time. Tests that compile programs and start
+	// brokers would otherwise starve.
 	alone bool
 }
 
-// inMemory are packages whose tests work in memory, and fast with the race detector.
+// inMemory lists the packages whose tests need no servers, and so are fast even with the race
+// detector.
 var inMemory = []string{"pkg/txn", "internal/protocol/txnplan", "internal/protocol", "internal/protocol/txnclient", "pkg/edge", "pkg/edge/client", "internal/edge/gateway", "internal/edge/cluster", "internal/edge/push", "internal/edge/tunnel", "internal/portal/..."}
 
-// platformPackages are what a node is made of, besides pkg/ and the edge.
+// platformPackages lists the packages of the race-platform slice.
 var platformPackages = []string{
 	"pkg/platform/...", "internal/control/registry", "internal/control/rollout", "internal/node", "internal/cli/...", "internal/admin", "internal/control/configset", "internal/portal/...",
 }
 
-// push is what a contributor runs before each push. Workloads are small (-short). Long calls come first, so
-// that the cores are busy until the end.
+// push is the slice that contributors run before each push, with small workloads (-short). Long
+// calls come first, to keep the cores busy until the end.
 var push = slice{"push", "every package once", []call{
 	short([]string{"internal/node", "internal/cli"}),
 	short([]string{"test/portal", "test/features"}),
@@ -54,11 +57,12 @@ var push = slice{"push", "every package once", []call{
 	short([]string{"test/..."}, "test/portal", "test/features", "test/integration", "test/isolation"),
 	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
-	// An engine has one goroutine, so simulations have no races.
+	// The simulation runs in one goroutine, so it needs no race detector.
 	{packages: []string{"internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
 
-// short tests packages without the race detector, except some, and those of inMemory.
+// short returns a call that tests packages with -short and without the race detector. It excludes
+// but and inMemory.
 func short(packages []string, but ...string) call {
 	return call{packages: packages, but: append(but, inMemory...), flags: []string{"-short"}, env: lessGC}
 }
@@ -66,14 +70,14 @@ func short(packages []string, but ...string) call {
 // lessGC trades memory for time, in the linker and in tests.
 var lessGC = []string{"GOGC=400"}
 
-// all is everything, in parts of some minutes. Continuous integration runs one of
-// them each time.
+// all is the full suite, in slices of a few minutes. Each continuous integration run includes one
+// of them.
 var all = []slice{
 	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
 	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages), flags: []string{"-race"}}}},
-	{"kafka-core", "what uses a broker, on Apache Kafka", []call{{
+	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
 		choice:   []string{"-skip", "^TestSimulation"}, flags: []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
@@ -90,15 +94,15 @@ var all = []slice{
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},
 	}}},
-	{"faults-leaders", "partition leaders move while processes come and go, on 3 seeds", chaos("all", "-run", leaders, "-seeds=3")},
+	{"faults-leaders", "partition leaders move while processes are replaced, with 3 seeds", chaos("all", "-run", leaders, "-seeds=3")},
 	{"faults-processes", "processes are killed and frozen", chaos("all", "-run", processes)},
-	{"faults-members", "processes come, go and are upgraded, and clocks jump", chaos("all", "-run", members)},
+	{"faults-members", "processes join, leave and are upgraded, and clocks jump", chaos("all", "-run", members)},
 	{"faults-embedded", "the two previous slices on the embedded broker", chaos("embedded", "-run", processes+"|"+members)},
 	{"faults-brokers", "brokers fail", chaos("all", "-run", brokers)},
-	{"faults-networks", "networks fail, and records come late or twice", chaos("all", "-run", networks)},
-	{"faults-unguarded", "the suite finds errors when a mechanism is switched off", chaos("all", "-run", unguarded)},
+	{"faults-networks", "networks fail, and records arrive late or twice", chaos("all", "-run", networks)},
+	{"faults-unguarded", "the suite finds errors when a mechanism is disabled", chaos("all", "-run", unguarded)},
 	{"faults-load", "databases fail, memory and disks are full, input is bad", chaos("all", "-skip", strings.Join([]string{leaders, processes, members, brokers, networks, unguarded}, "|"))},
-	{"deployment", "known faults of dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
+	{"deployment", "vulnerabilities in dependencies, images, manifests and units", []call{{targets: []string{"vuln", "check-docker", "check-deploy"}}}},
 }
 
 func raced(packages ...string) []call { return []call{{packages: packages, flags: []string{"-race"}}} }
@@ -117,7 +121,7 @@ func chaos(mode, flag, scenarios string, more ...string) []call {
 	return []call{{packages: []string{"test/faults"}, env: []string{"RKCY_CHAOS=" + mode}, flags: append([]string{"-duration=6s"}, more...), choice: []string{flag, "^TestChaos$/^(" + scenarios + ")$"}}}
 }
 
-// title says what a call tests, for people.
+// title describes the call in progress output.
 func (c call) title() string {
 	words := slices.Concat(c.targets, c.packages, c.flags, c.choice)
 	if c.kafka {
@@ -126,7 +130,7 @@ func (c call) title() string {
 	return strings.Join(words, " ")
 }
 
-// choose returns the slices of these names; "all" are all, none is what precedes a push.
+// choose returns the named slices. "all" selects every slice, and an empty list selects push.
 func choose(names []string) (chosen []slice, err error) {
 	if len(names) == 0 {
 		return []slice{push}, nil
@@ -139,14 +143,15 @@ func choose(names []string) (chosen []slice, err error) {
 		case i >= 0:
 			chosen = append(chosen, all[i])
 		default:
-			return nil, fmt.Errorf("there is no slice %q; \"list\" tells the names", name)
+			return nil, fmt.Errorf("unknown slice %q; \"list\" shows the names", name)
 		}
 	}
 	return chosen, nil
 }
 
-// width returns how many calls run at a time, and how many packages of each. Tests wait more than they work,
-// so there are more packages than cores. Too many cost time: a platform that waits takes a twentieth of a core.
+// width returns the number of concurrent calls, and of concurrent packages per call. Tests mostly
+// wait, so their total exceeds the number of cores. It is still limited, because each idle platform
+// uses about 5% of a core.
 func (s slice) width() (calls, packages int) {
 	if s.name == push.name {
 		return 5, max(runtime.GOMAXPROCS(0)/2, 1)
@@ -157,8 +162,9 @@ func (s slice) width() (calls, packages int) {
 	return 2, 3
 }
 
-// command returns what to run, of all packages with tests, width at a time. Linking without DWARF takes half
-// the time, and lint has vetted before.
+// command returns the call's command line. packages lists all packages that have tests, and width
+// is the value of -p. Linking without DWARF halves the link time, and vet has already run as part
+// of lint.
 func (c call) command(packages []string, width int) []string {
 	if len(c.targets) > 0 {
 		return append([]string{"make", "-s"}, c.targets...)
@@ -171,10 +177,10 @@ func (c call) command(packages []string, width int) []string {
 			}
 		}
 	}
-	return slices.Concat(args, c.flags, c.choice) // go test stops looking for packages at a flag of a test
+	return slices.Concat(args, c.flags, c.choice) // go test takes no packages after a test binary's flag
 }
 
-// dir is the folder of the module that has the packages.
+// dir returns the directory of the module that contains the call's packages.
 func (c call) dir() string {
 	if strings.HasPrefix(c.packages[0], "test/") {
 		return "test"
@@ -182,8 +188,8 @@ func (c call) dir() string {
 	return "."
 }
 
-// matches reports whether a package is one of these, or below one that ends in "...";
-// nothing in test/ is below "...".
+// matches reports whether a package matches one of the patterns. As in the go command, the pattern
+// "..." does not match packages of the separate test/ module.
 func matches(name string, patterns []string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		root, tree := strings.CutSuffix(pattern, "...")
@@ -194,7 +200,7 @@ func matches(name string, patterns []string) bool {
 	})
 }
 
-// packages returns all packages with tests, as names below the repository.
+// packages returns all packages that have tests, relative to the repository root.
 func packages() (names []string, err error) {
 	for _, dir := range []string{".", "test"} {
 		out, err := exec.Command(goTool(), "list", "-C="+dir, "-f", "{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}", "./...").Output()
@@ -208,10 +214,10 @@ func packages() (names []string, err error) {
 	return names, nil
 }
 
-// seedFlag is how a test that draws a seed tells it.
+// seedFlag matches the seed that a randomized test prints.
 var seedFlag = regexp.MustCompile(`-(sim\.)?seed=\d+`)
 
-// again returns the commands that run failed tests of a package again, and no others.
+// again returns the commands that rerun only the failed tests of a package.
 func (c call) again(name string, failed []string, seed string) (commands []string) {
 	words := slices.Clone(c.env)
 	if c.kafka {
@@ -226,7 +232,7 @@ func (c call) again(name string, failed []string, seed string) (commands []strin
 		words = append(words, seed)
 	}
 	for i, test := range failed {
-		// A test with a part that failed is that part.
+		// If a subtest failed, rerun it instead of its parent.
 		if slices.ContainsFunc(failed[i+1:], func(other string) bool { return strings.HasPrefix(other, test+"/") }) {
 			continue
 		}
@@ -236,7 +242,7 @@ func (c call) again(name string, failed []string, seed string) (commands []strin
 		}
 		commands = append(commands, strings.Join(words, " ")+" -run '"+strings.Join(parts, "/")+"'")
 	}
-	if len(commands) == 0 { // it did not compile, or ended by itself
+	if len(commands) == 0 { // the package did not compile, or its test binary crashed
 		commands = []string{strings.Join(words, " ")}
 	}
 	return commands
