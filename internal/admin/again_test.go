@@ -77,11 +77,11 @@ func TestAgain(t *testing.T) {
 		t.Errorf("the last change is %+v, %v", last, err)
 	}
 
-	write(l.names.ErrorTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
+	write(l.names.DeadLetterTopic("thing"), []uint64{1, 2, 1, 2, 3}, func(n uint64) (string, proto.Message) {
 		return "k", &rkcyv1.DeadLetter{Topic: "t", Offset: int64(n), TxnId: id(n), Reason: "trouble"} //nolint:gosec // small
 	})
-	list, err := l.ListErrors(t.Context(), &adminv1.ListErrorsRequest{Concern: "thing"})
-	if err != nil || len(list.GetErrors()) != 3 {
+	list, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{Concern: "thing"})
+	if err != nil || len(list.GetDeadLetters()) != 3 {
 		t.Errorf("%v were quarantined, %v", list, err)
 	}
 
@@ -109,7 +109,7 @@ func TestAgain(t *testing.T) {
 	if err := l.WatchRecords(&adminv1.WatchRecordsRequest{SinceMs: 1, Once: true}, seen); err != nil {
 		t.Fatal(err)
 	}
-	if seen.kinds["storage"] != 5 || seen.kinds["error"] != 3 || seen.kinds["state"] != 4 {
+	if seen.kinds["storage"] != 5 || seen.kinds["dead-letter"] != 3 || seen.kinds["state"] != 4 {
 		t.Errorf("watched %v", seen.kinds)
 	}
 }

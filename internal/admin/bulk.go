@@ -84,7 +84,7 @@ func one(ctx context.Context, id string, do act) (adminv1.TransactionStatus_Stat
 
 func stateOf(w *adminv1.WaitingTransaction) adminv1.TransactionStatus_State {
 	switch w.GetState() {
-	case StateTimed:
+	case StateDelayed:
 		return adminv1.TransactionStatus_STATE_DELAYED
 	case StateStuck:
 		return adminv1.TransactionStatus_STATE_STUCK

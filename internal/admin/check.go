@@ -38,20 +38,20 @@ const (
 const (
 	StateRunning   = "running"
 	StateCommitted = "committed"
-	StateRefused   = "refused"
+	StateAborted   = "aborted"
 	// StateUnknown is of one that the log has nothing of any more.
 	StateUnknown = "unknown"
 )
 
 // States returns those that a transaction in a list can have.
 func States() []string {
-	return []string{StateRunning, StateParked, StateTimed, StateCalling, StateStuck, StateCommitted, StateRefused}
+	return []string{StateRunning, StateWaiting, StateDelayed, StateCalling, StateStuck, StateCommitted, StateAborted}
 }
 
 // Kinds of topics whose records can be followed, and of those that can be purged.
 var (
-	recordKinds = []string{"process", "state", "storage", "error", "response"}
-	purgeKinds  = []string{"process", "error", "response"}
+	recordKinds = []string{"process", "state", "storage", "dead-letter", "response"}
+	purgeKinds  = []string{"process", "dead-letter", "response"}
 )
 
 // Values returns the values that a field of a request may have, nil if there is no list
@@ -124,7 +124,7 @@ func Check(in proto.Message) error {
 			notNegative("skip", int64(in.GetSkip())), transactionID("not_after", in.GetNotAfter()))
 	case *adminv1.TraceTransactionRequest:
 		return transactionID("id", cmp.Or(in.GetId(), "none"))
-	case *adminv1.GetErrorRequest:
+	case *adminv1.GetDeadLetterRequest:
 		return notNegative("offset", in.GetOffset())
 	case *adminv1.PurgeRequest:
 		return first(oneOf("kinds", in.GetKinds(), purgeKinds...), notNegative("older_than_ms", in.GetOlderThanMs()), reason(in))

@@ -140,7 +140,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 		return nil, err
 	}
 	for _, w := range waiting {
-		if w.GetState() == StateHolds {
+		if w.GetState() == StatePrepared {
 			out.Holders = append(out.Holders, w)
 		} else {
 			out.Queue = append(out.Queue, w)

@@ -133,15 +133,15 @@ func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.S
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	failing, err := s.failing(ctx, in.GetConsumer())
+	failing, err := s.failing(ctx, in.GetChangeHandler())
 	if err != nil {
 		return nil, err
 	}
 	at := slices.IndexFunc(failing, func(c *adminv1.SkippableChange) bool { return c.GetId() == in.GetId() })
 	if at < 0 {
-		return nil, txn.Errorf(errcode.FailedPrecondition, "consumer %q does not fail at change %q; the status names those at which it does", in.GetConsumer(), in.GetId())
+		return nil, txn.Errorf(errcode.FailedPrecondition, "consumer %q does not fail at change %q; the status names those at which it does", in.GetChangeHandler(), in.GetId())
 	}
-	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetConsumer(), in.GetId()), nil); err != nil {
+	if _, err := s.Begin(ctx, in.GetReason(), registry.ActionSkip, registry.SkipText(in.GetChangeHandler(), in.GetId()), nil); err != nil {
 		return nil, err
 	}
 	return &adminv1.SkipResponse{Failing: slices.Delete(failing, at, at+1)}, nil
@@ -156,7 +156,7 @@ func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.Skip
 	defer brokers.Close()
 	names := s.Router.Names()
 	for _, c := range s.Router.Config().GetConcerns() {
-		if topology.ConsumerOf(c, name) == nil {
+		if topology.ChangeHandlerOf(c, name) == nil {
 			continue
 		}
 		at, err := brokers.GroupPositions(ctx, names.StorageGroup(c.GetName(), name), partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions()))

@@ -39,7 +39,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 		}
 		age := retention
 		if olderThan > 0 {
-			if age = olderThan; kind != "error" && (retention < 0 || age < retention) {
+			if age = olderThan; kind != "dead-letter" && (retention < 0 || age < retention) {
 				faults = append(faults, fmt.Sprintf("topic %s keeps records for %v, so those older than %v cannot go", topic, quantity.RetentionText(retention.Milliseconds()), age))
 			}
 		}
@@ -50,7 +50,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 	for _, k := range config.GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == k.GetName() {
 			add("process", names.ProcessTopic(k.GetName()), k.GetPartitions(), ms(k.GetProcessRetentionMs()), names.ProcessGroup())
-			add("error", names.ErrorTopic(k.GetName()), 1, ms(k.GetErrorRetentionMs()), "")
+			add("dead-letter", names.DeadLetterTopic(k.GetName()), 1, ms(k.GetDeadLetterRetentionMs()), "")
 		}
 	}
 	if in.GetConcern() == "" {
@@ -111,7 +111,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 }
 
 // look returns what may go of each partition.
-func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.Purged, error) {
+func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) ([]*adminv1.PurgedPartition, error) {
 	tps := make([]record.TopicPartition, t.partitions)
 	for i := range t.partitions {
 		tps[i] = record.TopicPartition{Topic: t.topic, Partition: i}
@@ -124,7 +124,7 @@ func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) 
 	if err != nil {
 		return nil, err
 	}
-	out := make([]*adminv1.Purged, 0, len(tps))
+	out := make([]*adminv1.PurgedPartition, 0, len(tps))
 	var read map[record.TopicPartition]kafka.Position
 	if t.group != "" {
 		if read, err = admin.GroupPositions(ctx, t.group, tps); err != nil {
@@ -132,7 +132,7 @@ func (t purgeable) look(ctx context.Context, admin *kafka.Admin, now time.Time) 
 		}
 	}
 	for _, tp := range tps {
-		f := &adminv1.Purged{Topic: tp.Topic, Partition: tp.Partition, From: from[tp], To: to[tp]}
+		f := &adminv1.PurgedPartition{Topic: tp.Topic, Partition: tp.Partition, From: from[tp], To: to[tp]}
 		if position := max(read[tp].Done(), f.From); t.group != "" && position < f.To {
 			f.To = position
 			f.Kept = fmt.Sprintf("what lies behind offset %d was not processed yet", f.To)

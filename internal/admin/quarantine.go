@@ -25,8 +25,8 @@ const (
 	doneRedriving = "redriving"
 )
 
-// ListErrors implements adminv1.PlatformServiceServer.
-func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest) (*adminv1.ListErrorsResponse, error) {
+// ListDeadLetters implements adminv1.PlatformServiceServer.
+func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLettersRequest) (*adminv1.ListDeadLettersResponse, error) {
 	if err := s.checkConcern(in.GetConcern()); err != nil {
 		return nil, err
 	}
@@ -37,7 +37,7 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 	var tps []record.TopicPartition
 	for _, c := range s.Router.Config().GetConcerns() {
 		if in.GetConcern() == "" || in.GetConcern() == c.GetName() {
-			tps = append(tps, record.TopicPartition{Topic: s.Router.Names().ErrorTopic(c.GetName())})
+			tps = append(tps, record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(c.GetName())})
 		}
 	}
 	from, until, err := s.span(ctx, tps, time.UnixMilli(in.GetSinceMs()))
@@ -60,8 +60,8 @@ func (s *Service) ListErrors(ctx context.Context, in *adminv1.ListErrorsRequest)
 	slices.SortFunc(all, func(a, b *adminv1.DeadLetter) int {
 		return cmp.Or(cmp.Compare(b.GetTimeMs(), a.GetTimeMs()), cmp.Compare(a.GetConcern(), b.GetConcern()), cmp.Compare(b.GetOffset(), a.GetOffset()))
 	})
-	out := &adminv1.ListErrorsResponse{}
-	out.Errors, out.NextPageToken, err = page(all, in.GetPageSize(), in.GetPageToken())
+	out := &adminv1.ListDeadLettersResponse{}
+	out.DeadLetters, out.NextPageToken, err = page(all, in.GetPageSize(), in.GetPageToken())
 	return out, err
 }
 
@@ -76,8 +76,8 @@ func (e *Record) record() *adminv1.DeadLetter {
 // note takes a note on a record: the first decides, and a later one can only say that what it
 // announces was sent.
 func note(on *adminv1.DeadLetter, what string) {
-	if on != nil && (on.GetDone() == "" || on.GetDone() == doneRedriving && what == doneRedriven) {
-		on.Done = what
+	if on != nil && (on.GetRedriveState() == "" || on.GetRedriveState() == doneRedriving && what == doneRedriven) {
+		on.RedriveState = what
 	}
 }
 
@@ -119,15 +119,15 @@ func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp
 	}
 }
 
-// GetError implements adminv1.PlatformServiceServer.
-func (s *Service) GetError(ctx context.Context, in *adminv1.GetErrorRequest) (*adminv1.DeadLetter, error) {
+// GetDeadLetter implements adminv1.PlatformServiceServer.
+func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRequest) (*adminv1.DeadLetter, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
 	if _, err := s.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
-	tp := record.TopicPartition{Topic: s.Router.Names().ErrorTopic(in.GetConcern())}
+	tp := record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(in.GetConcern())}
 	_, end, err := s.bounds(ctx, tp)
 	if err != nil {
 		return nil, err

@@ -74,36 +74,36 @@ func TestQuarantined(t *testing.T) {
 	decoded := 0
 	payload := map[string]func() proto.Message{"Take": func() proto.Message { decoded++; return new(rkcyv1.UniqueEntry) }}
 	l.Types = Types{"thing": {Instance: func() proto.Message { return new(rkcyv1.UniqueEntry) }, Payload: payload}}
-	l.write(l.names.ErrorTopic("thing"), all, func(i int) (string, proto.Message) {
+	l.write(l.names.DeadLetterTopic("thing"), all, func(i int) (string, proto.Message) {
 		own := txn.NewID()
 		return fmt.Sprint(i), &rkcyv1.DeadLetter{
 			Topic: "t", Partition: 3, Offset: int64(i), Key: fmt.Append(nil, i), TxnId: own[:], Reason: fmt.Sprint("Trouble ", i%1000),
 			Value: marshal(t, &rkcyv1.Step{Concern: "thing", Key: "k", Command: "Take", Payload: entry(t, "o")}),
 		}
 	})
-	l.write(l.names.ErrorTopic("thing"), 2, func(i int) (string, proto.Message) {
+	l.write(l.names.DeadLetterTopic("thing"), 2, func(i int) (string, proto.Message) {
 		return "k", &rkcyv1.DeadLetter{Redrive: &rkcyv1.Redrive{Offset: int64(all - 1 - i), Discarded: i == 1, Sent: i == 0}}
 	})
-	l.write(l.names.ErrorTopic("other"), 1, func(int) (string, proto.Message) {
+	l.write(l.names.DeadLetterTopic("other"), 1, func(int) (string, proto.Message) {
 		return "k", &rkcyv1.DeadLetter{Topic: "t", Partition: 3, Reason: "nothing else"}
 	})
 	for name, c := range map[string]struct {
-		filter *adminv1.ListErrorsRequest
+		filter *adminv1.ListDeadLettersRequest
 		want   []string
 	}{
-		"the newest":    {&adminv1.ListErrorsRequest{PageSize: 3, Concern: "thing"}, []string{"2999 redriven", "2998 discarded", "2997 "}},
-		"with a reason": {&adminv1.ListErrorsRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"}, []string{"2799 ", "2798 ", "2797 "}},
-		"of long ago":   {&adminv1.ListErrorsRequest{PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli()}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
-		"of another":    {&adminv1.ListErrorsRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
-		"fewer":         {&adminv1.ListErrorsRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
+		"the newest":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "thing"}, []string{"2999 redriven", "2998 discarded", "2997 "}},
+		"with a reason": {&adminv1.ListDeadLettersRequest{PageSize: 3, Error: "trouble 7", Concern: "thing"}, []string{"2799 ", "2798 ", "2797 "}},
+		"of long ago":   {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 17", SinceMs: time.Now().Add(-time.Hour).UnixMilli()}, []string{"2179 ", "2178 ", "2177 ", "2176 ", "2175 "}},
+		"of another":    {&adminv1.ListDeadLettersRequest{PageSize: 3, Concern: "other"}, []string{"0 "}},
+		"fewer":         {&adminv1.ListDeadLettersRequest{PageSize: 5, Error: "trouble 555"}, []string{"2555 ", "1555 ", "555 "}},
 	} {
-		list, err := l.ListErrors(t.Context(), c.filter)
+		list, err := l.ListDeadLetters(t.Context(), c.filter)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, e := range list.GetErrors() {
-			got = append(got, fmt.Sprint(e.GetOffset(), " ", e.GetDone()))
+		for _, e := range list.GetDeadLetters() {
+			got = append(got, fmt.Sprint(e.GetOffset(), " ", e.GetRedriveState()))
 			if e.GetRecord() != nil || e.GetSourceTopic() != "t" || e.GetSourcePartition() != 3 || e.GetSourceOffset() != e.GetOffset() {
 				t.Errorf("%s: %+v", name, e)
 			}
@@ -115,15 +115,15 @@ func TestQuarantined(t *testing.T) {
 	if decoded > 0 {
 		t.Errorf("%d payloads were decoded for lists", decoded)
 	}
-	if next, err := l.ListErrors(t.Context(), &adminv1.ListErrorsRequest{PageSize: 1000, PageToken: "3000"}); err != nil || len(next.GetErrors()) != 1 || next.GetNextPageToken() != "" {
+	if next, err := l.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{PageSize: 1000, PageToken: "3000"}); err != nil || len(next.GetDeadLetters()) != 1 || next.GetNextPageToken() != "" {
 		t.Errorf("the last page: %v, %v", next, err)
 	}
-	one, err := l.GetError(t.Context(), &adminv1.GetErrorRequest{Concern: "thing", Offset: all - 2})
-	if err != nil || one.GetDone() != doneDiscarded || one.GetRecord() == nil || decoded != 1 {
+	one, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: all - 2})
+	if err != nil || one.GetRedriveState() != doneDiscarded || one.GetRecord() == nil || decoded != 1 {
 		t.Errorf("one: %+v, %v, decoded %d", one, err, decoded)
 	}
 	for offset, code := range map[int64]errcode.Code{-1: errcode.InvalidArgument, all + 1: errcode.NotFound, all + 100: errcode.NotFound} { // behind them are notes
-		if none, err := l.GetError(t.Context(), &adminv1.GetErrorRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
+		if none, err := l.GetDeadLetter(t.Context(), &adminv1.GetDeadLetterRequest{Concern: "thing", Offset: offset}); txn.CodeOf(err) != code {
 			t.Errorf("at %d: %+v, %v", offset, none, err)
 		}
 	}

@@ -121,7 +121,7 @@ func (d *Decoder) Decode(r record.Record) *Record {
 			}
 			d.expand(e, m, nil)
 		}
-	case topology.KindError:
+	case topology.KindDeadLetter:
 		m := &rkcyv1.DeadLetter{}
 		if d.unmarshal(e, r.Value, m) {
 			d.quarantine(e, m)
@@ -215,7 +215,7 @@ func (d *Decoder) process(e *Record, m *rkcyv1.ProcessRecord) {
 		d.visit(e, k.Visit)
 		e.What = "visit"
 		if k.Visit.GetCheckIdempotency() {
-			e.What = "claim"
+			e.What = "key_check"
 		}
 	case *rkcyv1.ProcessRecord_Marker:
 		e.What, e.TxnId = "abort", idText(k.Marker.GetTxnId())
@@ -286,9 +286,9 @@ func (d *Decoder) visit(e *Record, v *rkcyv1.Visit) {
 }
 
 func (d *Decoder) response(e *Record, m *rkcyv1.Response) {
-	e.What, e.TxnId = "answer", idText(m.GetTxnId())
+	e.What, e.TxnId = "response", idText(m.GetTxnId())
 	if m.GetError() != nil {
-		e.What = "refusal"
+		e.What = "error"
 	}
 	e.Text = outcomeText(m)
 	id, _ := protocol.IDFromBytes(m.GetTxnId())
@@ -325,7 +325,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 	}
 	switch k := m.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
-		e.What, e.TxnId, e.Key = "hold", idText(k.Lock.GetTxnId()), k.Lock.GetKey()
+		e.What, e.TxnId, e.Key = "lock", idText(k.Lock.GetTxnId()), k.Lock.GetKey()
 		e.Text = fmt.Sprintf("%s, attempt %d", accessText(k.Lock.GetAccess()), k.Lock.GetAttempt())
 	case *rkcyv1.StateRecord_SuspendedVisit:
 		d.visit(e, k.SuspendedVisit.GetVisit())
@@ -337,7 +337,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 			e.Text += ", due " + time.UnixMilli(due).UTC().Format(time.RFC3339Nano)
 		}
 	case *rkcyv1.StateRecord_IdempotencyRecord:
-		e.What, e.TxnId, e.Key = "entry", idText(k.IdempotencyRecord.GetTxnId()), k.IdempotencyRecord.GetKey()
+		e.What, e.TxnId, e.Key = "key_record", idText(k.IdempotencyRecord.GetTxnId()), k.IdempotencyRecord.GetKey()
 		if e.Text = "running"; k.IdempotencyRecord.GetOutcome() != nil {
 			e.Text = outcomeText(k.IdempotencyRecord.GetOutcome())
 		}
@@ -356,7 +356,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 			e.Text += fmt.Sprintf(", journal %s[%d]@%d", c.GetJournalTopic(), c.GetJournalPartition(), c.GetJournalOffset())
 		}
 	case *rkcyv1.StateRecord_ReadEpoch:
-		e.What, e.Text = "cut", fmt.Sprintf("snapshots have what was decided before cut %d", k.ReadEpoch.GetNumber())
+		e.What, e.Text = "read_epoch", fmt.Sprintf("snapshots have what was decided before read epoch %d", k.ReadEpoch.GetNumber())
 	case *rkcyv1.StateRecord_Deferred:
 		e.What, e.Text = "deferred", fmt.Sprintf("a message at offset %d waits for the next batch", k.Deferred.GetOffset())
 	case *rkcyv1.StateRecord_Related:
@@ -383,11 +383,11 @@ func (d *Decoder) quarantine(e *Record, m *rkcyv1.DeadLetter) {
 		e.Text = fmt.Sprintf("the record at offset %d, by %s: %s", note.GetOffset(), note.GetAuthor(), note.GetReason())
 		return
 	}
-	e.What, e.TxnId = "quarantined", idText(m.GetTxnId())
+	e.What, e.TxnId = "dead_letter", idText(m.GetTxnId())
 	e.Text = fmt.Sprintf("%s[%d]@%d: %s", m.GetTopic(), m.GetPartition(), m.GetOffset(), m.GetReason())
 	e.quarantined = &adminv1.DeadLetter{
 		Concern: e.GetConcern(), Offset: e.GetOffset(), TimeMs: e.GetTimeMs(), TxnId: e.GetTxnId(), Key: e.GetKey(), Reason: m.GetReason(), Record: e.GetRecord(),
-		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Fate: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
+		SourceTopic: m.GetTopic(), SourcePartition: m.GetPartition(), SourceOffset: m.GetOffset(), Disposition: strings.ToLower(strings.TrimPrefix(m.GetDisposition().String(), "DISPOSITION_")),
 	}
 }
 
@@ -398,11 +398,11 @@ func parkedState(p *rkcyv1.SuspendedVisit) string {
 	case p.GetCall() != nil:
 		return StateCalling
 	case p.GetDueMs() > 0:
-		return StateTimed
+		return StateDelayed
 	case p.GetPlaceholder():
-		return stateRestarts
+		return stateRestarting
 	}
-	return StateParked
+	return StateWaiting
 }
 
 func accessText(a rkcyv1.Access) string {
@@ -418,7 +418,7 @@ func stateKeyText(key []byte) (text, id string) {
 	if len(key) == 0 {
 		return "", ""
 	}
-	kinds := map[byte]string{'h': "hold", 'p': StateParked, 'g': stateRestarts, 't': StateTimed, 'i': "entry", 'c': "cancel", 'r': "related"}
+	kinds := map[byte]string{'h': "lock", 'p': StateWaiting, 'g': stateRestarting, 't': StateDelayed, 'i': "key_record", 'c': "cancel", 'r': "related"}
 	kind, ok := kinds[key[0]]
 	if !ok {
 		return fmt.Sprintf("key %q", key), ""

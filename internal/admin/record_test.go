@@ -56,14 +56,14 @@ func TestDecodeBytes(t *testing.T) {
 		words []string
 	}{
 		{topology.KindProcess, visit, "visit", "b", []string{`"owner":"payload"`, `"owner":"updated"`, `"paths":["owner"]`, `"owner":"result"`, `"payload":"(masked)"`, "2023-11-14T22:13:20.123Z", id.String()}},
-		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Results: []*rkcyv1.StepResult{{Value: entry(t, "answered")}}}, "answer", "", []string{`"owner":"answered"`}},
-		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "refusal", "", []string{"gone"}},
+		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Results: []*rkcyv1.StepResult{{Value: entry(t, "answered")}}}, "response", "", []string{`"owner":"answered"`}},
+		{topology.KindResponse, &rkcyv1.Response{TxnId: id[:], Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_NOT_FOUND, Message: "gone"}}, "error", "", []string{"gone"}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], After: &rkcyv1.Instance{Version: 3, Value: entry(t, "after")}}, "change", "a", []string{`"owner":"after"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", TxnId: id[:], Before: entry(t, "before")}, "deleted", "a", []string{`"owner":"before"`}},
-		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "hold", "a", []string{`"owner":"pending"`}},
+		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Lock{Lock: &rkcyv1.Lock{TxnId: id[:], Key: "a", Intent: &rkcyv1.Instance{Version: 1, Value: entry(t, "pending")}}}}, "lock", "a", []string{`"owner":"pending"`}},
 		{topology.KindState, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Key: "b", Visit: visit.GetVisit(), Stuck: true}}}, StateStuck, "b", []string{`"owner":"payload"`}},
-		{topology.KindError, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "quarantined", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
-		{topology.KindError, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "quarantined", "", []string{`"owner":"payload"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", TxnId: id[:], Key: []byte("a"), Value: marshal(t, transaction.GetSteps()[0])}, "dead_letter", "a", []string{`"owner":"payload"`, `"reason":"why"`}},
+		{topology.KindDeadLetter, &rkcyv1.DeadLetter{Topic: "t", Reason: "why", Value: marshal(t, visit)}, "dead_letter", "", []string{`"owner":"payload"`}},
 		{topology.KindStorage, &rkcyv1.Change{Key: "a", After: &rkcyv1.Instance{Version: 3, Value: []byte{0xff}}}, "change", "a", []string{`"undecodable":"base64:/w=="`, "not a rkcy.v1.UniqueEntry"}},
 	} {
 		e := d.Decode(record.Record{Topic: topic(c.kind), Value: marshal(t, c.value), Time: time.Now()})
@@ -91,7 +91,7 @@ func TestDecodeRecorded(t *testing.T) {
 	for _, file := range files {
 		kind := map[string]topology.Kind{
 			"process": topology.KindProcess, "state": topology.KindState, "change": topology.KindStorage, "response": topology.KindResponse,
-			"dead_letter": topology.KindError, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
+			"dead_letter": topology.KindDeadLetter, "platform": topology.KindPlatform, "version": topology.KindPlatform, "config": topology.KindConfig,
 		}[strings.Split(filepath.Base(file), ".")[0]]
 		if kind == "" {
 			continue // a payload

@@ -30,8 +30,8 @@ const (
 	OutcomeDiscarded = doneDiscarded
 	// OutcomeRefused: it cannot be redriven. outcomeHeld: not now, since an earlier
 	// record of the same instance comes first.
-	OutcomeRefused = "refused"
-	outcomeHeld    = "held back"
+	OutcomeRejected  = "rejected"
+	outcomePostponed = "postponed"
 )
 
 func redriveDefaults(in *adminv1.RedriveRequest) *adminv1.RedriveRequest {
@@ -168,7 +168,7 @@ func (d *redriver) outcome() string {
 		n[i.GetOutcome()]++
 	}
 	var parts []string
-	for _, o := range []string{OutcomeRedriven, OutcomeDiscarded, OutcomeRefused, outcomeHeld} {
+	for _, o := range []string{OutcomeRedriven, OutcomeDiscarded, OutcomeRejected, outcomePostponed} {
 		if n[o] > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", n[o], o))
 		}
@@ -224,19 +224,19 @@ func (d *redriver) one(ctx context.Context, r *quarantined) (*adminv1.RedriveIte
 	id := txn.ID{}
 	if d.discard {
 		if r.done != nil {
-			return told(OutcomeRefused, r.errDone())
+			return told(OutcomeRejected, r.errDone())
 		}
 	} else {
 		s, why := d.plan().prepare(r)
 		if why != nil {
-			return told(OutcomeRefused, why)
+			return told(OutcomeRejected, why)
 		}
 		held, err := d.awaitTurn(ctx, r)
 		if err != nil {
 			return item, id, err
 		}
 		if held != nil {
-			return told(outcomeHeld, held)
+			return told(outcomePostponed, held)
 		}
 		item.Outcome = OutcomeRedriven
 		if id = s.id; id != (txn.ID{}) {
@@ -253,7 +253,7 @@ func (d *redriver) one(ctx context.Context, r *quarantined) (*adminv1.RedriveIte
 	}
 	why, err := d.act(ctx, r, note)
 	if why != nil {
-		return told(OutcomeRefused, why)
+		return told(OutcomeRejected, why)
 	}
 	return item, id, err
 }
@@ -351,7 +351,7 @@ func (d *redriver) awaitEnd(ctx context.Context, r, earlier *quarantined, id txn
 	switch old := time.Since(time.UnixMilli(earlier.doneMs)) > maxDeadline+itemTimeout; {
 	case err != nil:
 		return nil, err
-	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_REFUSED:
+	case state == adminv1.TransactionStatus_STATE_COMMITTED, state == adminv1.TransactionStatus_STATE_ABORTED:
 	case state == adminv1.TransactionStatus_STATE_UNKNOWN && old: // its deadline has passed, and its answer was deleted
 	default:
 		return txn.Errorf(errcode.FailedPrecondition, "record %s is older, shares an instance, and was redriven as transaction %v, whose end is not known: it is %s",

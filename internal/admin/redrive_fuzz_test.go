@@ -43,7 +43,7 @@ func FuzzErrorLog(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte) {
 		l, p := newErrorLog(testConfig()), testPlan()
 		for offset := range int64(2) {
-			l.add(record.Record{Topic: "rkcy.game.test.alpha.error.0001", Offset: offset, Value: value})
+			l.add(record.Record{Topic: "rkcy.game.test.alpha.dead-letter.0001", Offset: offset, Value: value})
 		}
 		for _, r := range l.all {
 			s, refusal := p.prepare(r)

@@ -164,7 +164,7 @@ type numbered struct {
 func newErrorLog(p *rkcyv1.PlatformConfig) *errorLog {
 	l := &errorLog{names: topology.NewNames(p), topics: map[string]string{}, next: map[string]int64{}, at: map[string]map[int64]*quarantined{}, had: map[numbered]*quarantined{}}
 	for _, c := range p.GetConcerns() {
-		l.topics[l.names.ErrorTopic(c.GetName())] = c.GetName()
+		l.topics[l.names.DeadLetterTopic(c.GetName())] = c.GetName()
 		l.at[c.GetName()] = map[int64]*quarantined{}
 	}
 	return l

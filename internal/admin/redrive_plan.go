@@ -54,7 +54,7 @@ func RedrivenID(errorTopic string, offset, timeMs int64) txn.ID {
 // numbered returns out with the sequence number of r's redrive. Every attempt uses the same one, so
 // receivers accept the record once.
 func (p plan) numbered(r *quarantined, out record.Record) record.Record {
-	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
+	out.Writer, out.Sequence = writerid.Redrive(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.q.GetTimeMs())
 	return out
 }
 
@@ -121,7 +121,7 @@ func (p plan) prepare(r *quarantined) (*sending, *txn.Error) {
 func (p plan) again(r *quarantined) (*sending, *txn.Error) {
 	was := protocol.Submitted(r.visit.GetTxn())
 	t := proto.CloneOf(was)
-	id := RedrivenID(p.router.Names().ErrorTopic(r.concern), r.offset, r.q.GetTimeMs())
+	id := RedrivenID(p.router.Names().DeadLetterTopic(r.concern), r.offset, r.q.GetTimeMs())
 	t.Id, t.Idempotency, t.NotBeforeMs, t.SubmittedSteps = id[:], nil, 0, 0
 	t.DeadlineMs, t.EffectiveTimeMs = p.now.Add(p.timeout).UnixMilli(), p.now.UnixMilli()
 	t.Accepted = true
@@ -163,7 +163,7 @@ func (p plan) asItIs(r *quarantined) (*sending, *txn.Error) {
 	case r.visit != nil:
 		out.id = txn.ID(r.visit.GetTxn().GetId())
 		if concern, key = protocol.Instance(r.visit); r.visit.GetCheckIdempotency() {
-			concern, key = p.router.IdempotencyHome(), protocol.CoordinatorKey(r.visit.GetTxn().GetIdempotency().GetKey())
+			concern, key = p.router.IdempotencyCoordinator(), protocol.CoordinatorKey(r.visit.GetTxn().GetIdempotency().GetKey())
 		}
 	case r.other.GetOutcome() != nil:
 		key = protocol.CoordinatorKey(r.other.GetOutcome().GetKey())
@@ -244,5 +244,5 @@ func (p plan) note(r *quarantined, n *rkcyv1.Redrive) (record.Record, error) {
 	if err != nil {
 		return record.Record{}, txn.Errorf(errcode.InvalidArgument, "the note on the record: %w", err)
 	}
-	return record.Record{Topic: p.router.Names().ErrorTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
+	return record.Record{Topic: p.router.Names().DeadLetterTopic(r.concern), Key: r.q.GetKey(), Value: value}, nil
 }

@@ -100,7 +100,7 @@ func TestRefusedStartsAgainAsNew(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		want := RedrivenID("rkcy.game.test.beta.error.0001", 9, quarantineTime.UnixMilli())
+		want := RedrivenID("rkcy.game.test.beta.dead-letter.0001", 9, quarantineTime.UnixMilli())
 		if !s.fresh || s.id != want || len(s.records) != 1 {
 			t.Fatalf("%s: %+v", name, s)
 		}
@@ -268,7 +268,7 @@ func TestOrderOfRedrivenRecords(t *testing.T) {
 // A record that is in the topic twice is redriven once, whichever of the two is named.
 func TestErrorLogAgain(t *testing.T) {
 	l := newErrorLog(testConfig())
-	topic := "rkcy.game.test.alpha.error.0001"
+	topic := "rkcy.game.test.alpha.dead-letter.0001"
 	put := func(offset int64, writer, number uint64, value []byte) {
 		l.add(record.Record{Topic: topic, Offset: offset, Value: value, Writer: writer, Sequence: number})
 	}
@@ -290,7 +290,7 @@ func TestErrorLogAgain(t *testing.T) {
 
 func TestErrorLogTakesNotes(t *testing.T) {
 	l := newErrorLog(testConfig())
-	topic := "rkcy.game.test.alpha.error.0001"
+	topic := "rkcy.game.test.alpha.dead-letter.0001"
 	put := func(offset int64, value []byte) { l.add(record.Record{Topic: topic, Offset: offset, Value: value}) }
 	put(0, marshal(t, refused(transaction(0, "alpha/a"))))
 	put(1, []byte("\xff\xff"))

@@ -110,11 +110,11 @@ func (w *ward) sent(key string) (times, ids int) {
 
 func (w *ward) done(offset int64) string {
 	w.Helper()
-	e, err := w.GetError(w.Context(), &adminv1.GetErrorRequest{Concern: "alpha", Offset: offset})
+	e, err := w.GetDeadLetter(w.Context(), &adminv1.GetDeadLetterRequest{Concern: "alpha", Offset: offset})
 	if err != nil {
 		w.Fatal(err)
 	}
-	return e.Done
+	return e.RedriveState
 }
 
 // A redriver that ends anywhere leaves a record that can be redriven again, and that counts
@@ -132,7 +132,7 @@ func TestRedriveInterrupted(t *testing.T) {
 		{failpoint.RedriveSent, doneRedriving, "refused FAILED_PRECONDITION: a redrive was begun by ann", 2},
 	} {
 		key := string(c.at)
-		offset := w.send(w.names.ErrorTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+key))))
+		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+key))))
 		failpoint.Set(c.at, 1, runtime.Goexit)
 		ended := make(chan struct{})
 		go func() {
@@ -181,7 +181,7 @@ func TestRedriveAgainstOthers(t *testing.T) {
 		"redriven later":  {failpoint.RedriveNoted, false, "redriven ", "redriven ", 2},
 		"discarded later": {failpoint.RedriveNoted, true, "redriven ", "refused FAILED_PRECONDITION: a redrive was begun by ann", 1},
 	} {
-		offset := w.send(w.names.ErrorTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+name))))
+		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+name))))
 		bob := ""
 		failpoint.Set(c.at, 1, func() { bob = w.act("bob", c.discard, offset) })
 		ann := w.act("ann", false, offset)
@@ -201,7 +201,7 @@ func TestRedriveWaitsForOlder(t *testing.T) {
 	names := w.names
 	first, second := transaction(1, "alpha/a"), transaction(2, "alpha/a")
 	for _, in := range []*rkcyv1.Transaction{first, second} {
-		w.send(names.ErrorTopic("alpha"), nil, marshal(t, unread("a", visitRecord(t, &rkcyv1.Visit{Txn: in, Attempt: 1}))))
+		w.send(names.DeadLetterTopic("alpha"), nil, marshal(t, unread("a", visitRecord(t, &rkcyv1.Visit{Txn: in, Attempt: 1}))))
 	}
 	redrive := func(want ...string) {
 		t.Helper()
@@ -215,7 +215,7 @@ func TestRedriveWaitsForOlder(t *testing.T) {
 			}
 		}
 	}
-	redrive(OutcomeRedriven, outcomeHeld) // nobody works on it
+	redrive(OutcomeRedriven, outcomePostponed) // nobody works on it
 	w.send(names.ResponseTopic(), first.GetId(), marshal(t, &rkcyv1.Response{TxnId: first.GetId(), Error: &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED}}))
 	redrive(OutcomeRedriven)
 }

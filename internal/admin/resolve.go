@@ -158,7 +158,7 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 // recorded reports whether the outcome is sufficient to release everything that the transaction has.
 func (r *resolution) recorded() bool {
 	return r.outcome.final != nil && !slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
-		return at.GetState() != stateClaims && (at.GetState() != StateHolds || r.outcome.marker(r.id, at.GetAttempt()) == nil)
+		return at.GetState() != stateKeyRunning && (at.GetState() != StatePrepared || r.outcome.marker(r.id, at.GetAttempt()) == nil)
 	})
 }
 
@@ -217,7 +217,7 @@ func (r *resolution) checkUnpaused(ctx context.Context) error {
 // checkChoice returns an error if the evidence contradicts a commit or an abort.
 func (r *resolution) checkChoice(commit bool) error {
 	for _, at := range r.at {
-		if at.GetState() != StateHolds && at.GetState() != stateClaims {
+		if at.GetState() != StatePrepared && at.GetState() != stateKeyRunning {
 			return r.reject(fmt.Sprintf("is still waiting (%s) at %s %q", at.GetState(), at.GetConcern(), at.GetKey()),
 				"wait for it, or end it with "+r.command("txn cancel "+r.id.String()))
 		}
@@ -294,7 +294,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		attempt uint32 // 0 for the idempotency record
 	}
 	done := map[target]bool{}
-	for _, state := range []string{StateHolds, stateClaims} {
+	for _, state := range []string{StatePrepared, stateKeyRunning} {
 		for _, at := range r.at {
 			to := target{r.processPartition(at), at.GetAttempt()}
 			if at.GetState() != state || done[to] {
@@ -317,7 +317,7 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 
 // release returns the message that ends a lock or a running idempotency record.
 func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessRecord {
-	if at.GetState() == StateHolds {
+	if at.GetState() == StatePrepared {
 		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: r.outcome.marker(r.id, at.GetAttempt())}}
 	}
 	response := proto.CloneOf(r.outcome.final)
@@ -340,7 +340,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 		return err
 	}
 	defer search.admin.Close()
-	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StateHolds}})
+	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StatePrepared}})
 	if err != nil {
 		return err
 	}
@@ -361,7 +361,7 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 	if err := search.awaitProcessed(ctx, tps); err != nil {
 		return err
 	}
-	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StateHolds}}); err != nil {
+	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StatePrepared}}); err != nil {
 		return err
 	}
 	var errs []error
@@ -384,7 +384,7 @@ func (r *resolution) runUnattended(ctx context.Context, parents []string) (err e
 		return err
 	}
 	if slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
-		return at.GetState() == StateHolds && at.GetAttempt() == r.outcome.committed && slices.Contains(parents, at.GetConcern())
+		return at.GetState() == StatePrepared && at.GetAttempt() == r.outcome.committed && slices.Contains(parents, at.GetConcern())
 	}) {
 		return nil
 	}

@@ -22,7 +22,7 @@ import (
 const maxSteps = 64
 
 // endedStates are those that a transaction in the history can have.
-var endedStates = []string{StateCommitted, StateRefused, StateStuck}
+var endedStates = []string{StateCommitted, StateAborted, StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTransactionsRequest) (*adminv1.SearchTransactionsResponse, error) {
@@ -159,7 +159,7 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 			}
 		}
 	}
-	if state != StateRefused && state != StateStuck {
+	if state != StateAborted && state != StateStuck {
 		return out
 	}
 	details, saga := failure.GetDetails(), txnplan.IsSaga(t)
@@ -230,7 +230,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 	switch t.GetState() {
 	case StateCommitted:
 		return what + " took effect on " + count(len(changed), "instance") + "."
-	case StateRefused, StateStuck:
+	case StateAborted, StateStuck:
 	case StateUnknown:
 		return what + ": what came of it is not known any more."
 	default:
@@ -247,7 +247,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 		}
 	}
 	if t.GetState() == StateStuck {
-		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[errdetail.Refusal] + "."
+		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[errdetail.CompensationError] + "."
 	}
 	return text
 }

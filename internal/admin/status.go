@@ -61,7 +61,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	out.Members, out.Pauses = members(l.state.Members(), l.state, l.alive), pauses(l.state.Pauses)
 	for _, w := range l.waiting {
 		out.Waiting[w.GetState()]++
-		if w.GetState() != StateTimed && w.GetState() != StateCalling && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
+		if w.GetState() != StateDelayed && w.GetState() != StateCalling && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
 			out.OldestOpen = w
 		}
 	}
@@ -79,7 +79,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 		l.source(out, c)
 	}
 	for _, c := range p.GetConcerns() {
-		for _, own := range c.GetConsumers() {
+		for _, own := range c.GetChangeHandlers() {
 			l.storage(out, c.GetName(), own.GetName())
 		}
 	}
@@ -176,7 +176,7 @@ func (l *looker) measure(ctx context.Context) error {
 		readers := topology.Readers(l.service.Router.Config(), c)
 		for _, t := range readers {
 			group := names.StorageGroup(c.GetName(), t)
-			consumers[group] = topology.ConsumerOf(c, t) != nil
+			consumers[group] = topology.ChangeHandlerOf(c, t) != nil
 			groups = append(groups, group)
 			if usable {
 				of[group] = storage
@@ -451,7 +451,7 @@ func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformCo
 	problems := make([][]string, len(s.Databases))
 	var asking sync.WaitGroup
 	for i, d := range s.Databases {
-		own := &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not asked"}
+		own := &adminv1.DatabaseStatus{Target: d.Target, Address: d.Address, State: "not checked"}
 		out.Databases = append(out.Databases, own)
 		if d.Problems == nil {
 			continue
@@ -459,10 +459,10 @@ func (s *Service) askDatabases(ctx context.Context, published *rkcyv1.PlatformCo
 		asking.Go(func() {
 			var err error
 			if problems[i], err = d.Problems(ctx, published); err == nil {
-				own.State = "answers"
+				own.State = "reachable"
 				return
 			}
-			own.State = "does not answer"
+			own.State = "unreachable"
 			problem := fmt.Sprintf("the database of storage target %s does not answer", d.Target)
 			if d.Address != "" {
 				own.Error = err.Error()

@@ -35,7 +35,7 @@ func (s *Service) GetTransaction(ctx context.Context, in *adminv1.GetTransaction
 	}
 	id, _ := txn.ParseID(in.GetId()) // find has read it
 	if e, ok, err := s.History.Find(ctx, id); err == nil && ok {
-		out.State, out.Error, out.Attempts, out.Results = adminv1.TransactionStatus_STATE_REFUSED, e.Answer.GetError(), e.Answer.GetAttempts(), e.Answer.GetResults()
+		out.State, out.Error, out.Attempts, out.Results = adminv1.TransactionStatus_STATE_ABORTED, e.Answer.GetError(), e.Answer.GetAttempts(), e.Answer.GetResults()
 		if e.State == StateCommitted {
 			out.State = adminv1.TransactionStatus_STATE_COMMITTED
 		}
@@ -175,7 +175,7 @@ func (s *search) status(ctx context.Context) (*adminv1.TransactionStatus, error)
 	case s.last != nil && s.last.GetError() == nil:
 		out.State, out.Results = adminv1.TransactionStatus_STATE_COMMITTED, s.last.GetResults()
 	case s.last != nil && !stuck:
-		out.State = adminv1.TransactionStatus_STATE_REFUSED
+		out.State = adminv1.TransactionStatus_STATE_ABORTED
 	}
 	out.Error, out.Attempts = s.last.GetError(), s.last.GetAttempts()
 	if s.last != nil && !stuck {
@@ -193,9 +193,9 @@ func (s *search) status(ctx context.Context) (*adminv1.TransactionStatus, error)
 		case StateStuck:
 			out.State = adminv1.TransactionStatus_STATE_STUCK
 			return out, nil
-		case StateTimed:
+		case StateDelayed:
 			out.State = adminv1.TransactionStatus_STATE_DELAYED
-		case stateClaims, stateRepeats: // what it does itself, says more
+		case stateKeyRunning, stateKeyWaiting: // what it does itself, says more
 			if out.GetState() == adminv1.TransactionStatus_STATE_UNKNOWN {
 				out.State = adminv1.TransactionStatus_STATE_RUNNING
 			}
@@ -243,7 +243,7 @@ func (s *search) awaitUntil(ctx, early context.Context) (*adminv1.TransactionSta
 // ended reports whether a transaction goes no further by itself.
 func ended(state adminv1.TransactionStatus_State) bool {
 	switch state {
-	case adminv1.TransactionStatus_STATE_COMMITTED, adminv1.TransactionStatus_STATE_REFUSED, adminv1.TransactionStatus_STATE_STUCK:
+	case adminv1.TransactionStatus_STATE_COMMITTED, adminv1.TransactionStatus_STATE_ABORTED, adminv1.TransactionStatus_STATE_STUCK:
 		return true
 	default:
 		return false

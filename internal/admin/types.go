@@ -235,7 +235,7 @@ func (x expander) value(of protoreflect.Message, fd protoreflect.FieldDescriptor
 
 // isRetention tells lengths of time from points in time.
 func isRetention(name string) bool {
-	return name == "process_retention_ms" || name == "storage_retention_ms" || name == "error_retention_ms"
+	return name == "process_retention_ms" || name == "storage_retention_ms" || name == "dead_letter_retention_ms"
 }
 
 // field returns bytes as what they are.

@@ -22,23 +22,23 @@ import (
 
 // States of a transaction that holds or waits for something.
 const (
-	StateHolds  = "holds"
-	StateParked = "parked"
-	// stateRestarts is of one that has died and begins again when it can.
-	stateRestarts = "restarts"
-	StateTimed    = "timed"
+	StatePrepared = "prepared"
+	StateWaiting  = "waiting"
+	// stateRestarting is of one that has died and begins again when it can.
+	stateRestarting = "restarting"
+	StateDelayed    = "delayed"
 	// StateCalling is of one that waits for another service.
 	StateCalling = "calling"
 	StateStuck   = "stuck"
-	// stateClaims is of one whose idempotency key is claimed, and which has not ended;
+	// stateKeyRunning is of one whose idempotency key is claimed, and which has not ended;
 	// stateRepeats of a repeat of a request, which waits for the outcome of the first one.
-	stateClaims  = "claims"
-	stateRepeats = "repeats"
+	stateKeyRunning = "key_running"
+	stateKeyWaiting = "key_waiting"
 )
 
 // waitingStates returns those that a transaction in a list can have.
 func waitingStates() []string {
-	return []string{StateHolds, StateParked, stateRestarts, StateTimed, StateCalling, StateStuck}
+	return []string{StatePrepared, StateWaiting, stateRestarting, StateDelayed, StateCalling, StateStuck}
 }
 
 // waiting is a transaction that holds an instance, or waits for one or for a time. One that
@@ -83,7 +83,7 @@ func (s *Service) waiting(ctx context.Context, in *adminv1.ListTransactionsReque
 		return nil, err
 	}
 	slices.SortFunc(found, func(a, b *waiting) int {
-		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == StateParked && b.GetState() == StateParked {
+		if a.GetConcern() == b.GetConcern() && a.GetKey() == b.GetKey() && a.GetState() == StateWaiting && b.GetState() == StateWaiting {
 			return cmp.Compare(a.sequence, b.sequence)
 		}
 		return cmp.Or(cmp.Compare(a.GetSubmittedMs(), b.GetSubmittedMs()), cmp.Compare(a.GetTxnId(), b.GetTxnId()), cmp.Compare(a.GetConcern(), b.GetConcern()),
@@ -136,7 +136,7 @@ func (s *Service) scan(ctx context.Context, concern, key string, take func(*rkcy
 			if w := take(state); w != nil {
 				w.Concern, w.Partition = concerns[r.Topic], r.Partition
 				if p := state.GetLock().GetIntent(); p != nil {
-					w.Pending = Tree(s.Types.Value(w.GetConcern(), p))
+					w.Intent = Tree(s.Types.Value(w.GetConcern(), p))
 				}
 				live[tp][string(r.Key)] = w
 			}
@@ -158,7 +158,7 @@ func waitingOf(r *rkcyv1.StateRecord) *waiting {
 	switch k := r.GetKind().(type) {
 	case *rkcyv1.StateRecord_Lock:
 		return &waiting{WaitingTransaction: &adminv1.WaitingTransaction{
-			TxnId: idText(k.Lock.GetTxnId()), State: StateHolds, Key: k.Lock.GetKey(), Access: accessText(k.Lock.GetAccess()),
+			TxnId: idText(k.Lock.GetTxnId()), State: StatePrepared, Key: k.Lock.GetKey(), Access: accessText(k.Lock.GetAccess()),
 			SubmittedMs: k.Lock.GetSubmitTimeMs(), Attempt: k.Lock.GetAttempt(),
 		}}
 	case *rkcyv1.StateRecord_SuspendedVisit:
@@ -220,9 +220,9 @@ func whereabout(r *rkcyv1.StateRecord, id txn.ID) *waiting {
 	case e == nil || e.GetOutcome() != nil: // it has its answer
 		return nil
 	case string(e.GetTxnId()) == string(id[:]):
-		state = stateClaims
+		state = stateKeyRunning
 	case slices.ContainsFunc(e.GetWaiters(), func(w *rkcyv1.WaitingRetry) bool { return string(w.GetTxnId()) == string(id[:]) }):
-		state = stateRepeats
+		state = stateKeyWaiting
 	default:
 		return nil
 	}

@@ -17,7 +17,7 @@ func TestWhereaboutsOfClaims(t *testing.T) {
 	for _, c := range []struct {
 		id   txn.ID
 		want string
-	}{{first, stateClaims}, {repeat, stateRepeats}} {
+	}{{first, stateKeyRunning}, {repeat, stateKeyWaiting}} {
 		if at := whereabout(record, c.id); at == nil || at.GetState() != c.want || at.GetKey() != "k" {
 			t.Errorf("%v is at %v, want %v", c.id, at, c.want)
 		}

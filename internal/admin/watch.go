@@ -51,10 +51,10 @@ func (s *Service) topic(name string) (string, error) {
 		return names.StateTopic(concern), nil
 	case topology.KindStorage:
 		return names.StorageTopic(concern), nil
-	case topology.KindError:
-		return names.ErrorTopic(concern), nil
+	case topology.KindDeadLetter:
+		return names.DeadLetterTopic(concern), nil
 	}
-	return "", invalid("topic", "%q is not a topic; allowed are its name, platform, config, response, and CONCERN.process, .state, .storage, .error", name)
+	return "", invalid("topic", "%q is not a topic; allowed are its name, platform, config, response, and CONCERN.process, .state, .storage, .dead-letter", name)
 }
 
 // errEnough ends a read that has found what it looked for.
@@ -374,7 +374,7 @@ func (s *Service) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartiti
 		add(topology.KindProcess, names.ProcessTopic(c.GetName()), c.GetPartitions())
 		add(topology.KindState, names.StateTopic(c.GetName()), c.GetPartitions())
 		add(topology.KindStorage, names.StorageTopic(c.GetName()), c.GetPartitions())
-		add(topology.KindError, names.ErrorTopic(c.GetName()), 1)
+		add(topology.KindDeadLetter, names.DeadLetterTopic(c.GetName()), 1)
 	}
 	add(topology.KindResponse, names.ResponseTopic(), p.GetEdgeSlots())
 	return tps

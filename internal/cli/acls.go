@@ -35,7 +35,7 @@ instead, as who the platform file or the environment says, who must be allowed t
 change ACLs. What is there already stays.
 
 The role admin is for the process of that name, and for commands that change the
-platform: update, rollback, replace, repartitioning, purge, errors redrive.`,
+platform: update, rollback, replace, repartitioning, purge, dead-letters redrive.`,
 		Example: fmt.Sprintf("  %[1]s platform acls\n  %[1]s platform acls --role edge --principal edge=User:CN=edge --json\n  %[1]s platform acls --apply", app.Name),
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

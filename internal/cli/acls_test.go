@@ -295,7 +295,7 @@ func TestACLs(t *testing.T) {
 	})
 	g.as("admin")
 	g.shows(t, "", "status")
-	g.want(t, 0, nil, "errors", "list")
+	g.want(t, 0, nil, "dead-letters", "list")
 	g.want(t, 0, nil, "audit")
 	refused, log := g.denied(log)
 	for _, line := range refused {
@@ -312,7 +312,7 @@ func TestACLs(t *testing.T) {
 	if refused, _ = g.denied(log); len(refused) == 0 {
 		t.Error("the broker has refused nothing, so its log says nothing")
 	}
-	purge := &adminv1.PurgeRequest{Concern: "character", Kinds: []string{"error"}, OlderThanMs: 1, Reason: "tidy"}
+	purge := &adminv1.PurgeRequest{Concern: "character", Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "tidy"}
 	if _, err := operator.Purge(t.Context(), purge); status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "platform acls") {
 		t.Errorf("purge through an edge: %v", err)
 	}

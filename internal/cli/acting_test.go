@@ -69,8 +69,8 @@ func TestOperators(t *testing.T) {
 	s.want(t, 0, []string{"nothing to do"}, "platform", "update")
 
 	// A change of the configuration, and back.
-	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {error: 60d}}")
-	diff := longer.want(t, 0, []string{"retention.error: 60d instead of 30d"}, "platform", "diff").out
+	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
+	diff := longer.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff").out
 	if !strings.Contains(diff, "concerns[") {
 		t.Errorf("diff: %s", diff)
 	}
@@ -79,7 +79,7 @@ func TestOperators(t *testing.T) {
 		t.Errorf("doctor tells of a change more than once:\n%s", out)
 	}
 	longer.want(t, 0, []string{"done: version 2", "acknowledged by 1 member"}, "platform", "update", "--reason", "more time", "--ack-timeout", "1m")
-	s.want(t, 0, []string{"retention.error: 60d instead of 30d"}, "platform", "diff", "1", "2")
+	s.want(t, 0, []string{"retention.dead_letter: 60d instead of 30d"}, "platform", "diff", "1", "2")
 	s.want(t, 0, []string{"done: version 3", "acknowledged by 1 member"}, "platform", "rollback", "1", "--reason", "too long", "--ack-timeout", "1m")
 	s.want(t, 3, []string{"there is no version 9; there are 1 to 3"}, "platform", "diff", "9")
 	s.want(t, 0, []string{"BACK TO", "too long", "more time"}, "platform", "history")

@@ -308,7 +308,7 @@ func (d *doctor) running(ctx context.Context, version *rkcyv1.PlatformVersion) {
 		d.add("processes", checkOK, "", "every partition is served, by %s, and every storage target has its workers", plural(len(s.GetWorkers()), "worker"))
 	}
 	waiting, err := look.ListTransactions(ctx, &adminv1.ListTransactionsRequest{
-		OlderThanMs: longWait.Milliseconds(), States: []string{"holds", "parked", "restarts"}, PageSize: 1,
+		OlderThanMs: longWait.Milliseconds(), States: []string{"prepared", "waiting", "restarting"}, PageSize: 1,
 	})
 	if err != nil {
 		d.add("transactions", checkFailed, "", "%v", err)

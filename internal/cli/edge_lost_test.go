@@ -72,11 +72,11 @@ func (g *game) has(want int64, consistency edgev1.Consistency, after ...string) 
 		Concern: "character", Keys: []string{"c1"}, Consistency: consistency, After: after,
 	})
 	c := &rpgv1.Character{}
-	if err == nil && out.GetAnswers()[0].GetError() != nil {
-		err = fmt.Errorf("%v", out.GetAnswers()[0].GetError())
+	if err == nil && out.GetResults()[0].GetError() != nil {
+		err = fmt.Errorf("%v", out.GetResults()[0].GetError())
 	}
 	if err == nil {
-		err = out.GetAnswers()[0].GetInstance().UnmarshalTo(c)
+		err = out.GetResults()[0].GetInstance().UnmarshalTo(c)
 	}
 	if err != nil || c.GetCurrency().GetGold() != want {
 		g.t.Fatalf("c1 has %d, %v; want %d", c.GetCurrency().GetGold(), err, want)

@@ -110,8 +110,8 @@ func TestGrants(t *testing.T) {
 	}
 
 	for _, bad := range [][2]string{
-		{"read", "UPDATE character SET rkcy_version = 1"}, {"read", "DELETE FROM rkcy_watermark"}, {"read", "CREATE TABLE x (n int)"},
-		{"storage", "DELETE FROM rkcy_watermark"}, {"storage", "DROP TABLE character"}, {"storage", "CREATE TABLE x (n int)"},
+		{"read", "UPDATE character SET rkcy_version = 1"}, {"read", "DELETE FROM rkcy_applied_offset"}, {"read", "CREATE TABLE x (n int)"},
+		{"storage", "DELETE FROM rkcy_applied_offset"}, {"storage", "DROP TABLE character"}, {"storage", "CREATE TABLE x (n int)"},
 		{"storage", "ALTER TABLE character ADD COLUMN x int"}, {"storage", "TRUNCATE character"},
 	} {
 		conn, err := pgx.Connect(t.Context(), address[bad[0]])

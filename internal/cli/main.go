@@ -96,7 +96,7 @@ func New(app node.Application) *cobra.Command {
 	if edge.HasSubCommands() {
 		root.AddCommand(edge)
 	}
-	root.AddCommand(newTransactions(app), group("errors", "Look at what was quarantined, and redrive it"), group("schedule", "Look at schedules, and run or pause them"),
+	root.AddCommand(newTransactions(app), group("dead-letters", "Look at what was quarantined, and redrive it"), group("schedule", "Look at schedules, and run or pause them"),
 		group("instance", "Look at one instance: log, holds, database"), newDoctor(app))
 	addOperations(root, app, slices.Concat(platformOperations(), operations()))
 	if app.Services != nil && edge.PersistentFlags().Lookup("edge") != nil {

@@ -26,7 +26,7 @@ import (
 // operation is a method of the rkcy.admin.v1 services as a command. Its arguments and
 // flags are the fields of the request, and its help is what the .proto file says.
 type operation struct {
-	// use is the command with its arguments, below that of its group: "errors show CONCERN OFFSET".
+	// use is the command with its arguments, below that of its group: "dead-letters show CONCERN OFFSET".
 	use string
 	// method is Service.Method.
 	method string
@@ -300,7 +300,7 @@ func done(out io.Writer, in, answer proto.Message) {
 func shortTopics(concerns []string) []string {
 	out := []string{"platform", "config", "response"}
 	for _, c := range concerns {
-		for _, kind := range []string{"process", "state", "storage", "error"} {
+		for _, kind := range []string{"process", "state", "storage", "dead-letter"} {
 			out = append(out, c+"."+kind)
 		}
 	}

@@ -44,23 +44,23 @@ func operations() []operation {
 		{use: "decode TOPIC PARTITION OFFSET", method: "PlatformService.ReadRecords", examples: []string{"{c}.process 0 1234", "{c}.storage 0 0 --count 10 --json"}, timeout: short, reveals: true, text: of(printRecords)},
 		{use: "pause [CONCERN [PARTITION]]", method: "PlatformService.Pause", examples: []string{`{c} --reason "bad release"`, `{c} 2 --reason "hot partition"`, "--target main --reason maintenance"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
 		{use: "resume [CONCERN [PARTITION]]", method: "PlatformService.Resume", examples: []string{"{c} --reason mended"}, timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "skip CONSUMER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "nothing else fails"},
+		{use: "skip CHANGE-HANDLER ID", method: "PlatformService.Skip", examples: []string{`mails ` + exampleID + `-0 --reason "the address does not exist"`}, timeout: short, table: columns("CONCERN: concern, KEY: key, CHANGE: id, ERROR: error"), empty: "nothing else fails"},
 		{use: "schedule list", method: "PlatformService.ListSchedules", examples: []string{""}, timeout: short, watch: true, table: columns(scheduleTable), empty: "the platform file names no schedule"},
 		{use: "schedule run SCHEDULE", method: "PlatformService.RunSchedule", examples: []string{`nightly-report --reason "the prices were wrong"`}, timeout: short, table: columns(scheduleTable)},
 		{use: "schedule pause SCHEDULE", method: "PlatformService.Pause", examples: []string{"nightly-report --reason maintenance"}, without: "concern partition target", timeout: short, table: columns(pauseTable)},
 		{use: "schedule resume SCHEDULE", method: "PlatformService.Resume", examples: []string{"nightly-report --reason mended"}, without: "concern partition target", timeout: short, table: columns(pauseTable), empty: "nothing is paused"},
-		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind error --older-than 24h --reason "looked at"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "nothing is older"},
+		{use: "purge", method: "PlatformService.Purge", examples: []string{"--dry-run", `--kind dead-letter --older-than 24h --reason "looked at"`}, timeout: time.Minute, table: columns("TOPIC: topic, PARTITION: partition, FROM: from, TO: to, KEPT: kept"), empty: "nothing is older"},
 		{use: "audit", method: "PlatformService.ListAudit", examples: []string{"", "--since 24h --json"}, timeout: short, table: columns("TIME: time_ms, AUTHOR: author, ACTION: action, REASON: reason, SUBJECT: subject outcome"), empty: "nothing was done"},
-		{use: "errors list", method: "PlatformService.ListErrors", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, FATE: fate, DONE: done, TRANSACTION: txn_id, KEY: key, SOURCE: source_topic reason"), empty: nothingYet},
-		{use: "errors show CONCERN OFFSET", method: "PlatformService.GetError", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: of(printError)},
-		{use: "errors redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler mended"`, `{c} --error "division by zero" --rate 5 --reason "handler mended"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
-		{use: "errors discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
+		{use: "dead-letters list", method: "PlatformService.ListDeadLetters", examples: []string{"--since 24h"}, timeout: long, table: columns("TIME: time_ms, CONCERN: concern, OFFSET: offset, DISPOSITION: disposition, REDRIVE: redrive_state, TRANSACTION: txn_id, KEY: key, SOURCE: source_topic reason"), empty: nothingYet},
+		{use: "dead-letters show CONCERN OFFSET", method: "PlatformService.GetDeadLetter", examples: []string{"{c} 0"}, timeout: short, reveals: true, text: of(printError)},
+		{use: "dead-letters redrive [CONCERN [OFFSET...]]", method: "PlatformService.Redrive", examples: []string{"--all --dry-run", `{c} 17 --wait --reason "handler mended"`, `{c} --error "division by zero" --rate 5 --reason "handler mended"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
+		{use: "dead-letters discard [CONCERN [OFFSET...]]", method: "PlatformService.Discard", examples: []string{`{c} 17 --reason "sent again by the client"`}, timeout: 10 * time.Minute, table: columns(outcomeTable), empty: "no quarantined record matches"},
 		{use: "instance list CONCERN", method: "PlatformService.ListInstances", examples: []string{`{c} --order-by "id desc" --limit 20`}, timeout: long, reveals: true, databases: true, table: columns("KEY: key, VERSION: version, INSTANCE: instance"), empty: "no instance matches"},
 		{use: "instance show CONCERN KEY", method: "PlatformService.ShowInstance", examples: []string{"{c} ID"}, timeout: long, reveals: true, databases: true, text: of(printInstance)},
 		{use: "instance history CONCERN KEY", method: "PlatformService.InstanceHistory", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns("TIME: time_ms, GENERATION: generation, OFFSET: offset, VERSION: version, TRANSACTION: txn_id, CHANGES: changes|instance"), empty: "the change feed has nothing of it"},
-		{use: "instance who-holds CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "nobody holds it or waits for it"},
-		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state parked --older-than 5s", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds or waits for anything"},
-		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--request Trade --state refused --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: of(printFound)},
+		{use: "instance locks CONCERN KEY", method: "PlatformService.ListTransactions", examples: []string{"{c} ID"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "nobody holds it or waits for it"},
+		{use: "txn list", method: "PlatformService.ListTransactions", examples: []string{"", "--state waiting --older-than 5s", "--concern {c} --key ID --json"}, timeout: long, reveals: true, table: columns(waitingTable), empty: "no transaction holds or waits for anything"},
+		{use: "txn search [KEY]", method: "PlatformService.SearchTransactions", examples: []string{"brock --since 24h", "--request Trade --state aborted --since 24h --until 20h", `--error "division by zero" --json`}, timeout: long, databases: true, text: of(printFound)},
 		{use: "txn status ID", method: "TransactionService.GetTransaction", examples: []string{exampleID}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn wait ID", method: "TransactionService.WaitTransaction", examples: []string{exampleID + " --timeout 1m"}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
 		{use: "txn cancel ID", method: "TransactionService.CancelTransaction", examples: []string{exampleID + ` --reason "wrong amount"`}, edge: true, without: "steps", prepare: withSteps, text: printFields, failure: unknownTransaction},
@@ -69,7 +69,7 @@ func operations() []operation {
 		{use: "txn cancel-all", method: "PlatformService.CancelTransactions", examples: []string{"--concern {c} --older-than 10m --dry-run", `--concern {c} --older-than 10m --reason "bad release"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn retry-all", method: "PlatformService.RetryTransactions", examples: []string{`--all --reason "the price list is back"`}, timeout: 5 * time.Minute, table: columns(bulkTable), empty: "no transaction matches"},
 		{use: "txn show ID", method: "ActivityService.TraceTransaction", examples: []string{exampleID}, timeout: long, reveals: true, databases: true, text: of(printTrace), failure: unknownTransaction},
-		{use: "txn tail", method: "ActivityService.WatchActivity", examples: []string{"", "--state refused,stuck --error overdrawn", "--concern {c} --since 10m --json"}, text: of(printActivity)},
+		{use: "txn tail", method: "ActivityService.WatchActivity", examples: []string{"", "--state aborted,stuck --error overdrawn", "--concern {c} --since 10m --json"}, text: of(printActivity)},
 	}
 }
 
@@ -89,7 +89,7 @@ func platformOperations() []operation {
 func clusterOperations() []operation {
 	return []operation{
 		{use: "edge nodes", method: "ClusterService.ListNodes", examples: []string{"", "--replica-set edge/default --watch"}, edge: true, watch: true, text: of(printNodes)},
-		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REFUSED/MIN: refused, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "nobody has called in the last minutes"},
+		{use: "edge callers", method: "ClusterService.ListCallers", examples: []string{"", "--watch"}, edge: true, watch: true, table: columns("CALLER: caller, REQUESTS/MIN: requests, REJECTED/MIN: rejected, IN FLIGHT: in_flight, LIMIT: limit, EDGE: edge"), empty: "nobody has called in the last minutes"},
 		{use: "edge owners CONCERN", method: "ClusterService.ListOwners", examples: []string{"{c}", "{c} --watch --json"}, edge: true, watch: true, text: of(printOwners)},
 	}
 }
@@ -328,7 +328,7 @@ func printError(w io.Writer, e *adminv1.DeadLetter) {
 	p := func(format string, args ...any) { _, _ = terminal.Fprintf(w, format+"\n", args...) }
 	p("%s %d, quarantined %s: %s", e.GetConcern(), e.GetOffset(), moment(e.GetTimeMs()), e.GetReason())
 	p("from %s[%d]@%d, transaction %s, key %q", e.GetSourceTopic(), e.GetSourcePartition(), e.GetSourceOffset(), firstOf(e.GetTxnId(), "none"), e.GetKey())
-	p("fate: %s; done: %s", e.GetFate(), firstOf(e.GetDone(), "nothing"))
+	p("disposition: %s; redrive: %s", e.GetDisposition(), firstOf(e.GetRedriveState(), "nothing"))
 	_, _ = io.WriteString(w, indented(e.GetRecord(), "    ")+"\n")
 }
 
@@ -353,7 +353,7 @@ func printInstance(w io.Writer, s *adminv1.InstanceView) {
 	value(s.GetCommitted())
 	for _, h := range s.GetHolders() {
 		p("held: %s by %s, since %s ago", h.GetAccess(), h.GetTxnId(), age(h.GetSubmittedMs()))
-		value(h.GetPending())
+		value(h.GetIntent())
 	}
 	for i, q := range s.GetQueue() {
 		p("waits: %d. %s, %s, %s, since %s ago", i+1, q.GetTxnId(), q.GetState(), q.GetAccess(), age(q.GetSubmittedMs()))
@@ -477,7 +477,7 @@ func printNodes(w io.Writer, out *adminv1.ListNodesResponse) {
 	for _, n := range out.GetNodes() {
 		self := ""
 		if n.GetId() == out.GetSelf() {
-			self = "answers"
+			self = "(this edge)"
 		}
 		_, _ = terminal.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.GetId(), strings.Join(n.GetRoles(), ","),
 			firstOf(n.GetGrpc(), "-"), firstOf(n.GetHttp(), "-"), firstOf(n.GetTunnel(), "-"), firstOf(n.GetGossip(), "-"), self)

@@ -241,23 +241,23 @@ func TestOperations(t *testing.T) {
 			}
 		}
 	}
-	s.want(t, 0, []string{"PARTITION", "player_username[0]", "main", "game@", "answers"}, "status")
+	s.want(t, 0, []string{"PARTITION", "player_username[0]", "main", "game@", "reachable"}, "status")
 	if r := s.want(t, 1, []string{"the database of storage target main does not answer", "127.0.0.1:1/b"}, "status", "--postgres", "postgres://anna:hidden@127.0.0.1:1/b"); strings.Contains(r.out+r.err, "hidden") {
 		t.Errorf("a password is shown: %s %s", r.out, r.err)
 	}
 	s.want(t, 0, []string{"every partition is served, by 2 workers", "version 1 is what the file says", "every table is as it must be"}, "doctor", "--data-dir", t.TempDir())
 
 	// Transactions show as a whole, though they have ended.
-	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "refused", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "tail", "--since", "1h", "--count", "3")
+	ended := s.want(t, 0, []string{"committed", "CreatePlayer by 127.0.0.1 on player p1", "aborted", "FundCharacter by 127.0.0.1 on character c1: the handler of Fund panicked"}, "txn", "tail", "--since", "1h", "--count", "3")
 	three := strings.Split(strings.TrimSpace(ended.out), "\n")
 	fields := strings.Fields(three[len(three)-1])
-	if len(three) != 3 || len(fields) < 3 || fields[1] != "refused" {
+	if len(three) != 3 || len(fields) < 3 || fields[1] != "aborted" {
 		t.Fatalf("the last of three is not the one that was refused: %s", ended.out)
 	}
-	s.want(t, 0, []string{"refused", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "quarantined", "refusal"}, "txn", "show", fields[2])
+	s.want(t, 0, []string{"aborted", "error        INTERNAL: the handler of Fund panicked", "FundCharacter, asked by 127.0.0.1, was refused at step 1: the handler of Fund panicked", "character.Fund c1, write, visit 1: failed", `"gold":"13"`, "character.process.0001[", "quarantined", "refusal"}, "txn", "show", fields[2])
 	s.want(t, 2, []string{"--since", "a search has what ended before"}, "txn", "tail", "--since", "2h")
 	s.want(t, 2, []string{"--since", "say where to begin"}, "txn", "tail", "--once")
-	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "refused")
+	s.want(t, 0, []string{fields[2]}, "txn", "tail", "--once", "--since", "1h", "--state", "aborted")
 	eventually(t, "what has ended is found", func() error {
 		r := s.game(t.Context(), "txn", "search", "anna", "-f", s.file)
 		if lines := strings.Split(r.out, "\n"); r.code != 0 || len(lines) < 2 || !strings.Contains(lines[0], fields[2]) {
@@ -265,7 +265,7 @@ func TestOperations(t *testing.T) {
 		}
 		return nil
 	})
-	only := s.want(t, 0, []string{`"state":"refused"`, fields[2]}, "txn", "tail", "--state", "refused", "--since", "1h", "--count", "1", "--json")
+	only := s.want(t, 0, []string{`"state":"aborted"`, fields[2]}, "txn", "tail", "--state", "aborted", "--since", "1h", "--count", "1", "--json")
 	if strings.Count(only.out, "\n") != 1 {
 		t.Errorf("more than one line: %s", only.out)
 	}
@@ -273,13 +273,13 @@ func TestOperations(t *testing.T) {
 
 	// The records are decoded.
 	watched := s.want(t, 0, []string{
-		`visit`, `create`, `change`, `answer`, "thirteen", `"fullname": "Brock"`, `"username": "anna"`, `player_username`, `"owner": "p1"`,
+		`visit`, `create`, `change`, `response`, "thirteen", `"fullname": "Brock"`, `"username": "anna"`, `player_username`, `"owner": "p1"`,
 	}, "watch", "-d", "--since", "1h", "--once")
 	if strings.Contains(watched.out, "base64:") || strings.Contains(watched.out, "undecodable") {
 		t.Errorf("something is not decoded: %s", watched.out)
 	}
 	// Those of one instance, responses included, and nothing of another.
-	one := s.want(t, 0, []string{"c1", "answer", "refusal"}, "watch", "--since", "1h", "--once", "--concern", "character", "--key", "c1").out
+	one := s.want(t, 0, []string{"c1", "response", "error"}, "watch", "--since", "1h", "--once", "--concern", "character", "--key", "c1").out
 	if strings.Contains(one, "anna") {
 		t.Errorf("another transaction is shown: %s", one)
 	}
@@ -313,23 +313,23 @@ func TestOperations(t *testing.T) {
 	s.want(t, 2, []string{`"nothing" is not a topic`}, "decode", "nothing", "0", "0")
 
 	// What was quarantined.
-	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "errors", "list")
-	s.want(t, 0, []string{"nothing was quarantined"}, "errors", "list", "--concern", "player")
-	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "errors", "show", "character", "0")
-	s.want(t, 3, nil, "errors", "show", "player", "0")
-	s.want(t, 0, []string{"refused"}, "errors", "list")
-	s.want(t, 0, []string{"0", "redriven", "dry run: nothing was done"}, "errors", "redrive", "--all", "--dry-run")
-	s.want(t, 3, []string{"no quarantined record at offset 7"}, "errors", "redrive", "character", "7", "--reason", "mended")
-	s.want(t, 2, []string{"--reason"}, "errors", "redrive", "character", "0")
-	s.want(t, 2, []string{"did you mean"}, "errors", "redrive", "charactr", "0", "--reason", "mended")
-	s.want(t, 0, []string{"no quarantined record matches"}, "errors", "redrive", "--error", "fourteen", "--reason", "mended")
-	s.want(t, 0, []string{"redriven", "refused", "panicked", "done, audit entry"}, "errors", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "mended?")
-	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "errors", "redrive", "character", "0", "--reason", "again", "--json").out)
-	if len(again.Items) != 1 || again.Items[0]["outcome"] != "refused" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "it was redriven by") {
+	s.want(t, 0, []string{"thirteen", "c1", ".character.process."}, "dead-letters", "list")
+	s.want(t, 0, []string{"nothing was quarantined"}, "dead-letters", "list", "--concern", "player")
+	s.want(t, 0, []string{`"command": "Fund"`, `"gold": "13"`, "handler panicked"}, "dead-letters", "show", "character", "0")
+	s.want(t, 3, nil, "dead-letters", "show", "player", "0")
+	s.want(t, 0, []string{"aborted"}, "dead-letters", "list")
+	s.want(t, 0, []string{"0", "redriven", "dry run: nothing was done"}, "dead-letters", "redrive", "--all", "--dry-run")
+	s.want(t, 3, []string{"no quarantined record at offset 7"}, "dead-letters", "redrive", "character", "7", "--reason", "mended")
+	s.want(t, 2, []string{"--reason"}, "dead-letters", "redrive", "character", "0")
+	s.want(t, 2, []string{"did you mean"}, "dead-letters", "redrive", "charactr", "0", "--reason", "mended")
+	s.want(t, 0, []string{"no quarantined record matches"}, "dead-letters", "redrive", "--error", "fourteen", "--reason", "mended")
+	s.want(t, 0, []string{"redriven", "aborted", "panicked", "done, audit entry"}, "dead-letters", "redrive", "character", "--error", "THIRTEEN", "--wait", "--reason", "mended?")
+	again := decodeJSON[struct{ Items []map[string]any }](t, s.want(t, 0, nil, "dead-letters", "redrive", "character", "0", "--reason", "again", "--json").out)
+	if len(again.Items) != 1 || again.Items[0]["outcome"] != "rejected" || !strings.Contains(fmt.Sprint(again.Items[0]["error"]), "it was redriven by") {
 		t.Errorf("redriven again: %v", again)
 	}
-	s.want(t, 0, []string{"discarded", "done, audit entry"}, "errors", "discard", "character", "--reason", "13 is no amount")
-	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "errors", "list")
+	s.want(t, 0, []string{"discarded", "done, audit entry"}, "dead-letters", "discard", "character", "--reason", "13 is no amount")
+	s.want(t, 0, []string{"redriven", "discarded", "thirteen"}, "dead-letters", "list")
 	s.want(t, 0, []string{"redrive", "mended?", "1 redriven", "discard", "13 is no amount"}, "audit")
 
 	// Without a processor of characters, a transaction that goes there holds the
@@ -345,28 +345,28 @@ func TestOperations(t *testing.T) {
 	}
 	s.shows(t, "no transaction holds", "txn", "list")
 	holder := s.submit(t, 10*time.Minute, create("c2"))
-	s.shows(t, holder, "txn", "list", "--state", "holds")
-	s.want(t, 0, []string{"holds", "p1", "evidence: no response", "result: no outcome is recorded"}, "txn", "resolve", holder, "--dry-run")
+	s.shows(t, holder, "txn", "list", "--state", "prepared")
+	s.want(t, 0, []string{"prepared", "p1", "evidence: no response", "result: no outcome is recorded"}, "txn", "resolve", holder, "--dry-run")
 	s.want(t, 2, []string{"either commit or abort"}, "txn", "resolve", holder, "--commit", "--abort", "--reason", "both")
 	waiter := s.submit(t, 10*time.Minute, create("c3"))
-	s.shows(t, waiter, "txn", "list", "--state", "parked", "--concern", "player", "--key", "p1")
+	s.shows(t, waiter, "txn", "list", "--state", "waiting", "--concern", "player", "--key", "p1")
 	timed := s.submit(t, 10*time.Minute, func(b *txn.Builder) {
 		b.NotBefore(time.Now().Add(5 * time.Minute))
 		txn.Add(b, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p2", Active: true}, "active"))
 	})
-	s.shows(t, timed, "txn", "list", "--state", "timed")
+	s.shows(t, timed, "txn", "list", "--state", "delayed")
 	s.want(t, 0, []string{"no transaction holds"}, "txn", "list", "--older-than", "1h")
-	s.want(t, 2, []string{`did you mean "parked"`}, "txn", "list", "--state", "parkd")
+	s.want(t, 2, []string{`did you mean "waiting"`}, "txn", "list", "--state", "waitng")
 	if r := s.want(t, 0, []string{holder, waiter, timed}, "txn", "list"); strings.Index(r.out, waiter) > strings.Index(r.out, holder) {
 		t.Errorf("the newest is not first: %s", r.out)
 	}
 	if r := s.want(t, 0, []string{timed, "there are more"}, "txn", "list", "--limit", "1"); strings.Contains(r.out, holder) || strings.Contains(r.out, waiter) {
 		t.Errorf("more than one: %s", r.out)
 	}
-	if r := s.want(t, 0, []string{holder, waiter}, "instance", "who-holds", "player", "p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
+	if r := s.want(t, 0, []string{holder, waiter}, "instance", "locks", "player", "p1"); strings.Index(r.out, holder) > strings.Index(r.out, waiter) {
 		t.Errorf("the holder is not first: %s", r.out)
 	}
-	s.want(t, 0, []string{"nobody holds"}, "instance", "who-holds", "player", "nobody")
+	s.want(t, 0, []string{"nobody holds"}, "instance", "locks", "player", "nobody")
 	s.want(t, 0, []string{"held: exclusive by " + holder, "waits: 1. " + waiter, "database main: the same", `"username":"anna"`}, "instance", "show", "player", "p1")
 	shown := decodeJSON[struct {
 		Version        uint64 `json:",string"`
@@ -395,7 +395,7 @@ func TestOperations(t *testing.T) {
 	// When characters are served again, all of that ends.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
 	eventually(t, "nobody holds p1", func() error {
-		if r := s.game(t.Context(), "txn", "list", "--state", "holds,parked", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
+		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,parked", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
 			return fmt.Errorf("%s%s", r.out, r.err)
 		}
 		return nil

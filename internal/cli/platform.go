@@ -59,8 +59,8 @@ func versionLines(version *rkcyv1.PlatformVersion) []string {
 		lines = append(lines, "for development: \"platform replace\" may throw it away")
 	}
 	for _, c := range p.GetConcerns() {
-		lines = append(lines, fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; kept: process %v, storage %v, error %v", c.GetName(), c.GetPartitions(), c.GetGeneration(),
-			quantity.RetentionText(c.GetProcessRetentionMs()), quantity.RetentionText(c.GetStorageRetentionMs()), quantity.RetentionText(c.GetErrorRetentionMs())))
+		lines = append(lines, fmt.Sprintf("Concern %-20s %4d partitions, generation %04d; kept: process %v, storage %v, dead letters %v", c.GetName(), c.GetPartitions(), c.GetGeneration(),
+			quantity.RetentionText(c.GetProcessRetentionMs()), quantity.RetentionText(c.GetStorageRetentionMs()), quantity.RetentionText(c.GetDeadLetterRetentionMs())))
 	}
 	for _, l := range p.GetCallers() {
 		lines = append(lines, fmt.Sprintf("caller %-21s %s", l.GetCaller(), rollout.CallerLimitText(l)))

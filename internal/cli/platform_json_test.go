@@ -82,7 +82,7 @@ func TestChangesAsJSON(t *testing.T) {
 		t.Errorf("a refusal prints an object: %s", r.out)
 	}
 	s.node(t, node.AllRoles())
-	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {error: 60d}}")
+	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	c := longer.change(t, 0, "update", "--ack-timeout", "1m")
 	if len(c.Acknowledged) != 1 || c.Acknowledged[0].ID == "" || !slices.Contains(c.Acknowledged[0].Roles, "edge") || c.Acknowledged[0].StartedMS == "" || c.Version != 2 {
 		t.Errorf("an update with a process: %+v", c)
@@ -146,7 +146,7 @@ func TestNotAcknowledged(t *testing.T) {
 		}
 	}
 	join("deaf", 7)
-	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {error: 60d}}")
+	longer := s.rewrite(t, "partitions: 2}", "partitions: 2, retention: {dead_letter: 60d}}")
 	c := longer.change(t, 4, "update", "--ack-timeout", "100ms")
 	if c.Result != "published" || c.Version != 2 || len(c.Missing) != 1 || c.Missing[0].ID != "deaf" || c.Missing[0].Host != "elsewhere" || len(c.Fenced) != 1 || len(c.Acknowledged) != 0 {
 		t.Errorf("an update that somebody does not hear: %+v", c)

@@ -219,7 +219,7 @@ func TestSecuredEdge(t *testing.T) {
 	for _, command := range [][]string{{"txn", "status"}, {"txn", "wait", "--timeout", "30s"}} {
 		ask(3, []string{"NOT_FOUND", "the log has nothing of transaction"}, append(command, "0192a1b2-c3d4-7e5f-8a6b-7c8d9e0f1a2b")...)
 	}
-	ask(3, []string{"NOT_FOUND"}, "errors", "show", "player", "7")
+	ask(3, []string{"NOT_FOUND"}, "dead-letters", "show", "player", "7")
 	ask(3, []string{"role operator"}, "pause", "player", "--reason", "x")
 	t.Setenv("GAME_API_KEY_FILE", key["operator"])
 	ask(2, []string{"it has 0 to"}, "pause", "player", "77", "--reason", "x")

@@ -228,11 +228,11 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 		cfg = cfg.WithEventTopic(topic)
 	}
 	for _, c := range a.consumers() {
-		more := &platformv1.Consumer{Name: &c.Name}
+		more := &platformv1.ChangeHandler{Name: &c.Name}
 		if c.All {
 			more.From = new(platformfile.FromBeginning)
 		}
-		cfg = cfg.WithConsumer(a.concernOf(c), more)
+		cfg = cfg.WithChangeHandler(a.concernOf(c), more)
 	}
 	return cfg
 }

@@ -63,7 +63,7 @@ func TestClientAsksOwners(t *testing.T) {
 	}
 }
 
-func goldIn(t *testing.T, a *edgev1.ReadAnswer) int64 {
+func goldIn(t *testing.T, a *edgev1.ReadResult) int64 {
 	t.Helper()
 	c := &rpgv1.Character{}
 	if err := a.GetInstance().UnmarshalTo(c); err != nil {

@@ -108,7 +108,7 @@ func (s clusterService) ListCallers(context.Context, *adminv1.ListCallersRequest
 		u.Edge = cmp.Or(u.GetEdge(), self)
 	}
 	slices.SortStableFunc(out.Callers, func(a, b *adminv1.CallerUse) int {
-		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRefused(), a.GetRequests()+a.GetRefused()), cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
+		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRejected(), a.GetRequests()+a.GetRejected()), cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
 	})
 	return out, nil
 }
@@ -119,7 +119,7 @@ const callersShown, callersTold = 100, 8
 func (n *Node) callers(most int) (out []*adminv1.CallerUse) {
 	for _, u := range n.server.Callers(most) {
 		out = append(out, &adminv1.CallerUse{
-			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Refused: int32(u.Refused), //nolint:gosec // of a minute
+			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Rejected: int32(u.Refused), //nolint:gosec // of a minute
 		})
 	}
 	return out

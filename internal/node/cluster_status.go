@@ -153,7 +153,7 @@ func (x resultLookup) wait(ctx context.Context, id txn.ID, inLog func(context.Co
 
 // statusOf is what the log says of a transaction with that response.
 func statusOf(id txn.ID, r *rkcyv1.Response) *adminv1.TransactionStatus {
-	out := &adminv1.TransactionStatus{Id: id.String(), State: adminv1.TransactionStatus_STATE_REFUSED, Error: r.GetError(), Attempts: r.GetAttempts()}
+	out := &adminv1.TransactionStatus{Id: id.String(), State: adminv1.TransactionStatus_STATE_ABORTED, Error: r.GetError(), Attempts: r.GetAttempts()}
 	if r.GetError() == nil {
 		out.State, out.Results = adminv1.TransactionStatus_STATE_COMMITTED, r.GetResults()
 	}

@@ -58,7 +58,7 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 	if out, err = c.Read(ctx, in); err != nil {
 		return nil, nil, err
 	}
-	for _, a := range out.GetAnswers() {
+	for _, a := range out.GetResults() {
 		character := &rpgv1.Character{}
 		if a.GetError() != nil {
 			return nil, out, fmt.Errorf("%v", a.GetError())
@@ -86,7 +86,7 @@ func TestRemoteReads(t *testing.T) {
 	in := &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1", "c2"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL}
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
-		if err != nil || out.GetAnswers()[0].GetNode() != owner.ID() || out.GetAnswers()[0].GetThroughLog() {
+		if err != nil || out.GetResults()[0].GetNode() != owner.ID() || out.GetResults()[0].GetThroughLog() {
 			return fmt.Sprintf("the owner is not asked: %v, %v", out, err)
 		}
 		return ""
@@ -105,7 +105,7 @@ func TestRemoteReads(t *testing.T) {
 		if err != nil || gold[0] != int64(100-traded) || gold[1] != int64(100+traded) {
 			t.Fatalf("after trade %d: %v, %v", traded, gold, err)
 		}
-		for _, a := range out.GetAnswers() {
+		for _, a := range out.GetResults() {
 			if a.GetNode() == owner.ID() && !a.GetThroughLog() {
 				remote++
 			}
@@ -122,7 +122,7 @@ func TestRemoteReads(t *testing.T) {
 	}
 	// A client may ask to be sent to the owner.
 	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true})
-	if d := out.GetAnswers()[0].GetError().GetDetails(); err != nil || d[node.DetailOwner] != owner.ID() || d[node.DetailOwnerGRPC] != owner.GRPCAddr() || d[node.DetailOwnerEpoch] == "" {
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[node.DetailOwner] != owner.ID() || d[node.DetailOwnerGRPC] != owner.GRPCAddr() || d[node.DetailOwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
 	// A stale owner: one that says that it owns what it does not.
@@ -148,7 +148,7 @@ func TestRemoteReads(t *testing.T) {
 	liar.Claim(nil)
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
-		if err != nil || out.GetAnswers()[0].GetNode() != owner.ID() {
+		if err != nil || out.GetResults()[0].GetNode() != owner.ID() {
 			return "the owner is not found again"
 		}
 		return ""
@@ -206,7 +206,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 				return
 			}
 			mu.Lock()
-			for _, a := range out.GetAnswers() {
+			for _, a := range out.GetResults() {
 				nodes[a.GetNode()]++
 			}
 			mu.Unlock()
@@ -301,7 +301,7 @@ func TestResultOfAnotherEdge(t *testing.T) {
 		}
 	}
 	refused, err := asked.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
-	if err != nil || refused.GetState() != adminv1.TransactionStatus_STATE_REFUSED || refused.GetError() == nil {
+	if err != nil || refused.GetState() != adminv1.TransactionStatus_STATE_ABORTED || refused.GetError() == nil {
 		t.Errorf("%v, %v", refused, err)
 	}
 	one.CloseTunnel()

@@ -17,10 +17,10 @@ import (
 func TestComplete(t *testing.T) {
 	app := application()
 	file := platformfile.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
-		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{Error: new("forever")}}, {Name: new("character")},
+		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{DeadLetter: new("forever")}}, {Name: new("character")},
 	}}}
 	got := app.Complete(file).Concerns
-	if len(got) != 3 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 || got[2].GetRetention().GetError() != "forever" {
+	if len(got) != 3 || got[2].GetName() != "player_username" || got[2].GetPartitions() != 3 || got[2].GetRetention().GetDeadLetter() != "forever" {
 		t.Errorf("completed to %+v", got)
 	}
 	if len(file.Concerns) != 2 {

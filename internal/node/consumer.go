@@ -71,9 +71,9 @@ func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, na
 	cfg := changehandler.Config{
 		Log: c.log(), Concern: k.GetName(), Group: names.StorageGroup(k.GetName(), name), Topic: names.StorageTopic(k.GetName()),
 		Primary:        names.StorageGroup(k.GetName(), c.Platform.Primary().GetName()),
-		SessionTimeout: c.SessionTimeout, Logger: c.Logger.With("consumer", name),
+		SessionTimeout: c.SessionTimeout, Logger: c.Logger.With("change_handler", name),
 	}
-	own := topology.ConsumerOf(k, name)
+	own := topology.ChangeHandlerOf(k, name)
 	cfg.Since, cfg.All = time.UnixMilli(own.GetSinceMs()), own.GetAll()
 	return cfg
 }
@@ -107,7 +107,7 @@ func (c Config) encoder(concern string) changehandler.Encoder {
 }
 
 func consumersOf(c *rkcyv1.ConcernConfig) (names []string) {
-	for _, own := range c.GetConsumers() {
+	for _, own := range c.GetChangeHandlers() {
 		names = append(names, own.GetName())
 	}
 	return names

@@ -72,7 +72,7 @@ func TestConsumer(t *testing.T) {
 		t.Fatal(err)
 	}
 	version, err := update.Apply(t.Context(), "test")
-	if err != nil || !strings.Contains(fmt.Sprint(update.Actions), "add consumer mails of character") {
+	if err != nil || !strings.Contains(fmt.Sprint(update.Actions), "add change handler mails of character") {
 		t.Fatal(update.Actions, err)
 	}
 	n, _ := w.startApplication(t, app, node.AllRoles())
@@ -143,7 +143,7 @@ func TestConsumer(t *testing.T) {
 	m.mu.Unlock()
 	fund("c0")
 	operators = w.admin(p)
-	skip := &adminv1.SkipRequest{Consumer: "mails", Id: "another", Reason: "he has left"}
+	skip := &adminv1.SkipRequest{ChangeHandler: "mails", Id: "another", Reason: "he has left"}
 	if _, err := operators.Skip(t.Context(), skip); txn.CodeOf(err) != errcode.FailedPrecondition {
 		t.Errorf("what does not fail is passed over: %v", err)
 	}

@@ -84,9 +84,9 @@ func (r *reads) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.ReadR
 		}
 		read.After = append(read.After, id)
 	}
-	out := &edgev1.ReadResponse{Answers: make([]*edgev1.ReadAnswer, len(in.GetKeys()))}
+	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
 	for i, key := range in.GetKeys() {
-		out.Answers[i] = &edgev1.ReadAnswer{Key: key, ThroughLog: true}
+		out.Results[i] = &edgev1.ReadResult{Key: key, ThroughLog: true}
 	}
 	if session || in.GetConsistency() == edgev1.Consistency_CONSISTENCY_EVENTUAL {
 		if err := r.direct(ctx, read, out); err != nil {
@@ -122,8 +122,8 @@ func (r *reads) direct(ctx context.Context, read processor.Read, out *edgev1.Rea
 		if e := txn.AsError(f.Err); f.Err != nil && e.Details[processor.DetailNotOwner] == "true" {
 			continue
 		}
-		out.Answers[i].ThroughLog = false
-		r.fill(out.Answers[i], read.Concern, f)
+		out.Results[i].ThroughLog = false
+		r.fill(out.Results[i], read.Concern, f)
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (r *reads) direct(ctx context.Context, read processor.Read, out *edgev1.Rea
 // elsewhere answers what other nodes own, or says who they are.
 func (r *reads) elsewhere(ctx context.Context, read processor.Read, redirect bool, out *edgev1.ReadResponse) {
 	var missing []int
-	for i, a := range out.GetAnswers() {
+	for i, a := range out.GetResults() {
 		if !a.GetThroughLog() {
 			continue
 		}
@@ -144,7 +144,7 @@ func (r *reads) elsewhere(ctx context.Context, read processor.Read, redirect boo
 	}
 	if len(missing) > 0 {
 		r.owners.read(ctx, read, missing, func(i int, node string, f processor.Found) {
-			a := out.GetAnswers()[i]
+			a := out.GetResults()[i]
 			a.ThroughLog, a.Node = false, node
 			r.fill(a, read.Concern, f)
 		})
@@ -156,7 +156,7 @@ func (r *reads) throughLog(ctx context.Context, of string, out *edgev1.ReadRespo
 	ctx = txnctx.WithoutIdempotency(ctx)
 	var g errgroup.Group
 	g.SetLimit(readsAtOnce)
-	for _, a := range out.Answers {
+	for _, a := range out.Results {
 		if !a.GetThroughLog() {
 			continue
 		}
@@ -181,7 +181,7 @@ func (r *reads) throughLog(ctx context.Context, of string, out *edgev1.ReadRespo
 	return g.Wait()
 }
 
-func (r *reads) fill(a *edgev1.ReadAnswer, of string, f processor.Found) {
+func (r *reads) fill(a *edgev1.ReadResult, of string, f processor.Found) {
 	switch {
 	case f.Err != nil:
 		a.Error = txn.AsError(f.Err).ToProto()

@@ -61,7 +61,7 @@ func (s *submits) deliver(answer []byte) {
 
 // TunnelRecord returns a record as another node is asked to take it.
 func TunnelRecord(r record.Record) *edgev1.TunnelRecord {
-	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Number: r.Sequence}
+	in := &edgev1.TunnelRecord{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Writer: r.Writer, Sequence: r.Sequence}
 	for _, h := range r.Headers {
 		in.Headers = append(in.Headers, &rkcyv1.RecordHeader{Key: h.Key, Value: h.Value})
 	}
@@ -77,7 +77,7 @@ func (a asked) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (answ
 	records := make([]record.Record, len(in.GetRecords()))
 	for i, r := range in.GetRecords() {
 		records[i] = record.Record{
-			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Sequence: r.GetNumber(),
+			Topic: r.GetTopic(), Partition: r.GetPartition(), Key: r.GetKey(), Value: r.GetValue(), Writer: r.GetWriter(), Sequence: r.GetSequence(),
 		}
 		for _, h := range r.GetHeaders() {
 			records[i].Headers = append(records[i].Headers, record.Header{Key: h.GetKey(), Value: h.GetValue()})

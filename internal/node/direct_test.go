@@ -66,7 +66,7 @@ func TestReadService(t *testing.T) {
 					t.Fatal(err)
 				}
 				for k, want := range []int64{int64(100 - i), int64(100 + i), 100, -1} {
-					a := out.GetAnswers()[k]
+					a := out.GetResults()[k]
 					if a.GetError() != nil || a.GetKey() != keys[k] {
 						t.Fatalf("%v", a)
 					}
@@ -113,7 +113,7 @@ func TestReadServiceWithIdempotencyKey(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i, a := range out.GetAnswers() {
+		for i, a := range out.GetResults() {
 			got := &rpgv1.Character{}
 			if err := a.GetInstance().UnmarshalTo(got); err != nil {
 				t.Fatalf("%v: %v", a, err)
@@ -167,7 +167,7 @@ func TestReadServiceRefusals(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if code := out.GetAnswers()[0].GetError().GetCode(); code != errcode.InvalidArgument || out.GetAnswers()[1].GetError() != nil {
+		if code := out.GetResults()[0].GetError().GetCode(); code != errcode.InvalidArgument || out.GetResults()[1].GetError() != nil {
 			t.Errorf("%v: %v", consistency, fmt.Sprint(out))
 		}
 	}

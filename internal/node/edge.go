@@ -124,7 +124,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, parts
 		cfg: &n.cfg, client: client, started: sync.OnceFunc(func() { close(following) }),
 		at: record.TopicPartition{Topic: router.Names().ResponseTopic(), Partition: slot},
 	}
-	parts.Go(func() { supervise.Run(core, n.cfg.Logger, "answers", answers.follow) })
+	parts.Go(func() { supervise.Run(core, n.cfg.Logger, "responses", answers.follow) })
 
 	serving, stop := context.WithCancel(ctx)
 	defer stop()

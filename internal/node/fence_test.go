@@ -156,7 +156,7 @@ func TestDeafProcessorEnds(t *testing.T) {
 		return ok && s.Partitions == 3
 	})
 	b.progress(t, 50)
-	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{Error: new("1d")} })
+	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{DeadLetter: new("1d")} })
 	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -258,7 +258,7 @@ func TestStewardFences(t *testing.T) {
 		}
 	}
 	see("the first look", false)
-	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{Error: new("1d")} })
+	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{DeadLetter: new("1d")} })
 	u, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err == nil {
 		v, err = u.Apply(t.Context(), "test")

@@ -246,7 +246,7 @@ func passedBy(
 		tps[i] = record.TopicPartition{Topic: topic, Partition: int32(i)} //nolint:gosec // below Partitions
 	}
 	for _, t := range targets {
-		if own := topology.ConsumerOf(c, t); own != nil {
+		if own := topology.ChangeHandlerOf(c, t); own != nil {
 			if further, err := isFurther(ctx, admin, names, c, r, own); err != nil {
 				return false, err
 			} else if further {

@@ -119,7 +119,7 @@ func (in *inbox) open(ctx context.Context, parts *sync.WaitGroup) error {
 	parts.Go(func() {
 		defer producer.Close()
 		defer client.Close()
-		supervise.Run(ctx, n.cfg.Logger, "answers to the inbox", answers.follow)
+		supervise.Run(ctx, n.cfg.Logger, "responses to the inbox", answers.follow)
 	})
 	select {
 	case <-following:

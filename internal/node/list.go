@@ -58,7 +58,7 @@ func (r *reads) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListR
 	}
 	out := &edgev1.ListResponse{NextPageToken: page.Next, MissingIndex: page.MissingIndex}
 	for _, i := range page.Instances {
-		out.Instances = append(out.Instances, &edgev1.ReadAnswer{Key: i.Key, Version: i.GetVersion(), Instance: r.any(in.GetConcern(), i.GetValue())})
+		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: i.Key, Version: i.GetVersion(), Instance: r.any(in.GetConcern(), i.GetValue())})
 	}
 	return out, nil
 }

@@ -312,7 +312,7 @@ func Fits(app Application, p *rkcyv1.PlatformConfig) error {
 		}
 	}
 	for _, own := range app.consumers() {
-		if c, err := topology.ConcernOf(p, app.concernOf(own)); err == nil && topology.ConsumerOf(c, own.Name) == nil {
+		if c, err := topology.ConcernOf(p, app.concernOf(own)); err == nil && topology.ChangeHandlerOf(c, own.Name) == nil {
 			faults = append(faults, fmt.Errorf("the published platform has no consumer %q of %s; run %s platform update", own.Name, c.GetName(), app.Name))
 		}
 	}

@@ -91,7 +91,7 @@ func TestHandlerPanic(t *testing.T) {
 	}
 	defer reader.Close()
 	reasons := map[string]string{}
-	at := record.TopicPartition{Topic: w.cfg.Names().ErrorTopic("character")}
+	at := record.TopicPartition{Topic: w.cfg.Names().DeadLetterTopic("character")}
 	_, err = reader.ReadTo(t.Context(), at, kafka.OffsetBeginning, func(r record.Record) error {
 		q, step := &rkcyv1.DeadLetter{}, &rkcyv1.Step{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {

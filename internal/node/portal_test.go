@@ -135,9 +135,9 @@ func TestPortalActivity(t *testing.T) {
 
 	all := &adminv1.ListActivityResponse{}
 	await(t, n, "/v1/activity/transactions", all, func(l *adminv1.ListActivityResponse) bool {
-		return l.GetCounts()["committed"] == 4 && l.GetCounts()["refused"] == 1 && !l.GetLoading()
+		return l.GetCounts()["committed"] == 4 && l.GetCounts()["aborted"] == 1 && !l.GetLoading()
 	})
-	if got := all.GetTransactions()[0]; got.GetState() != "refused" || got.GetTxnId() != all.GetNewest() || all.GetTotal() != 5 {
+	if got := all.GetTransactions()[0]; got.GetState() != "aborted" || got.GetTxnId() != all.GetNewest() || all.GetTotal() != 5 {
 		t.Errorf("the newest is %v of %d", got, all.GetTotal())
 	}
 	traded := &adminv1.ListActivityResponse{}

@@ -92,7 +92,7 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 			Generation: names.Generation(name),
 			Topics: processor.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
-				Storage: names.StorageTopic(name), Error: names.ErrorTopic(name), Journal: names.JournalTopic(name),
+				Storage: names.StorageTopic(name), Error: names.DeadLetterTopic(name), Journal: names.JournalTopic(name),
 			},
 			StorageGroup: names.StorageGroup(name, primary.GetName()),
 			Applied: func(ctx context.Context, partition int32) (record.AppliedOffset, error) {

@@ -226,7 +226,7 @@ func TestWatchLive(t *testing.T) {
 	if len(events) == 0 || events[len(events)-1].GetKind() != edgev1.TransactionEvent_COMMITTED {
 		t.Errorf("%v", events)
 	}
-	if a := ws.receive(t).GetAnswer(); a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != in.GetTxnId() {
+	if a := ws.receive(t).GetResponse(); a.GetError() != nil || a.GetHeaders()["rkcy-txn-id"] != in.GetTxnId() {
 		t.Errorf("answered %v", a)
 	}
 }

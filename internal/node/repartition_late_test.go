@@ -110,7 +110,7 @@ func TestRepartitionTooMuch(t *testing.T) {
 	b.progress(t, 50)
 	before := w.version(t)
 	w.partitions(5)
-	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{Error: new("60d")} })
+	w.concerns(func(c *platformv1.Concern) { c.Retention = &platformv1.Retention{DeadLetter: new("60d")} })
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -118,7 +118,7 @@ func TestRepartitionTooMuch(t *testing.T) {
 	defer admin.Close()
 	kept := func(want string) {
 		t.Helper()
-		topic := w.cfg.Names().ErrorTopic("player")
+		topic := w.cfg.Names().DeadLetterTopic("player")
 		if c, err := admin.TopicConfigs(t.Context(), []string{topic}); err != nil || c[topic]["retention.ms"] != want {
 			t.Errorf("errors are kept for %s ms, want %s (%v)", c[topic]["retention.ms"], want, err)
 		}

@@ -121,7 +121,7 @@ func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool
 
 func (w *lossyWorld) lockHolders() (ids []string) {
 	w.t.Helper()
-	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{admin.StateHolds}})
+	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{admin.StatePrepared}})
 	if err != nil {
 		w.t.Fatal(err)
 	}

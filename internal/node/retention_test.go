@@ -94,7 +94,7 @@ func TestRetention(t *testing.T) {
 	t.Parallel()
 	w := newWorldOn(t, kafka.Config{Bootstrap: cleaningBroker(t), Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))})
 	w.concerns(func(c *platformv1.Concern) {
-		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), Error: new("1h")}
+		c.Retention = &platformv1.Retention{Process: new("1h"), Storage: new("1d"), DeadLetter: new("1h")}
 	})
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{
 		Name: new("copy"), Type: new("postgres"), Role: new("secondary"), Dsn: new(devpostgres.Test(t).NewDatabase(t)),

@@ -319,7 +319,7 @@ func (e *engine) recycle(in *input) {
 func (e *engine) checkPlace(p *partition, v *rkcyv1.Visit) error {
 	concern, key := protocol.Instance(v)
 	if v.GetCheckIdempotency() {
-		concern, key = e.cfg.router.IdempotencyHome(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+		concern, key = e.cfg.router.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	if concern != p.concern.commands.def.Name {
 		return fmt.Errorf("a visit to %s %q on a topic of %s", concern, key, p.concern.commands.def.Name)

@@ -262,7 +262,7 @@ func TestUnknownCompensation(t *testing.T) {
 	s := x.submitAs(request{saga: true}, "alpha/k0 Append undo=Gone", "beta/k0 Refuse <0")
 	x.restAll()
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-	if why := s.response.GetError().GetDetails()[errdetail.Refusal]; !strings.Contains(why, "Gone") {
+	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "Gone") {
 		t.Errorf("refused since %q", why)
 	}
 }
@@ -343,7 +343,7 @@ func TestSagaIsStuck(t *testing.T) {
 		t.Errorf("tried %d times", len(x.undos))
 	}
 	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
-	if why := s.response.GetError().GetDetails()[errdetail.Refusal]; !strings.Contains(why, "not now") {
+	if why := s.response.GetError().GetDetails()[errdetail.CompensationError]; !strings.Contains(why, "not now") {
 		t.Errorf("refused since %q", why)
 	}
 	for x.start[record.TopicPartition{Topic: "state.alpha"}] == 0 {

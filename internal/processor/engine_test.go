@@ -134,7 +134,7 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 	x.txns[s.id], t.Accepted = s, r.accepted
 	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
 	if r.key != "" {
-		topic, partition, _ := x.Route(x.IdempotencyHome(), protocol.CoordinatorKey(r.key))
+		topic, partition, _ := x.Route(x.IdempotencyCoordinator(), protocol.CoordinatorKey(r.key))
 		t.Idempotency = &rkcyv1.Idempotency{
 			Key: r.key, Fingerprint: []byte(r.print), Coordinator: &rkcyv1.Participant{Topic: topic, Partition: partition},
 		}
@@ -147,7 +147,7 @@ func (x *table) submitAs(r request, steps ...string) *simTxn {
 func (x *table) deliver(v *rkcyv1.Visit) {
 	concern, key := protocol.Instance(v)
 	if v.GetCheckIdempotency() {
-		concern, key = x.IdempotencyHome(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
+		concern, key = x.IdempotencyCoordinator(), protocol.CoordinatorKey(v.GetTxn().GetIdempotency().GetKey())
 	}
 	topic, partition, _ := x.Route(concern, key)
 	x.append([]record.Record{{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(
@@ -645,7 +645,7 @@ func (fixedRoute) Route(concern, _ string) (string, int32, error) {
 	return processTopic(concern), 0, nil
 }
 
-func (fixedRoute) IdempotencyHome() string { return "alpha" }
+func (fixedRoute) IdempotencyCoordinator() string { return "alpha" }
 
 // hide takes what an engine has not read yet out of its log, and nobody waits for it before
 // later records count. show puts records at the log's end.

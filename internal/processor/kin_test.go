@@ -146,8 +146,8 @@ func (k *kin) Route(concern, _ string) (string, int32, error) {
 	return "process." + concern, 0, nil
 }
 
-// IdempotencyHome implements txnplan.Router.
-func (k *kin) IdempotencyHome() string { return kinConcerns[0] }
+// IdempotencyCoordinator implements txnplan.Router.
+func (k *kin) IdempotencyCoordinator() string { return kinConcerns[0] }
 
 func tpOfTopic(topic string) record.TopicPartition { return record.TopicPartition{Topic: topic} }
 

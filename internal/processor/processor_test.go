@@ -67,7 +67,7 @@ func (r *rig) Route(concern, key string) (string, int32, error) {
 	return r.prefix + "." + concern + ".process", record.PartitionFor([]byte(key), r.partitions), nil
 }
 
-func (r *rig) IdempotencyHome() string { return "list" }
+func (r *rig) IdempotencyCoordinator() string { return "list" }
 
 // emptyDatabase has nothing, so all that is created stays in the overlay.
 type emptyDatabase struct{}
@@ -96,7 +96,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	}
 	defer admin.Close()
 	var specs []kafka.TopicSpec
-	for _, kind := range []string{"process", "state", "storage", "error", "journal"} {
+	for _, kind := range []string{"process", "state", "storage", "dead-letter", "journal"} {
 		specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".list." + kind, Partitions: int(partitions), Replication: 1})
 	}
 	specs = append(specs, kafka.TopicSpec{Name: r.prefix + ".response", Partitions: 1, Replication: 1})

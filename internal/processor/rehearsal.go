@@ -116,8 +116,8 @@ func (r *Rehearsal) Route(concern, _ string) (string, int32, error) {
 	return concern + ".process", 0, nil
 }
 
-// IdempotencyHome implements txnplan.Router.
-func (r *Rehearsal) IdempotencyHome() string { return r.home }
+// IdempotencyCoordinator implements txnplan.Router.
+func (r *Rehearsal) IdempotencyCoordinator() string { return r.home }
 
 // Send implements txnclient.Sender. Run does the work.
 func (r *Rehearsal) Send(_ context.Context, topic string, partition int32, key, value []byte) error {

@@ -144,7 +144,7 @@ func (s *sim) send(x *simTxn) {
 	concern, key := protocol.Instance(first)
 	if x.key != "" {
 		s.keyed = append(s.keyed, x)
-		first.CheckIdempotency, concern, key = true, s.IdempotencyHome(), protocol.CoordinatorKey(x.key)
+		first.CheckIdempotency, concern, key = true, s.IdempotencyCoordinator(), protocol.CoordinatorKey(x.key)
 	}
 	topic, partition, _ := s.Route(concern, key)
 	if x.key != "" {

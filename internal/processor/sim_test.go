@@ -370,8 +370,8 @@ func (s *sim) Route(concern, key string) (string, int32, error) {
 	return processTopic(concern), int32(key[len(key)-1]-'0') % s.partitions, nil
 }
 
-// IdempotencyHome implements txnplan.Router.
-func (s *sim) IdempotencyHome() string { return simConcerns[s.home] }
+// IdempotencyCoordinator implements txnplan.Router.
+func (s *sim) IdempotencyCoordinator() string { return simConcerns[s.home] }
 
 func (s *sim) newEngine() *engine {
 	overlay := int64(1 << 30)

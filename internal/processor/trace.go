@@ -79,7 +79,7 @@ func (t *processorTelemetry) traceStep(parent context.Context, s *stepTimes, com
 		attribute.String("txn.id", of.id.String()),
 		attribute.String("rkcy.concern", s.of.concern), attribute.String("rkcy.command", s.of.command),
 		attribute.Int64("rkcy.step", int64(of.index)), attribute.Int64("rkcy.visit", int64(of.visit)), attribute.Int64("rkcy.attempt", int64(of.attempt)),
-		attribute.Int64("rkcy.config_version", int64(of.config)), attribute.Bool("rkcy.parked", of.parked),
+		attribute.Int64("rkcy.config_version", int64(of.config)), attribute.Bool("rkcy.lock.waiters", of.parked),
 		attribute.Float64("rkcy.queue_ms", millis(s.began.Sub(start))),
 		attribute.Float64("rkcy.execution_ms", millis(s.ended.Sub(s.began))),
 		attribute.Float64("rkcy.commit_ms", millis(ended.Sub(s.ended))),

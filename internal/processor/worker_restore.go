@@ -124,7 +124,7 @@ func (w *worker) takeOver(ctx context.Context, tp record.TopicPartition) (*resto
 		return nil, c, err
 	}
 	w.cfg.Logger.Info("partition restored", "topic", tp.Topic, "partition", tp.Partition, "offset", c.next,
-		"holds_and_parked", len(r.p.state.live), "instances", len(r.p.instances), "took", time.Since(began).Round(time.Millisecond))
+		"locks_and_waiters", len(r.p.state.live), "instances", len(r.p.instances), "took", time.Since(began).Round(time.Millisecond))
 	return r, c, nil
 }
 
@@ -284,7 +284,7 @@ func (w *worker) recover(t *tail, c checkpoint) (map[record.TopicPartition]int64
 	}
 	last, err := t.sendAgain(w.base, w.cfg.Stream, w.fast, c)
 	w.cfg.Logger.Info("the effects of another owner were sent again", "journal", c.journal.Topic, "partition", c.journal.Partition,
-		"changes", len(t.changes), "messages", len(t.messages), "answers", len(t.answers))
+		"changes", len(t.changes), "messages", len(t.messages), "responses", len(t.answers))
 	return last, err
 }
 

@@ -98,7 +98,7 @@ func AdvanceUndo(v *rkcyv1.Visit) Transition {
 // The saga stays where it is.
 func Stuck(v *rkcyv1.Visit, refusal *txn.Error) Transition {
 	return Transition{Response: response(v, &rkcyv1.Response{
-		Error: undone(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.Refusal: refusal.Error()}),
+		Error: undone(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: refusal.Error()}),
 	})}
 }
 

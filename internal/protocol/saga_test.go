@@ -99,7 +99,7 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 		t.Fatalf("got %v", end)
 	}
 	stuck := Stuck(u, txn.Errorf(errcode.NotFound, "gone"))
-	if d := stuck.Response.GetError().GetDetails(); d[errdetail.Saga] != errdetail.SagaStuck || d[errdetail.Refusal] != "NOT_FOUND: gone" {
+	if d := stuck.Response.GetError().GetDetails(); d[errdetail.Saga] != errdetail.SagaStuck || d[errdetail.CompensationError] != "NOT_FOUND: gone" {
 		t.Fatalf("got %v", stuck)
 	}
 }

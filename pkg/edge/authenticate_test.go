@@ -393,4 +393,4 @@ func (f noLog) Send(_ context.Context, _ string, _ int32, _, value []byte) error
 type oneRouter struct{}
 
 func (oneRouter) Route(string, string) (string, int32, error) { return "topic", 0, nil }
-func (oneRouter) IdempotencyHome() string                     { return "player" }
+func (oneRouter) IdempotencyCoordinator() string              { return "player" }

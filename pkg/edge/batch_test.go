@@ -29,7 +29,7 @@ import (
 const readPlayer = rpgv1.RpgService_ReadPlayer_FullMethodName
 
 // post sends a JSON batch and returns the results.
-func (r *running) post(b *edgev1.BatchRequest, headers ...string) (answer, []*edgev1.Answer) {
+func (r *running) post(b *edgev1.BatchRequest, headers ...string) (answer, []*edgev1.Response) {
 	r.t.Helper()
 	body, err := frame.JSON.Marshal(b)
 	if err != nil {
@@ -242,7 +242,7 @@ func TestBatchDeadline(t *testing.T) {
 		return &rpgv1.Player{Id: in.GetId()}, nil
 	}}
 	s := start(t, edge.Config{}, f)
-	check := func(what string, results []*edgev1.Answer) {
+	check := func(what string, results []*edgev1.Response) {
 		t.Helper()
 		if len(results) != 4 || results[0].GetError() != nil || !strings.Contains(fmt.Sprint(results[1]), "t-1") {
 			t.Fatalf("%s: %v", what, results)

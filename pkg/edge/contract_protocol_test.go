@@ -158,7 +158,7 @@ func playerOf(codec frame.Codec, raw []byte) (*rpgv1.PlayerView, error) {
 	return p, proto.Unmarshal(raw, p)
 }
 
-func toldOf(codec frame.Codec, a *edgev1.Answer) (told, error) {
+func toldOf(codec frame.Codec, a *edgev1.Response) (told, error) {
 	if a.GetRequestId() != "the-id" {
 		return told{}, fmt.Errorf("request id %q", a.GetRequestId())
 	}
@@ -378,9 +378,9 @@ func askSocket(codec frame.Codec, batch bool) func(context.Context, *running, as
 			return told{}, err
 		}
 		if !batch {
-			return toldOf(codec, back.GetAnswer())
+			return toldOf(codec, back.GetResponse())
 		}
-		if st := back.GetAnswer().GetError(); st != nil { // the batch was refused
+		if st := back.GetResponse().GetError(); st != nil { // the batch was refused
 			return told{status: status.FromProto(st)}, nil
 		}
 		if id := back.GetBatch().GetRequestId(); id != "the-batch" || len(back.GetBatch().GetResults()) != 1 {

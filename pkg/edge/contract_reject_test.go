@@ -65,7 +65,7 @@ func carriers(t *testing.T) []carrier {
 			if err != nil {
 				return nil, nil, err
 			}
-			if st := f.GetAnswer().GetError(); st != nil {
+			if st := f.GetResponse().GetError(); st != nil {
 				return nil, status.FromProto(st), nil
 			}
 			return f.GetBatch(), nil, nil

@@ -213,7 +213,7 @@ func (o overSocket) next() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if f.GetPart().GetRequestId()+f.GetAnswer().GetRequestId() != o.id {
+	if f.GetPart().GetRequestId()+f.GetResponse().GetRequestId() != o.id {
 		return "", fmt.Errorf("frame %v", f)
 	}
 	if p := f.GetPart(); p != nil {
@@ -226,7 +226,7 @@ func (o overSocket) next() (string, error) {
 		err := json.Unmarshal(p.GetBody(), &text)
 		return text, err
 	}
-	if e := f.GetAnswer().GetError(); e != nil {
+	if e := f.GetResponse().GetError(); e != nil {
 		st := status.FromProto(e)
 		return "", st.Err()
 	}
@@ -513,7 +513,7 @@ type anywhere struct{}
 
 func (anywhere) Route(string, string) (string, int32, error) { return "t", 0, nil }
 
-func (anywhere) IdempotencyHome() string { return "c" }
+func (anywhere) IdempotencyCoordinator() string { return "c" }
 
 // Watches require authentication on every protocol.
 func TestLastingAuthenticated(t *testing.T) {

@@ -45,9 +45,9 @@ func newOwner(t testing.TB) *owner {
 	return o
 }
 
-// Route and IdempotencyHome implement txnplan.Router.
+// Route and IdempotencyCoordinator implement txnplan.Router.
 func (o *owner) Route(string, string) (string, int32, error) { return "topic", 0, nil }
-func (o *owner) IdempotencyHome() string                     { return rpgv1.PlayerConcern }
+func (o *owner) IdempotencyCoordinator() string              { return rpgv1.PlayerConcern }
 
 // Send implements txnclient.Sender. It runs the transaction immediately.
 func (o *owner) Send(_ context.Context, _ string, _ int32, _, value []byte) error {

@@ -101,13 +101,13 @@ func (s *socket) receive() *edgev1.ServerFrame {
 }
 
 // answer receives the response to a request.
-func (s *socket) answer() *edgev1.Answer {
+func (s *socket) answer() *edgev1.Response {
 	s.t.Helper()
 	f := s.receive()
-	if f.GetAnswer() == nil {
+	if f.GetResponse() == nil {
 		s.t.Fatalf("not an answer: %v", f)
 	}
-	return f.GetAnswer()
+	return f.GetResponse()
 }
 
 // closed reads until the server closes, and returns the code.

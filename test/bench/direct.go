@@ -33,7 +33,7 @@ func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 		if err != nil {
 			return err
 		}
-		for i, a := range out.GetAnswers() {
+		for i, a := range out.GetResults() {
 			var c rpgv1.Character
 			switch {
 			case a.GetError() != nil || a.GetThroughLog():

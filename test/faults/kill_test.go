@@ -168,7 +168,7 @@ func rows(a *arena, n int64) {
 			return err
 		}
 		defer func() { _ = conn.Close(a.t.Context()) }()
-		found, err := conn.Query(a.t.Context(), "SELECT concern, sum(last_number)::bigint FROM rkcy_watermark GROUP BY concern")
+		found, err := conn.Query(a.t.Context(), "SELECT concern, sum(last_number)::bigint FROM rkcy_applied_offset GROUP BY concern")
 		if err != nil {
 			return err
 		}

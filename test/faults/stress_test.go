@@ -102,7 +102,7 @@ func poison(t *testing.T) {
 		clear(reasons)
 		n := 0
 		for _, c := range concerns {
-			if err := audit.ReadAll(t.Context(), a.stream(), names.ErrorTopic(c), 1, func(r record.Record) error {
+			if err := audit.ReadAll(t.Context(), a.stream(), names.DeadLetterTopic(c), 1, func(r record.Record) error {
 				q := &rkcyv1.DeadLetter{}
 				n++
 				if err := proto.Unmarshal(r.Value, q); err != nil {

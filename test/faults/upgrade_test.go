@@ -155,7 +155,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	ops := admin.New(admin.Config{Log: a.stream(), Router: router})
 	s, err := ops.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
 	must(err)
-	if s.GetState() != adminv1.TransactionStatus_STATE_REFUSED || s.GetError().GetCode() != errcode.Unimplemented {
+	if s.GetState() != adminv1.TransactionStatus_STATE_ABORTED || s.GetError().GetCode() != errcode.Unimplemented {
 		t.Fatalf("a transaction of the next version: %v", s)
 	}
 	redrive := func() *adminv1.RedriveItem {
@@ -167,7 +167,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 		}
 		return done.GetItems()[0]
 	}
-	if early := redrive(); early.GetOutcome() != admin.OutcomeRefused || !strings.Contains(early.GetError(), "needs version") {
+	if early := redrive(); early.GetOutcome() != admin.OutcomeRejected || !strings.Contains(early.GetError(), "needs version") {
 		t.Errorf("redriven by a program of this version: %+v", early)
 	}
 	upgrade()

@@ -32,7 +32,7 @@ func TestAuditOfOne(t *testing.T) {
 	}
 	for id, reason := range map[string]string{first: "wrong amount", second: ""} {
 		s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Reason: reason})
-		if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_REFUSED {
+		if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_ABORTED {
 			t.Errorf("%v, %v", s, err)
 		}
 	}

@@ -153,7 +153,7 @@ func TestRespondAsync(t *testing.T) {
 	if state := ended(two, good); state != "STATE_COMMITTED" {
 		t.Errorf("%s is %s", good, state)
 	}
-	if state := ended(one, bad); state != "STATE_REFUSED" {
+	if state := ended(one, bad); state != "STATE_ABORTED" {
 		t.Errorf("%s is %s", bad, state)
 	}
 	if code, status := two.ask(t, http.MethodGet, good); code != http.StatusOK || status["state"] != "STATE_COMMITTED" {

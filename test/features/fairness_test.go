@@ -55,7 +55,7 @@ func TestLimitsOfCallers(t *testing.T) {
 		out, err := adminv1.NewClusterServiceClient(conn).ListCallers(t.Context(), &adminv1.ListCallersRequest{})
 		edges := map[string]bool{}
 		for _, u := range out.GetCallers() {
-			if u.GetLimit() == "address:127.0.0.1" && u.GetCaller() == u.GetLimit() && u.GetRefused() > 0 && u.GetRequests() > 0 {
+			if u.GetLimit() == "address:127.0.0.1" && u.GetCaller() == u.GetLimit() && u.GetRejected() > 0 && u.GetRequests() > 0 {
 				edges[u.GetEdge()] = true
 			}
 		}

@@ -67,7 +67,7 @@ func TestDelayedStart(t *testing.T) {
 	await(t, two, never, adminv1.TransactionStatus_STATE_DELAYED)
 	w.wantGold(two, 100, 100)
 	code, answer := two.ask(t, "POST", "/v1/transactions/"+never+":cancel")
-	if failure, _ := answer["error"].(map[string]any); code != 200 || answer["state"] != "STATE_REFUSED" || failure["code"] != "CODE_CANCELLED" {
+	if failure, _ := answer["error"].(map[string]any); code != 200 || answer["state"] != "STATE_ABORTED" || failure["code"] != "CODE_CANCELLED" {
 		t.Errorf("cancel: %d %v", code, answer)
 	}
 	one.stop()

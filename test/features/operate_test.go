@@ -236,7 +236,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg := w.cfg.Clone()
-	cfg.Concerns[0].Retention = &platformv1.Retention{Error: new("2d")}
+	cfg.Concerns[0].Retention = &platformv1.Retention{DeadLetter: new("2d")}
 	u, err := rollout.PrepareUpdate(ctx, w.stream, cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -254,7 +254,7 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 	}
 	eventually(t, "refused", func() bool {
 		s := submit()
-		return s.GetState() == adminv1.TransactionStatus_STATE_REFUSED && s.GetError().GetCode() == errcode.Unavailable
+		return s.GetState() == adminv1.TransactionStatus_STATE_ABORTED && s.GetError().GetCode() == errcode.Unavailable
 	})
 	// Others are not refused.
 	if _, err := p.FundCharacter(ctx, fund(1)); err != nil {
@@ -284,7 +284,7 @@ func TestBulkCancel(t *testing.T) {
 	}
 	first, second := later("c1"), later("c1")
 	other := later("c2")
-	filter := &adminv1.ListTransactionsRequest{Concern: "character", Key: "c1", States: []string{"timed"}}
+	filter := &adminv1.ListTransactionsRequest{Concern: "character", Key: "c1", States: []string{"delayed"}}
 	eventually(t, "they wait", func() bool {
 		all, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{PageSize: 2})
 		return err == nil && all.GetTotal() == 3 && len(all.GetTransactions()) == 2 && all.GetNextPageToken() != ""
@@ -315,7 +315,7 @@ func TestBulkCancel(t *testing.T) {
 		t.Fatalf("%v %v", done, err)
 	}
 	for _, i := range done.GetItems() {
-		if i.GetState() != adminv1.TransactionStatus_STATE_REFUSED || i.GetError() != nil {
+		if i.GetState() != adminv1.TransactionStatus_STATE_ABORTED || i.GetError() != nil {
 			t.Errorf("%v", i)
 		}
 	}
@@ -344,14 +344,14 @@ func TestBulkCancel(t *testing.T) {
 		}
 		what = append(what, r.GetWhat())
 	}
-	for _, w := range []string{"visit", "timed", "cancel", "refusal"} {
+	for _, w := range []string{"visit", "delayed", "cancel", "error"} {
 		if !slices.Contains(what, w) {
 			t.Errorf("no %s among %q", w, what)
 		}
 	}
 	for path, want := range map[string]int{
-		"/v1/platform": 200, "/v1/platform/status": 200, "/v1/platform/transactions?states=timed": 200, "/v1/platform/transactions?states=lost": 400,
-		"/v1/platform/errors": 200, "/v1/platform/errors/character/7": 404, "/v1/platform/versions:diff": 200, "/v1/platform?version=9": 404,
+		"/v1/platform": 200, "/v1/platform/status": 200, "/v1/platform/transactions?states=delayed": 200, "/v1/platform/transactions?states=lost": 400,
+		"/v1/platform/dead-letters": 200, "/v1/platform/dead-letters/character/7": 404, "/v1/platform/versions:diff": 200, "/v1/platform?version=9": 404,
 		"/v1/platform/instances/character/c1": 200, "/v1/platform/instances/character/nobody": 404, "/v1/platform/audit?page_size=-1": 400,
 		"/v1/platform/instances/character/c1/history": 200,
 	} {
@@ -379,7 +379,7 @@ func TestBulkInterrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	filter := &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"timed"}}
+	filter := &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"delayed"}}
 	eventually(t, "they wait", func() bool {
 		all, err := o.ListTransactions(ctx, filter)
 		return err == nil && all.GetTotal() == 2
@@ -481,17 +481,17 @@ func TestPurgeOfErrors(t *testing.T) {
 	if err := producer.Send(ctx, w.cfg.Names().ProcessTopic("player"), 0, []byte("k"), []byte("\xff\xffrubbish")); err != nil {
 		t.Fatal(err)
 	}
-	var list *adminv1.ListErrorsResponse
+	var list *adminv1.ListDeadLettersResponse
 	eventually(t, "quarantined", func() bool {
 		var err error
-		list, err = o.ListErrors(ctx, &adminv1.ListErrorsRequest{Concern: "player"})
-		return err == nil && len(list.GetErrors()) == 1
+		list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{Concern: "player"})
+		return err == nil && len(list.GetDeadLetters()) == 1
 	})
-	e := list.GetErrors()[0]
+	e := list.GetDeadLetters()[0]
 	if e.GetSourceTopic() != w.cfg.Names().ProcessTopic("player") || e.GetReason() == "" || e.GetConcern() != "player" {
 		t.Errorf("%v", e)
 	}
-	one, err := o.GetError(ctx, &adminv1.GetErrorRequest{Concern: "player", Offset: e.GetOffset()})
+	one, err := o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "player", Offset: e.GetOffset()})
 	if err != nil || one.GetRecord() == nil {
 		t.Errorf("%v %v", one, err)
 	}
@@ -499,19 +499,19 @@ func TestPurgeOfErrors(t *testing.T) {
 	wantCode(t, err, codes.FailedPrecondition)
 	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"state"}, Reason: "x"})
 	wantCode(t, err, codes.InvalidArgument)
-	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"error"}, OlderThanMs: 1})
+	_, err = o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1})
 	wantCode(t, err, codes.InvalidArgument)
-	dry, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"error"}, OlderThanMs: 1, DryRun: true})
+	dry, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1, DryRun: true})
 	if err != nil || len(dry.GetPartitions()) != 1 {
 		t.Fatalf("dry run: %v %v", dry, err)
 	}
-	if _, err := o.GetError(ctx, &adminv1.GetErrorRequest{Concern: "player", Offset: e.GetOffset()}); err != nil {
+	if _, err := o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "player", Offset: e.GetOffset()}); err != nil {
 		t.Errorf("after a dry run: %v", err)
 	}
-	if _, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"error"}, OlderThanMs: 1, Reason: "looked at"}); err != nil {
+	if _, err := o.Purge(ctx, &adminv1.PurgeRequest{Kinds: []string{"dead-letter"}, OlderThanMs: 1, Reason: "looked at"}); err != nil {
 		t.Fatal(err)
 	}
-	_, err = o.GetError(ctx, &adminv1.GetErrorRequest{Concern: "player", Offset: e.GetOffset()})
+	_, err = o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "player", Offset: e.GetOffset()})
 	wantCode(t, err, codes.NotFound)
 	w.wantGold(p, 100, 100)
 }

@@ -47,7 +47,7 @@ func TestRecordsOnEveryWay(t *testing.T) {
 	}
 	type told struct{ Key, Text string }
 	type serverFrame struct {
-		Part, Answer *struct {
+		Part, Response *struct {
 			RequestID string `json:"request_id"`
 			Body      told
 			Error     *struct {
@@ -62,7 +62,7 @@ func TestRecordsOnEveryWay(t *testing.T) {
 		if err == nil {
 			err = json.Unmarshal(raw, &f)
 		}
-		if err != nil || f.Part == nil && f.Answer == nil {
+		if err != nil || f.Part == nil && f.Response == nil {
 			t.Fatalf("%v: %s", err, raw)
 		}
 		return f
@@ -80,9 +80,9 @@ func TestRecordsOnEveryWay(t *testing.T) {
 	var keys []string
 	for {
 		f := next()
-		if f.Answer != nil {
-			if f.Answer.Error != nil || f.Answer.RequestID != "1" {
-				t.Errorf("%+v", f.Answer)
+		if f.Response != nil {
+			if f.Response.Error != nil || f.Response.RequestID != "1" {
+				t.Errorf("%+v", f.Response)
 			}
 			break
 		}
@@ -137,9 +137,9 @@ func TestRecordsOnEveryWay(t *testing.T) {
 	if _, err := p.FundCharacter(ctx, fund(1)); err != nil {
 		t.Fatal(err)
 	}
-	for f := next(); f.Answer != nil || f.Part.Body != (told{"c1", "version 2"}); f = next() {
-		if f.Answer != nil {
-			t.Fatalf("it ended: %+v", f.Answer)
+	for f := next(); f.Response != nil || f.Part.Body != (told{"c1", "version 2"}); f = next() {
+		if f.Response != nil {
+			t.Fatalf("it ended: %+v", f.Response)
 		}
 	}
 	for text := nextLine(); !strings.Contains(text, `"key":"c1","text":"version 2"`); text = nextLine() {
@@ -153,10 +153,10 @@ func TestRecordsOnEveryWay(t *testing.T) {
 		p.stop()
 	}()
 	f := next()
-	for ; f.Answer == nil; f = next() { //nolint:revive // what was on its way
+	for ; f.Response == nil; f = next() { //nolint:revive // what was on its way
 	}
-	if f.Answer.Error == nil || len(f.Answer.Error.Details) == 0 || f.Answer.Error.Details[0].Reason != errreason.Reconnect {
-		t.Errorf("%+v", f.Answer)
+	if f.Response.Error == nil || len(f.Response.Error.Details) == 0 || f.Response.Error.Details[0].Reason != errreason.Reconnect {
+		t.Errorf("%+v", f.Response)
 	}
 	text := nextLine()
 	for strings.Contains(text, `"result"`) {

@@ -70,14 +70,14 @@ func TestRedrive(t *testing.T) {
 		}
 	}
 	w.wantGold(p, 100, 100)
-	list, err := o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
-	if err != nil || len(list.GetErrors()) != 2 {
+	list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
+	if err != nil || len(list.GetDeadLetters()) != 2 {
 		t.Fatal(list, err)
 	}
-	offsets := []int64{list.GetErrors()[1].GetOffset(), list.GetErrors()[0].GetOffset()}
+	offsets := []int64{list.GetDeadLetters()[1].GetOffset(), list.GetDeadLetters()[0].GetOffset()}
 	slices.Sort(offsets)
-	for _, e := range list.GetErrors() {
-		if e.GetConcern() != "character" || e.GetFate() != "aborted" || e.GetDone() != "" {
+	for _, e := range list.GetDeadLetters() {
+		if e.GetConcern() != "character" || e.GetDisposition() != "aborted" || e.GetRedriveState() != "" {
 			t.Errorf("%v", e)
 		}
 	}
@@ -106,15 +106,15 @@ func TestRedrive(t *testing.T) {
 	want(out, "%d redriven refused, %d held back", offsets[0], offsets[1])
 	again := out.GetItems()[0].GetTxnId()
 	w.wantGold(p, 100, 100)
-	list, err = o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
-	if err != nil || len(list.GetErrors()) != 3 {
+	list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
+	if err != nil || len(list.GetDeadLetters()) != 3 {
 		t.Fatal(list, err)
 	}
-	at := slices.IndexFunc(list.GetErrors(), func(e *adminv1.DeadLetter) bool { return e.GetTxnId() == again })
+	at := slices.IndexFunc(list.GetDeadLetters(), func(e *adminv1.DeadLetter) bool { return e.GetTxnId() == again })
 	if at < 0 {
 		t.Fatalf("the redriven transaction is not there again: %v", list)
 	}
-	first := list.GetErrors()[at].GetOffset()
+	first := list.GetDeadLetters()[at].GetOffset()
 
 	w.broken.Store(false)
 	out = do(&adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
@@ -127,8 +127,8 @@ func TestRedrive(t *testing.T) {
 		t.Error(why)
 	}
 	w.wantGold(p, 200, 0)
-	one, err := o.GetError(ctx, &adminv1.GetErrorRequest{Concern: "character", Offset: offsets[1]})
-	if err != nil || one.GetDone() != "redriven" || one.GetFate() != "aborted" {
+	one, err := o.GetDeadLetter(ctx, &adminv1.GetDeadLetterRequest{Concern: "character", Offset: offsets[1]})
+	if err != nil || one.GetRedriveState() != "redriven" || one.GetDisposition() != "aborted" {
 		t.Errorf("%v %v", one, err)
 	}
 	audit, err := o.ListAudit(ctx, &adminv1.ListAuditRequest{})
@@ -165,8 +165,8 @@ func TestRedriveRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the rubbish is quarantined", func() bool { // a transaction may overtake it
-		list, err := o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
-		return err == nil && len(list.GetErrors()) == 1
+		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
+		return err == nil && len(list.GetDeadLetters()) == 1
 	})
 	w.broken.Store(true)
 	credit := &txn.Builder{}
@@ -175,11 +175,11 @@ func TestRedriveRefusals(t *testing.T) {
 		t.Fatal("did not panic")
 	}
 	w.broken.Store(false)
-	list, err := o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
-	if err != nil || len(list.GetErrors()) != 2 || list.GetErrors()[1].GetFate() != "unreadable" {
+	list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
+	if err != nil || len(list.GetDeadLetters()) != 2 || list.GetDeadLetters()[1].GetDisposition() != "unreadable" {
 		t.Fatal(list, err)
 	}
-	rubbish := list.GetErrors()[1].GetOffset()
+	rubbish := list.GetDeadLetters()[1].GetOffset()
 	_, err = o.Redrive(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{999}, DryRun: true})
 	wantCode(t, err, codes.NotFound)
 	for name, in := range map[string]*adminv1.RedriveRequest{
@@ -190,15 +190,15 @@ func TestRedriveRefusals(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if code, body := p.ask(t, http.MethodPost, "/v1/platform/errors:redrive"); code != http.StatusBadRequest || !strings.Contains(fmt.Sprint(body), "reason") {
+	if code, body := p.ask(t, http.MethodPost, "/v1/platform/dead-letters:redrive"); code != http.StatusBadRequest || !strings.Contains(fmt.Sprint(body), "reason") {
 		t.Errorf("%d %v", code, body)
 	}
 	out, err := o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended"})
-	if err != nil || len(out.GetItems()) != 2 || out.GetItems()[0].GetOutcome() != "held back" && out.GetItems()[1].GetOutcome() != "held back" {
+	if err != nil || len(out.GetItems()) != 2 || out.GetItems()[0].GetOutcome() != "postponed" && out.GetItems()[1].GetOutcome() != "postponed" {
 		t.Fatal(out, err)
 	}
 	for _, i := range out.GetItems() {
-		if i.GetOffset() == rubbish && (i.GetOutcome() != "refused" || !strings.Contains(i.GetError(), "cannot be read here either")) {
+		if i.GetOffset() == rubbish && (i.GetOutcome() != "rejected" || !strings.Contains(i.GetError(), "cannot be read here either")) {
 			t.Errorf("%v", i)
 		}
 	}
@@ -213,7 +213,7 @@ func TestRedriveRefusals(t *testing.T) {
 	}
 	w.wantGold(p, 107, 100)
 	out, err = o.Discard(ctx, &adminv1.RedriveRequest{Concern: "character", Offsets: []int64{out.GetItems()[0].GetOffset()}, Reason: "too late"})
-	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "refused" {
+	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "rejected" {
 		t.Errorf("%v %v", out, err)
 	}
 }
@@ -253,20 +253,20 @@ func TestRedriveOnceByMany(t *testing.T) {
 	}
 	wg.Wait()
 	eventually(t, "all are redriven", func() bool {
-		list, err := o.ListErrors(ctx, &adminv1.ListErrorsRequest{})
+		list, err := o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
 		if err != nil {
 			return false
 		}
 		n := 0
-		for _, e := range list.GetErrors() {
-			if e.GetDone() == "redriven" {
+		for _, e := range list.GetDeadLetters() {
+			if e.GetRedriveState() == "redriven" {
 				n++
 			}
 		}
 		if n < records {
 			_, _ = o.Redrive(ctx, &adminv1.RedriveRequest{All: true, Reason: "mended", Wait: true, Rate: 1000})
 		}
-		return n == records && len(list.GetErrors()) == records
+		return n == records && len(list.GetDeadLetters()) == records
 	})
 	w.wantGold(p, 100-10*records, 100+10*records)
 }
@@ -415,7 +415,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := producer.Send(ctx, names.ErrorTopic("character"), 0, r.Key, value); err != nil {
+			if err := producer.Send(ctx, names.DeadLetterTopic("character"), 0, r.Key, value); err != nil {
 				t.Fatal(err)
 			}
 			checkpoint.Sequence, checkpoint.Next = checkpoint.GetSequence()+1, r.Offset+1
@@ -435,7 +435,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 	}
 	w.start(node.Roles{Processor: true}, "character")
 	held := func() bool {
-		list, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"holds"}})
+		list, err := o.ListTransactions(ctx, &adminv1.ListTransactionsRequest{Concern: "character", States: []string{"prepared"}})
 		if err != nil {
 			t.Fatal(err)
 		}

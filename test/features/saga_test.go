@@ -86,7 +86,7 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	}
 	w.closed.Store(false)
 	code, answer := p.ask(t, "POST", "/v1/transactions/"+id+":retry")
-	if code != 200 || answer["state"] != "STATE_REFUSED" {
+	if code != 200 || answer["state"] != "STATE_ABORTED" {
 		t.Errorf("retry: %d %v", code, answer)
 	}
 	w.wantGold(p, 100, 100)

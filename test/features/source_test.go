@@ -76,14 +76,14 @@ func TestSource(t *testing.T) {
 	pay("c2", 1)
 	p.Idle()
 	w.wantGold(&peer{RpgServiceClient: game}, 504, 901)
-	list, err := o.ListErrors(t.Context(), &adminv1.ListErrorsRequest{})
+	list, err := o.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var missing *adminv1.DeadLetter
 	reasons := ""
-	for _, e := range list.GetErrors() {
-		reasons += fmt.Sprintf("%s %s %s: %s\n", e.GetSourceTopic(), e.GetKey(), e.GetFate(), e.GetReason())
+	for _, e := range list.GetDeadLetters() {
+		reasons += fmt.Sprintf("%s %s %s: %s\n", e.GetSourceTopic(), e.GetKey(), e.GetDisposition(), e.GetReason())
 		if e.GetKey() == "c3" {
 			missing = e
 		}
@@ -93,7 +93,7 @@ func TestSource(t *testing.T) {
 			t.Errorf("no record with %q\n%s", want, reasons)
 		}
 	}
-	if len(list.GetErrors()) != 4 || missing == nil {
+	if len(list.GetDeadLetters()) != 4 || missing == nil {
 		t.Fatal(reasons)
 	}
 
@@ -117,7 +117,7 @@ func TestSource(t *testing.T) {
 			t.Fatalf("c3 has %d gold", gold)
 		}
 	}
-	if out, err = o.Redrive(t.Context(), again); err != nil || out.GetItems()[0].GetOutcome() != "refused" {
+	if out, err = o.Redrive(t.Context(), again); err != nil || out.GetItems()[0].GetOutcome() != "rejected" {
 		t.Errorf("a second time: %v, %v", out, err)
 	}
 }
@@ -233,12 +233,12 @@ func TestSourceIsTakenOver(t *testing.T) {
 	must(o.Resume(t.Context(), characters))
 	must(o.Resume(t.Context(), source))
 	await("given up", used(4))
-	errs, err := o.ListErrors(t.Context(), &adminv1.ListErrorsRequest{})
-	if err != nil || len(errs.GetErrors()) != 1 || errs.GetErrors()[0].GetFate() != "uncertain" || !strings.Contains(errs.GetErrors()[0].GetReason(), "nobody can say") {
+	errs, err := o.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
+	if err != nil || len(errs.GetDeadLetters()) != 1 || errs.GetDeadLetters()[0].GetDisposition() != "uncertain" || !strings.Contains(errs.GetDeadLetters()[0].GetReason(), "nobody can say") {
 		t.Errorf("%v, %v", errs, err)
 	}
 	out, err := o.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "test"})
-	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "refused" {
+	if err != nil || len(out.GetItems()) != 1 || out.GetItems()[0].GetOutcome() != "rejected" {
 		t.Errorf("redrive: %v, %v", out, err)
 	}
 	s, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})

@@ -64,7 +64,7 @@ func surface() (out []protoreflect.MethodDescriptor) {
 
 // words are what a random text is now and then, so that more than the first check is
 // reached.
-var words = []string{"", "c1", "c2", "p", "character", "player", "main", "why", "holds", "error", "1", "-1", "%", "..", "a/b", strings.Repeat("x", 600), "\u0000", "ü\u202e"}
+var words = []string{"", "c1", "c2", "p", "character", "player", "main", "why", "prepared", "dead-letter", "1", "-1", "%", "..", "a/b", strings.Repeat("x", 600), "\u0000", "ü\u202e"}
 
 // anyMessage makes a message up.
 func anyMessage(rng *rand.Rand, d protoreflect.MessageDescriptor, depth int) *dynamicpb.Message {

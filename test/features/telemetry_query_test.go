@@ -184,7 +184,7 @@ func checkQueries(t *testing.T, families map[string]*dto.MetricFamily) {
 	for expr, want := range map[string]string{
 		"rate(rkcy_nothing_total[1m])":                      "no metric rkcy_nothing_total",
 		`rkcy_storage_lag_seconds{partition="1"}`:           "no label partition",
-		"sum by (key) (rkcy_holds)":                         "groups by key",
+		"sum by (key) (rkcy_locks)":                         "groups by key",
 		"rkcy_step_duration_seconds":                        "no metric rkcy_step_duration_seconds",
 		"sum by (le) (rate(rkcy_commit_records_total[1m]))": "groups by le",
 		"sum(":  "",
@@ -194,7 +194,7 @@ func checkQueries(t *testing.T, families map[string]*dto.MetricFamily) {
 			t.Errorf("%s: %q, want %q", expr, faults, want)
 		}
 	}
-	if faults := faultsOf(query{expr: "rkcy_holds", named: []string{"concern"}}, families); len(faults) == 0 {
+	if faults := faultsOf(query{expr: "rkcy_locks", named: []string{"concern"}}, families); len(faults) == 0 {
 		t.Error("a text that names what is not there is let through")
 	}
 }

@@ -119,7 +119,7 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 func quarantined(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
 	var out []*rkcyv1.DeadLetter
-	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().ErrorTopic(concern), 1, func(r record.Record) error {
+	err := audit.ReadAll(s.t.Context(), s.stream(), s.names().DeadLetterTopic(concern), 1, func(r record.Record) error {
 		q := &rkcyv1.DeadLetter{}
 		if err := proto.Unmarshal(r.Value, q); err != nil {
 			return err

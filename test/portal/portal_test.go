@@ -41,15 +41,15 @@ func TestPages(t *testing.T) {
 	p := w.open(t, "status of 404", "status of 400")
 	p.scheme("light")
 
-	p.shows("Transactions", "Committed", "Refused", "DebitFunds ×2 · CreditFunds ×2")
-	p.await("all transactions are counted", "[...document.querySelectorAll('.pill')].some((b) => b.textContent.startsWith('Refused') && parseInt(b.querySelector('.count').textContent.replace(',', '')) >= 100)")
+	p.shows("Transactions", "Committed", "Aborted", "DebitFunds ×2 · CreditFunds ×2")
+	p.await("all transactions are counted", "[...document.querySelectorAll('.pill')].some((b) => b.textContent.startsWith('Aborted') && parseInt(b.querySelector('.count').textContent.replace(',', '')) >= 100)")
 	p.accessible("transactions")
 	p.picture("transactions")
 
-	p.visit("#/transactions?state=refused&error=has")
+	p.visit("#/transactions?state=aborted&error=has")
 	p.shows("gold, not 1000000", "match")
 	p.accessible("refused transactions")
-	p.picture("transactions-refused")
+	p.picture("transactions-aborted")
 	p.visit("#/transactions?key=nobody")
 	p.shows("Nothing matches")
 	p.button("main", "Clear the filter")
@@ -62,7 +62,7 @@ func TestPages(t *testing.T) {
 	p.accessible("history")
 	p.picture("instance-history")
 	p.visit("#/transactions/" + trade)
-	p.shows("Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change", "answer", "process character[")
+	p.shows("Steps", "DebitFunds", "currency.gold", "Timeline", "visit", "change", "response", "process character[")
 	p.await("the instances are shown before and after", "document.querySelectorAll('.diff td.was').length >= 2 && document.querySelectorAll('.diff td.is').length >= 2")
 	p.accessible("transaction")
 	p.picture("transaction")
@@ -129,14 +129,14 @@ func TestPages(t *testing.T) {
 	p.await("it has run", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('failed') && document.querySelector('tbody tr')")
 	p.accessible("flows")
 
-	p.visit("#/errors")
-	p.shows("the purse has a hole", "refused", heroes[2])
-	p.accessible("errors")
-	p.picture("errors")
+	p.visit("#/dead-letters")
+	p.shows("the purse has a hole", "aborted", heroes[2])
+	p.accessible("dead-letters")
+	p.picture("dead-letters")
 	eval[string](p, "document.querySelector('tbody input').click(); ''")
 	p.button("main", "Redrive")
 	p.await("it is told what would become of it", "document.querySelector('dialog .outcomes')")
-	p.picture("errors-redrive")
+	p.picture("dead-letters-redrive")
 	p.press("the purse is mended")
 	p.press(kb.Enter)
 	p.await("it is redriven", "!document.querySelector('dialog') && document.querySelector('main').innerText.includes('redriven')")
@@ -190,7 +190,7 @@ func TestPages(t *testing.T) {
 
 	p.scheme("dark")
 	for hash, name := range map[string]string{
-		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages": "", "#/errors": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
+		"#/transactions": "transactions-dark", "#/concerns": "concerns-dark", "#/transactions/" + trade: "transaction-dark", "#/messages": "", "#/dead-letters": "", "#/platform/history": "", "#/storage": "", "#/flows": "", "#/instances": "",
 	} {
 		p.visit(hash)
 		p.await("it is loaded", "!document.querySelector('[aria-busy]') && !document.querySelector('.vrow.waiting') && document.querySelector('.vrow, .card')")
@@ -213,7 +213,7 @@ func TestPages(t *testing.T) {
 	p.press("they were looked at")
 	p.press(kb.Enter)
 	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('shortened')")
-	p.visit("#/errors")
+	p.visit("#/dead-letters")
 	p.shows("Nothing was quarantined")
 	p.visit("#/platform/audit")
 	p.shows("purge", "they were looked at")
@@ -293,7 +293,7 @@ func TestKeyboard(t *testing.T) {
 	}
 	p.press(kb.Escape)
 	p.await("Esc goes back, and the row is still chosen", "location.hash === '#/transactions' && document.querySelector('.vrow.chosen')")
-	for key, page := range map[string]string{"i": "instances", "c": "concerns", "s": "storage", "f": "flows", "e": "errors", "p": "platform", "m": "messages", "t": "transactions"} {
+	for key, page := range map[string]string{"i": "instances", "c": "concerns", "s": "storage", "f": "flows", "e": "dead-letters", "p": "platform", "m": "messages", "t": "transactions"} {
 		p.key("g")
 		p.key(key)
 		p.await("g "+key+" goes to "+page, fmt.Sprintf("location.hash === '#/%s' && document.querySelector('.page.%s h1')", page, page))
@@ -350,7 +350,7 @@ func TestRoles(t *testing.T) {
 	signIn(w.keys[auth.Viewer])
 	p.shows("Transactions", "create")
 	p.await("it says who one is", "document.querySelector('.who').innerText.includes('kim-viewer') && document.querySelector('.who').innerText.includes('viewer')")
-	for _, hash := range []string{"#/transactions", "#/concerns", "#/storage", "#/errors", "#/platform", "#/platform/change"} {
+	for _, hash := range []string{"#/transactions", "#/concerns", "#/storage", "#/dead-letters", "#/platform", "#/platform/change"} {
 		p.visit(hash)
 		p.await("there are actions on "+hash, "document.querySelector('main [data-role]')")
 		if n := eval[int](p, "[...document.querySelectorAll('main [data-role]')].filter((b) => b.getAttribute('aria-disabled') !== 'true').length"); n > 0 {
@@ -369,7 +369,7 @@ func TestRoles(t *testing.T) {
 	}
 	for path, body := range map[string]string{
 		"/v1/platform:pause": `{"scope":{"concern":"character"},"reason":"why not"}`, "/v1/platform:rollback": `{"version":"1","reason":"why not"}`,
-		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/errors:redrive": `{"reason":"why not"}`,
+		"/v1/platform/transactions:cancel": `{"filter":{},"reason":"why not"}`, "/v1/platform/dead-letters:redrive": `{"reason":"why not"}`,
 		"/v1/platform/transactions:retry": `{"filter":{},"reason":"why not"}`, "/v1/platform:purge": `{"reason":"why not"}`,
 	} {
 		if code := ask(path, body); code != http.StatusForbidden {
@@ -397,7 +397,7 @@ func TestRoles(t *testing.T) {
 	}
 
 	// A filter that nothing of can be cancelled does not cancel everything.
-	for _, query := range []string{"state=refused", "age=n600000"} {
+	for _, query := range []string{"state=aborted", "age=n600000"} {
 		p.visit("#/transactions?" + query)
 		p.button("main", "Cancel many")
 		p.await("it is not with "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not with this filter') && !document.querySelector('dialog #reason')")
@@ -405,20 +405,20 @@ func TestRoles(t *testing.T) {
 	}
 	// One transaction is cancelled: that needs a reason, too.
 	ended := w.later(heroes[0], 5)
-	p.visit("#/transactions?state=timed")
+	p.visit("#/transactions?state=delayed")
 	p.await("it waits", "document.querySelector('.vrow .commands')")
 	p.key("j")
 	p.press(kb.Enter)
 	p.await("it is shown", "location.hash.startsWith('#/transactions/0') && document.querySelector('main [data-role]')")
 	p.button("main", "Cancel…")
 	p.reason("a wrong amount")
-	p.await("it is cancelled", "!document.querySelector('dialog') && document.querySelector('main .badge').innerText.includes('refused')")
+	p.await("it is cancelled", "!document.querySelector('dialog') && document.querySelector('main .badge').innerText.includes('aborted')")
 	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}
 	// And all that a filter names, once it has shown them.
 	ended = w.later(heroes[1], 5)
-	p.visit("#/transactions?state=timed")
+	p.visit("#/transactions?state=delayed")
 	p.await("it waits", "document.querySelector('.vrow .commands')")
 	p.button("main", "Cancel many")
 	p.await("it is shown", "document.querySelector('dialog .callout.warn')?.innerText.includes('1 transaction')")

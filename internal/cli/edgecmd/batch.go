@@ -275,7 +275,7 @@ func (b *batch) skip(from int) error {
 		return err
 	}
 	for i := from; i < len(b.items); i++ {
-		if err := b.show(i, &edgev1.Answer{RequestId: b.items[i].GetRequestId(), Outcome: &edgev1.Answer_Error{Error: st.Proto()}}); err != nil {
+		if err := b.show(i, &edgev1.Response{RequestId: b.items[i].GetRequestId(), Outcome: &edgev1.Response_Error{Error: st.Proto()}}); err != nil {
 			return err
 		}
 	}
@@ -283,7 +283,7 @@ func (b *batch) skip(from int) error {
 }
 
 // show writes the result of an item as a line of JSON.
-func (b *batch) show(i int, a *edgev1.Answer) error {
+func (b *batch) show(i int, a *edgev1.Response) error {
 	if a.GetError() != nil {
 		b.failed++
 		if b.first == nil {
@@ -299,7 +299,7 @@ func (b *batch) show(i int, a *edgev1.Answer) error {
 		if err != nil {
 			return fmt.Errorf("result %d: %w", i+1, err)
 		}
-		a.Outcome = &edgev1.Answer_Body{Body: body}
+		a.Outcome = &edgev1.Response_Body{Body: body}
 	}
 	line, err := frame.JSON.Marshal(a)
 	if err != nil {

@@ -38,15 +38,15 @@ func batchServer(t *testing.T) (*server, *[]*edgev1.BatchRequest) {
 			if err := proto.Unmarshal(e.GetBody(), &p); err != nil {
 				return nil, err
 			}
-			a := &edgev1.Answer{RequestId: e.GetRequestId()}
+			a := &edgev1.Response{RequestId: e.GetRequestId()}
 			if strings.HasPrefix(p.GetId(), "bad") {
-				a.Outcome = &edgev1.Answer_Error{Error: status.New(codes.NotFound, "no \u009b").Proto()}
+				a.Outcome = &edgev1.Response_Error{Error: status.New(codes.NotFound, "no \u009b").Proto()}
 			} else {
 				body, err := proto.Marshal(&rpgv1.PlayerView{Id: p.GetId(), Username: "a\x1b"})
 				if err != nil {
 					return nil, err
 				}
-				a.Outcome = &edgev1.Answer_Body{Body: body}
+				a.Outcome = &edgev1.Response_Body{Body: body}
 			}
 			out.Results = append(out.Results, a)
 		}

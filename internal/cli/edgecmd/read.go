@@ -80,10 +80,10 @@ func (f *readFlags) read(ctx context.Context, addr, object string, request proto
 	if err != nil {
 		return nil, callError(err, addr, opts, cfg)
 	}
-	if len(out.GetAnswers()) != 1 {
-		return nil, &ExitError{Code: ExitOther, Err: errAnswers(len(out.GetAnswers()))}
+	if len(out.GetResults()) != 1 {
+		return nil, &ExitError{Code: ExitOther, Err: errAnswers(len(out.GetResults()))}
 	}
-	a := out.GetAnswers()[0]
+	a := out.GetResults()[0]
 	switch {
 	case a.GetError() != nil:
 		return nil, callError(gateway.StatusOf(protocol.ErrorFromProto(a.GetError())).Err(), addr, opts, cfg)

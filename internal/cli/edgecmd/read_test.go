@@ -35,14 +35,14 @@ func (r *reader) List(_ context.Context, in *edgev1.ListRequest) (*edgev1.ListRe
 		if err != nil {
 			return nil, err
 		}
-		out.Instances = append(out.Instances, &edgev1.ReadAnswer{Key: "c1", Version: 1, Instance: character})
+		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: "c1", Version: 1, Instance: character})
 	}
 	return out, nil
 }
 
 func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
 	r.asked = in
-	a := &edgev1.ReadAnswer{Key: in.GetKeys()[0]}
+	a := &edgev1.ReadResult{Key: in.GetKeys()[0]}
 	switch a.GetKey() {
 	case "late":
 		a.Error = txn.Errorf(errcode.DeadlineExceeded, "not applied in time").ToProto()
@@ -52,7 +52,7 @@ func (r *reader) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRe
 			return nil, err
 		}
 	}
-	return &edgev1.ReadResponse{Answers: []*edgev1.ReadAnswer{a}}, nil
+	return &edgev1.ReadResponse{Results: []*edgev1.ReadResult{a}}, nil
 }
 
 // serveReads serves r and returns a function that runs commands against it.

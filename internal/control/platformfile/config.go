@@ -161,7 +161,7 @@ func (c Config) WithConcernLike(name, other string) Config {
 	}
 	c = c.Clone()
 	more := proto.CloneOf(c.Concerns[at])
-	more.Name, more.Consumers = &name, nil
+	more.Name, more.ChangeHandlers = &name, nil
 	c.Concerns = append(c.Concerns, more)
 	return c
 }
@@ -169,13 +169,13 @@ func (c Config) WithConcernLike(name, other string) Config {
 // FromBeginning is where a consumer begins that gets all changes.
 const FromBeginning = "beginning"
 
-// WithConsumer returns the configuration with one more consumer of the changes of a Concern. It
+// WithChangeHandler returns the configuration with one more consumer of the changes of a Concern. It
 // is unchanged if there is one of the name, or no such Concern.
-func (c Config) WithConsumer(concern string, more *platformv1.Consumer) Config {
+func (c Config) WithChangeHandler(concern string, more *platformv1.ChangeHandler) Config {
 	for i, k := range c.GetConcerns() {
-		if k.GetName() == concern && !slices.ContainsFunc(k.GetConsumers(), func(own *platformv1.Consumer) bool { return own.GetName() == more.GetName() }) {
+		if k.GetName() == concern && !slices.ContainsFunc(k.GetChangeHandlers(), func(own *platformv1.ChangeHandler) bool { return own.GetName() == more.GetName() }) {
 			c = c.Clone()
-			c.Concerns[i].Consumers = append(c.Concerns[i].Consumers, more)
+			c.Concerns[i].ChangeHandlers = append(c.Concerns[i].ChangeHandlers, more)
 		}
 	}
 	return c
@@ -237,12 +237,12 @@ func (c Config) Proto() *rkcyv1.PlatformConfig {
 		r := k.GetRetention()
 		published := &rkcyv1.ConcernConfig{
 			Name: k.GetName(), Partitions: k.GetPartitions(), Generation: topology.FirstGeneration,
-			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), ErrorRetentionMs: quantity.RetentionMs(r.GetError()),
+			ProcessRetentionMs: quantity.RetentionMs(r.GetProcess()), StorageRetentionMs: quantity.RetentionMs(r.GetStorage()), DeadLetterRetentionMs: quantity.RetentionMs(r.GetDeadLetter()),
 		}
-		for _, own := range k.GetConsumers() {
-			published.Consumers = append(published.Consumers, &rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
+		for _, own := range k.GetChangeHandlers() {
+			published.ChangeHandlers = append(published.ChangeHandlers, &rkcyv1.ChangeHandlerConfig{Name: own.GetName(), All: own.GetFrom() == FromBeginning})
 		}
-		slices.SortFunc(published.GetConsumers(), func(a, b *rkcyv1.ChangeHandlerConfig) int { return strings.Compare(a.GetName(), b.GetName()) })
+		slices.SortFunc(published.GetChangeHandlers(), func(a, b *rkcyv1.ChangeHandlerConfig) int { return strings.Compare(a.GetName(), b.GetName()) })
 		p.Concerns = append(p.Concerns, published)
 	}
 	for _, t := range c.GetStorage().GetTargets() {

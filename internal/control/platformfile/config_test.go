@@ -46,7 +46,7 @@ func TestParse(t *testing.T) {
 					"security.protocol": "SASL_SSL", "socket.keepalive.enable": "true",
 				}},
 				Concerns: []*platformv1.Concern{
-					{Name: new("player"), Partitions: new(int32(8)), Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), Error: new("90m")}},
+					{Name: new("player"), Partitions: new(int32(8)), Retention: &platformv1.Retention{Process: new("2d"), Storage: new("forever"), DeadLetter: new("90m")}},
 					{Name: new("character")},
 				},
 				Storage: &platformv1.Storage{Targets: []*platformv1.Target{
@@ -113,7 +113,7 @@ concerns:
       storage: soon
   - partitions: 1.5
   - name: platform
-    consumers: [{name: b}, {name: mails, from: later}, {name: mails}]
+    change_handlers: [{name: b}, {name: mails, from: later}, {name: mails}]
 storage:
   targets:
     - name: a
@@ -162,9 +162,9 @@ processor: 7
 		`:19: concerns[2].partitions: 1.5 is not a whole number`,
 		`:19: concerns[2].name: is missing`,
 		`:20: concerns[3].name: "platform" is reserved`,
-		`:21: concerns[3].consumers[0].name: b is the name of a storage target`,
-		`:21: concerns[3].consumers[1].from: "later" is not known; allowed are now, beginning`,
-		`:21: concerns[3].consumers[2].name: "mails" is the name of concerns[3].consumers[1] already`,
+		`:21: concerns[3].change_handlers[0].name: b is the name of a storage target`,
+		`:21: concerns[3].change_handlers[1].from: "later" is not known; allowed are now, beginning`,
+		`:21: concerns[3].change_handlers[2].name: "mails" is the name of concerns[3].change_handlers[1] already`,
 		`:25: storage.targets[0].type: "mysql" is not known; allowed are postgres`,
 		`:27: storage.targets[0].dsn: has the scheme "mysql"`,
 		`:29: storage.targets[1].role: "boss" is not known; allowed are primary, secondary`,

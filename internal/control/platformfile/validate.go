@@ -260,13 +260,13 @@ func (k *checker) concerns(concerns []*platformv1.Concern) {
 func (k *checker) consumers(c Config) {
 	for i, concern := range c.GetConcerns() {
 		var names []string
-		for j, own := range concern.GetConsumers() {
+		for j, own := range concern.GetChangeHandlers() {
 			names = append(names, own.GetName())
 			if slices.ContainsFunc(c.GetStorage().GetTargets(), func(t *platformv1.Target) bool { return t.GetName() == own.GetName() }) {
-				k.fault(fmt.Sprintf("concerns[%d].consumers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
+				k.fault(fmt.Sprintf("concerns[%d].change_handlers[%d].name", i, j), "%s is the name of a storage target; choose another", own.GetName())
 			}
 		}
-		k.unique(fmt.Sprintf("concerns[%d].consumers", i), names)
+		k.unique(fmt.Sprintf("concerns[%d].change_handlers", i), names)
 	}
 }
 

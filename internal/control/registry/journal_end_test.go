@@ -43,7 +43,7 @@ func TestFollowersReachTheEnd(t *testing.T) {
 		}
 	}
 	follow(1)
-	registrytest.Update(t, log, text+", retention: {error: 60d}}\n")
+	registrytest.Update(t, log, text+", retention: {dead_letter: 60d}}\n")
 	live := follow(2)
 	admin, err := kafka.NewAdmin(log)
 	if err != nil {

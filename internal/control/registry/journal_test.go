@@ -82,10 +82,10 @@ func TestOperatorsAtTheSameTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		topic := registrytest.Parse(t, text).Names().ErrorTopic("player")
+		topic := registrytest.Parse(t, text).Names().DeadLetterTopic("player")
 		settings, err := admin.TopicConfigs(t.Context(), []string{topic})
 		admin.Close()
-		if want := fmt.Sprint(s.Current.GetConfig().GetConcerns()[0].GetErrorRetentionMs()); err != nil || settings[topic]["retention.ms"] != want {
+		if want := fmt.Sprint(s.Current.GetConfig().GetConcerns()[0].GetDeadLetterRetentionMs()); err != nil || settings[topic]["retention.ms"] != want {
 			t.Errorf("round %d: retention.ms is %s, want %s (%v)", round, settings[topic]["retention.ms"], want, err)
 		}
 	}
@@ -123,7 +123,7 @@ func TestRollback(t *testing.T) {
 		t.Errorf("nothing is published: %v", err)
 	}
 	registrytest.Update(t, log, registrytest.Small)
-	registrytest.Update(t, log, strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {error: 1d}", 1))
+	registrytest.Update(t, log, strings.Replace(registrytest.Small, "partitions: 2", "partitions: 2, retention: {dead_letter: 1d}", 1))
 	u, err := rollout.PrepareRollback(t.Context(), log, names, 1)
 	if err != nil {
 		t.Fatal(err)

@@ -463,7 +463,7 @@ func (r *Change) moveConcern(
 func (r *Change) topicsOf(name string, generation uint32) processor.Topics {
 	return processor.Topics{
 		Process: r.old.Of(name, topology.KindProcess, generation), State: r.old.Of(name, topology.KindState, generation),
-		Storage: r.old.Of(name, topology.KindStorage, generation), Error: r.old.ErrorTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
+		Storage: r.old.Of(name, topology.KindStorage, generation), Error: r.old.DeadLetterTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
 	}
 }
 

@@ -24,13 +24,13 @@ func TestACLsOfRoles(t *testing.T) {
 	for _, role := range rollout.ACLRoles() {
 		redrives := role == "edge" || role == "portal" || role == registry.RoleAdmin
 		for topic, want := range map[string]bool{
-			names.ProcessTopic("player"): true /* storage submits what the inbox has */, names.ErrorTopic("player"): redrives || role == "process", names.StorageTopic("player"): role == "process" || role == registry.RoleAdmin,
+			names.ProcessTopic("player"): true /* storage submits what the inbox has */, names.DeadLetterTopic("player"): redrives || role == "process", names.StorageTopic("player"): role == "process" || role == registry.RoleAdmin,
 		} {
 			if may(role, "topic", topic, "Write") != want {
 				t.Errorf("%s: writes to %s: %v", role, topic, !want)
 			}
 		}
-		for _, topic := range []string{names.PlatformTopic(), names.ErrorTopic("player"), names.StorageTopic("player")} {
+		for _, topic := range []string{names.PlatformTopic(), names.DeadLetterTopic("player"), names.StorageTopic("player")} {
 			if may(role, "topic", topic, "Delete") != (role == registry.RoleAdmin) {
 				t.Errorf("%s: deletes from %s", role, topic)
 			}

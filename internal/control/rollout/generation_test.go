@@ -42,7 +42,7 @@ func TestGenerations(t *testing.T) {
 			t.Errorf("lacks %q:\n%s", want, all)
 		}
 	}
-	if strings.Contains(all, "player.error.0002") {
+	if strings.Contains(all, "player.dead-letter.0002") {
 		t.Errorf("a second error topic:\n%s", all)
 	}
 	if _, err := u.Apply(t.Context(), "test"); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "platform update") {

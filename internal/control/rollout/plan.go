@@ -147,15 +147,15 @@ func compare(current, wanted *rkcyv1.PlatformConfig) (changes []string, faults [
 		field := func(name string) string { return "concerns[" + have.GetName() + "]." + name }
 		change(field("retention.process"), quantity.RetentionText(have.GetProcessRetentionMs()), quantity.RetentionText(want.GetProcessRetentionMs()))
 		change(field("retention.storage"), quantity.RetentionText(have.GetStorageRetentionMs()), quantity.RetentionText(want.GetStorageRetentionMs()))
-		change(field("retention.error"), quantity.RetentionText(have.GetErrorRetentionMs()), quantity.RetentionText(want.GetErrorRetentionMs()))
-		for _, own := range want.GetConsumers() {
-			if topology.ConsumerOf(have, own.GetName()) == nil {
-				changes = append(changes, fmt.Sprintf("add consumer %s of %s", own.GetName(), have.GetName()))
+		change(field("retention.dead_letter"), quantity.RetentionText(have.GetDeadLetterRetentionMs()), quantity.RetentionText(want.GetDeadLetterRetentionMs()))
+		for _, own := range want.GetChangeHandlers() {
+			if topology.ChangeHandlerOf(have, own.GetName()) == nil {
+				changes = append(changes, fmt.Sprintf("add change handler %s of %s", own.GetName(), have.GetName()))
 			}
 		}
-		for _, own := range have.GetConsumers() {
-			if topology.ConsumerOf(want, own.GetName()) == nil {
-				changes = append(changes, fmt.Sprintf("remove consumer %s of %s, for which nothing is kept any more", own.GetName(), have.GetName()))
+		for _, own := range have.GetChangeHandlers() {
+			if topology.ChangeHandlerOf(want, own.GetName()) == nil {
+				changes = append(changes, fmt.Sprintf("remove change handler %s of %s, for which nothing is kept any more", own.GetName(), have.GetName()))
 			}
 		}
 	}
@@ -287,9 +287,9 @@ func resolve(wanted *rkcyv1.PlatformConfig, current *rkcyv1.PlatformConfig, brok
 		if err == nil {
 			succeed(p, c, have, topics)
 		}
-		for i, own := range c.GetConsumers() {
-			if old := topology.ConsumerOf(have, own.GetName()); old != nil {
-				c.Consumers[i] = old
+		for i, own := range c.GetChangeHandlers() {
+			if old := topology.ChangeHandlerOf(have, own.GetName()); old != nil {
+				c.ChangeHandlers[i] = old
 				continue
 			}
 			own.SinceMs = time.Now().UnixMilli()

@@ -55,7 +55,7 @@ func TestUpdate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, n := range map[string]int{
-		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.ErrorTopic("player"): 1, names.JournalTopic("player"): 2,
+		names.ProcessTopic("player"): 2, names.StateTopic("player"): 2, names.StorageTopic("player"): 2, names.DeadLetterTopic("player"): 1, names.JournalTopic("player"): 2,
 		names.ResponseTopic(): 3, names.PlatformTopic(): 1, names.ConfigTopic(): 1,
 	} {
 		if topics[name] != n {
@@ -93,7 +93,7 @@ func TestChangesThatAreRefused(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	registrytest.Update(t, log, registrytest.Small+"  - {name: guild}\n")
 	_, err := rollout.PrepareUpdate(t.Context(), log, registrytest.Parse(t,
-		"name: rpg\nedge: {slots: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {error: 1d}}\n"))
+		"name: rpg\nedge: {slots: 4}\nconcerns:\n  - {name: player, partitions: 3, retention: {dead_letter: 1d}}\n"))
 	for _, want := range []string{
 		"edge.slots cannot be changed from 3 to 4",
 		"Concern guild cannot be removed",

@@ -55,9 +55,11 @@ func (r *Router) Route(concern, key string) (topic string, partition int32, err 
 	return to.topic, record.PartitionFor([]byte(key), to.partitions), nil
 }
 
-// IdempotencyHome returns the Concern whose partitions remember idempotency
+// IdempotencyCoordinator returns the Concern whose partitions remember idempotency
 // keys.
-func (r *Router) IdempotencyHome() string { return r.table.Load().config.GetIdempotencyCoordinator() }
+func (r *Router) IdempotencyCoordinator() string {
+	return r.table.Load().config.GetIdempotencyCoordinator()
+}
 
 // Partitions returns how many partitions a Concern has, 0 for an unknown one.
 func (r *Router) Partitions(concern string) int32 { return r.table.Load().concerns[concern].partitions }

@@ -32,7 +32,7 @@ func TestNames(t *testing.T) {
 		n.ProcessTopic("character"):         "rkcy.rpg.test.character.process.0001",
 		n.StateTopic("character"):           "rkcy.rpg.test.character.state.0001",
 		n.StorageTopic("character"):         "rkcy.rpg.test.character.storage.0001",
-		n.ErrorTopic("character"):           "rkcy.rpg.test.character.error.0001",
+		n.DeadLetterTopic("character"):      "rkcy.rpg.test.character.dead-letter.0001",
 		n.ResponseTopic():                   "rkcy.rpg.test.platform.response.0001",
 		n.PlatformTopic():                   "rkcy.rpg.test.platform.platform.0001",
 		n.ConfigTopic():                     "rkcy.rpg.test.platform.config.0001",
@@ -75,14 +75,14 @@ func TestRouter(t *testing.T) {
 
 // The home of idempotency keys stays where it was published, also by versions
 // that do not name it.
-func TestIdempotencyHomeStays(t *testing.T) {
+func TestIdempotencyCoordinatorStays(t *testing.T) {
 	log := registrytest.Broker(t, 1)
 	_, first := registrytest.Update(t, log, registrytest.Small)
-	if home := topology.NewRouter(first.GetConfig()).IdempotencyHome(); home != "player" {
+	if home := topology.NewRouter(first.GetConfig()).IdempotencyCoordinator(); home != "player" {
 		t.Errorf("at first %q", home)
 	}
 	_, second := registrytest.Update(t, log, "name: rpg\nedge: {slots: 3}\nconcerns:\n  - {name: ally, partitions: 2}\n  - {name: player, partitions: 2}\n")
-	if home := topology.NewRouter(second.GetConfig()).IdempotencyHome(); home != "player" || second.GetVersion() != 2 {
+	if home := topology.NewRouter(second.GetConfig()).IdempotencyCoordinator(); home != "player" || second.GetVersion() != 2 {
 		t.Errorf("then %q, version %d", home, second.GetVersion())
 	}
 }

@@ -84,7 +84,7 @@ func Topics(p *rkcyv1.PlatformConfig) []kafka.TopicSpec {
 			}),
 			// Bounded by the chores, which know what every target has.
 			spec(n.StorageTopic(c.GetName()), c.GetPartitions(), rolled(c.GetStorageRetentionMs())),
-			spec(n.ErrorTopic(c.GetName()), 1, deletedAfter(c.GetErrorRetentionMs())),
+			spec(n.DeadLetterTopic(c.GetName()), 1, deletedAfter(c.GetDeadLetterRetentionMs())),
 		)
 	}
 	for _, t := range p.GetEventTopics() {
@@ -118,8 +118,8 @@ func KeptMs(p *rkcyv1.PlatformConfig, topic string) int64 {
 			return c.GetProcessRetentionMs()
 		case n.StorageTopic(c.GetName()):
 			return c.GetStorageRetentionMs()
-		case n.ErrorTopic(c.GetName()):
-			return c.GetErrorRetentionMs()
+		case n.DeadLetterTopic(c.GetName()):
+			return c.GetDeadLetterRetentionMs()
 		}
 	}
 	for _, t := range p.GetEventTopics() {

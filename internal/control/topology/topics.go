@@ -27,8 +27,8 @@ const (
 	KindJournal Kind = "journal"
 	// KindStorage has committed after-images: the change feed.
 	KindStorage Kind = "storage"
-	// KindError has quarantined records.
-	KindError Kind = "error"
+	// KindDeadLetter has quarantined records.
+	KindDeadLetter Kind = "dead-letter"
 	// KindResponse has results of transactions, one partition per edge slot.
 	KindResponse Kind = "response"
 	// KindSource has records of sources that are redriven.
@@ -96,9 +96,11 @@ func (n Names) JournalTopic(concern string) string { return n.topic(concern, Kin
 // StorageTopic returns the topic of a Concern's committed changes.
 func (n Names) StorageTopic(concern string) string { return n.topic(concern, KindStorage) }
 
-// ErrorTopic returns the topic of a Concern's quarantined records. It has one
+// DeadLetterTopic returns the topic of a Concern's quarantined records. It has one
 // partition, and stays when the others get a new generation.
-func (n Names) ErrorTopic(concern string) string { return n.Of(concern, KindError, FirstGeneration) }
+func (n Names) DeadLetterTopic(concern string) string {
+	return n.Of(concern, KindDeadLetter, FirstGeneration)
+}
 
 // ResponseTopic returns the topic of results, one partition per edge slot.
 func (n Names) ResponseTopic() string { return n.topic(ReservedConcern, KindResponse) }
@@ -142,9 +144,9 @@ func ConcernOf(p *rkcyv1.PlatformConfig, name string) (*rkcyv1.ConcernConfig, er
 	return nil, unknownConcern(p, name)
 }
 
-// ConsumerOf returns a consumer of a Concern's changes, nil if it is not published.
-func ConsumerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfig {
-	for _, own := range c.GetConsumers() {
+// ChangeHandlerOf returns a consumer of a Concern's changes, nil if it is not published.
+func ChangeHandlerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfig {
+	for _, own := range c.GetChangeHandlers() {
 		if own.GetName() == name {
 			return own
 		}
@@ -155,7 +157,7 @@ func ConsumerOf(c *rkcyv1.ConcernConfig, name string) *rkcyv1.ChangeHandlerConfi
 // Readers returns who needs the changes of a Concern: storage targets and consumers.
 func Readers(p *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig) []string {
 	out := slices.Clone(p.GetStorageTargets())
-	for _, own := range c.GetConsumers() {
+	for _, own := range c.GetChangeHandlers() {
 		out = append(out, own.GetName())
 	}
 	return out

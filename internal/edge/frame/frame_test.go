@@ -23,8 +23,8 @@ func TestRoundTrip(t *testing.T) {
 		Body: []byte(`{"n":9007199254740993}`), // more digits than a double has
 	}
 	batch := &edgev1.BatchRequest{RequestId: "b", Items: []*edgev1.Envelope{e, {Method: "x"}}, Mode: edgev1.BatchRequest_PARALLEL, MaxParallel: 3}
-	answer := &edgev1.Answer{RequestId: "1", Outcome: &edgev1.Answer_Body{Body: []byte(`{}`)}, Headers: map[string]string{"rkcy-txn-id": "t"}}
-	failure := &edgev1.Answer{RequestId: "2", Outcome: &edgev1.Answer_Error{Error: status.New(codes.NotFound, "no").Proto()}}
+	answer := &edgev1.Response{RequestId: "1", Outcome: &edgev1.Response_Body{Body: []byte(`{}`)}, Headers: map[string]string{"rkcy-txn-id": "t"}}
+	failure := &edgev1.Response{RequestId: "2", Outcome: &edgev1.Response_Error{Error: status.New(codes.NotFound, "no").Proto()}}
 	for _, codec := range []frame.Codec{frame.Proto, frame.JSON} {
 		for _, f := range []*edgev1.ClientFrame{
 			{Kind: &edgev1.ClientFrame_Request{Request: e}},
@@ -40,9 +40,9 @@ func TestRoundTrip(t *testing.T) {
 			}
 		}
 		for _, f := range []*edgev1.ServerFrame{
-			{Kind: &edgev1.ServerFrame_Answer{Answer: answer}},
-			{Kind: &edgev1.ServerFrame_Answer{Answer: failure}},
-			{Kind: &edgev1.ServerFrame_Batch{Batch: &edgev1.BatchResponse{RequestId: "b", Results: []*edgev1.Answer{answer, failure}}}},
+			{Kind: &edgev1.ServerFrame_Response{Response: answer}},
+			{Kind: &edgev1.ServerFrame_Response{Response: failure}},
+			{Kind: &edgev1.ServerFrame_Batch{Batch: &edgev1.BatchResponse{RequestId: "b", Results: []*edgev1.Response{answer, failure}}}},
 		} {
 			data, err := codec.Marshal(f)
 			if err != nil {
@@ -57,7 +57,7 @@ func TestRoundTrip(t *testing.T) {
 
 // A JSON frame cannot carry a protobuf body.
 func TestJSONFrameRejectsProtobufBody(t *testing.T) {
-	if data, err := frame.JSON.Marshal(&edgev1.Answer{Outcome: &edgev1.Answer_Body{Body: []byte{0x0a, 1}}}); err == nil {
+	if data, err := frame.JSON.Marshal(&edgev1.Response{Outcome: &edgev1.Response_Body{Body: []byte{0x0a, 1}}}); err == nil {
 		t.Errorf("%s", data)
 	}
 }

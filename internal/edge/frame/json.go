@@ -211,7 +211,7 @@ func idInJSON(data []byte) string {
 	return ""
 }
 
-func answerFromJSON(data []byte, out *edgev1.Answer) error {
+func answerFromJSON(data []byte, out *edgev1.Response) error {
 	rest, taken, err := without(data, "body")
 	if err != nil {
 		return err
@@ -223,13 +223,13 @@ func answerFromJSON(data []byte, out *edgev1.Answer) error {
 		if out.GetOutcome() != nil {
 			return errors.New("a response with an error or a pending outcome must not have a body")
 		}
-		out.Outcome = &edgev1.Answer_Body{Body: body}
+		out.Outcome = &edgev1.Response_Body{Body: body}
 	}
 	return nil
 }
 
 func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
-	rest, taken, err := without(data, "answer", "batch", "part")
+	rest, taken, err := without(data, "response", "batch", "part")
 	if err != nil {
 		return err
 	}
@@ -237,10 +237,10 @@ func serverFromJSON(data []byte, out *edgev1.ServerFrame) error {
 		return err
 	}
 	switch {
-	case taken["answer"] != nil:
-		a := &edgev1.Answer{}
-		out.Kind = &edgev1.ServerFrame_Answer{Answer: a}
-		return answerFromJSON(taken["answer"], a)
+	case taken["response"] != nil:
+		a := &edgev1.Response{}
+		out.Kind = &edgev1.ServerFrame_Response{Response: a}
+		return answerFromJSON(taken["response"], a)
 	case taken["batch"] != nil:
 		b := &edgev1.BatchResponse{}
 		out.Kind = &edgev1.ServerFrame_Batch{Batch: b}
@@ -276,7 +276,7 @@ func responseFromJSON(data []byte, out *edgev1.BatchResponse) error {
 		return fmt.Errorf("results: %w", err)
 	}
 	for i, raw := range results {
-		a := &edgev1.Answer{}
+		a := &edgev1.Response{}
 		if err := answerFromJSON(raw, a); err != nil {
 			return fmt.Errorf("results[%d]: %w", i, err)
 		}
@@ -335,10 +335,10 @@ func writeJSON(b *bytes.Buffer, m proto.Message) error {
 			Accepted: m.GetAccepted(),
 		}
 		return with(b, rest, "body", m.GetBody())
-	case *edgev1.Answer:
-		rest := &edgev1.Answer{RequestId: m.GetRequestId(), Headers: m.GetHeaders()}
+	case *edgev1.Response:
+		rest := &edgev1.Response{RequestId: m.GetRequestId(), Headers: m.GetHeaders()}
 		switch kind := m.GetOutcome().(type) {
-		case *edgev1.Answer_Error, *edgev1.Answer_Pending:
+		case *edgev1.Response_Error, *edgev1.Response_Pending:
 			rest.Outcome = kind
 		}
 		return with(b, rest, "body", m.GetBody())
@@ -364,8 +364,8 @@ func writeJSON(b *bytes.Buffer, m proto.Message) error {
 		}
 	case *edgev1.ServerFrame:
 		switch kind := m.GetKind().(type) {
-		case *edgev1.ServerFrame_Answer:
-			return wrap(b, "answer", kind.Answer)
+		case *edgev1.ServerFrame_Response:
+			return wrap(b, "response", kind.Response)
 		case *edgev1.ServerFrame_Batch:
 			return wrap(b, "batch", kind.Batch)
 		case *edgev1.ServerFrame_Part:

@@ -45,7 +45,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 		defer cancel()
 	}
 	run := &batchRun{calls: c, origin: o, items: b.GetItems(), stop: b.GetMode() == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR}
-	run.answers = make([]*edgev1.Answer, len(run.items))
+	run.answers = make([]*edgev1.Response, len(run.items))
 	from := connectionOf(ctx)
 	if o.peer != nil {
 		from = o.peer.String()
@@ -103,7 +103,7 @@ type batchRun struct {
 	calls   *calls
 	origin  origin
 	items   []*edgev1.Envelope
-	answers []*edgev1.Answer
+	answers []*edgev1.Response
 	stop    bool // stop after the first failure; implies a single worker
 
 	next  atomic.Int64

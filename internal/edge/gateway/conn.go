@@ -126,7 +126,7 @@ func (c *conn) take(ctx context.Context, kind websocket.MessageType, data []byte
 		}
 		ctx = c.withAcceptedFrame(ctx, kind.Request)
 		c.begin(ctx, id, func(ctx context.Context) *edgev1.ServerFrame {
-			return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Answer{Answer: c.server.dispatch(ctx, c.origin, kind.Request)}}
+			return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Response{Response: c.server.dispatch(ctx, c.origin, kind.Request)}}
 		})
 	case *edgev1.ClientFrame_Batch:
 		c.begin(ctx, id, func(ctx context.Context) *edgev1.ServerFrame {
@@ -205,7 +205,7 @@ func (c *conn) cancel(id string) {
 }
 
 func errorFrame(id string, st *status.Status) *edgev1.ServerFrame {
-	return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Answer{Answer: failed(id, st)}}
+	return &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Response{Response: failed(id, st)}}
 }
 
 // reject sends an error response to a frame that did not start a request.

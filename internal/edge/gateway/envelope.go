@@ -60,7 +60,7 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 
 // dispatch runs the request in an envelope and always returns a response. The caller must hold a
 // request slot.
-func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (answer *edgev1.Answer) {
+func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (answer *edgev1.Response) {
 	ctx = c.access.begin(ctx)
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
 	defer func() {
@@ -89,14 +89,14 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (ans
 		return failed(e.GetRequestId(), status.Convert(err))
 	}
 	if pending := call.pending(); pending != nil {
-		return &edgev1.Answer{RequestId: e.GetRequestId(), Outcome: &edgev1.Answer_Pending{Pending: pending}}
+		return &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Pending{Pending: pending}}
 	}
 	body, err := encodeBody(o.codec, call.answer)
 	if err != nil {
 		c.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", name, "error", err)
 		return failed(e.GetRequestId(), newStatus(codes.Internal, "", nil, "internal error"))
 	}
-	return &edgev1.Answer{RequestId: e.GetRequestId(), Outcome: &edgev1.Answer_Body{Body: body}}
+	return &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Body{Body: body}}
 }
 
 func (c *calls) checkEnvelope(o origin, e *edgev1.Envelope) (*method, metadata.MD, time.Duration, *status.Status) {
@@ -191,7 +191,7 @@ func timeoutOf(d *durationpb.Duration, missing time.Duration) (time.Duration, *s
 	return d.AsDuration(), nil
 }
 
-func failed(id string, st *status.Status) *edgev1.Answer {
+func failed(id string, st *status.Status) *edgev1.Response {
 	st = complete(st)
-	return &edgev1.Answer{RequestId: id, Outcome: &edgev1.Answer_Error{Error: st.Proto()}}
+	return &edgev1.Response{RequestId: id, Outcome: &edgev1.Response_Error{Error: st.Proto()}}
 }

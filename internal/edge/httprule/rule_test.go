@@ -40,8 +40,8 @@ func TestRequest(t *testing.T) {
 		},
 		"a query": {
 			adminv1.PlatformService_ListTransactions_FullMethodName,
-			&adminv1.ListTransactionsRequest{States: []string{"holds", "parked"}, OlderThanMs: 5},
-			"GET /v1/platform/transactions?older_than_ms=5&states=holds&states=parked", nil,
+			&adminv1.ListTransactionsRequest{States: []string{"prepared", "waiting"}, OlderThanMs: 5},
+			"GET /v1/platform/transactions?older_than_ms=5&states=prepared&states=waiting", nil,
 		},
 		"a stream, with an enum in the query": {
 			edgev1.PushService_Subscribe_FullMethodName,

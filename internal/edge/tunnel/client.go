@@ -196,7 +196,7 @@ func (c *Client) Read(ctx context.Context, id string, r Read) ([]Answer, error) 
 		if size += proto.Size(out); size > c.cfg.MaxAnswerBytes {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "the instances exceed %d bytes in total; read fewer at once", c.cfg.MaxAnswerBytes)
 		}
-		for _, a := range out.GetAnswers() {
+		for _, a := range out.GetResults() {
 			i := int(a.GetIndex())
 			if i >= len(answers) || given[i] || a.GetInstance() == nil && a.GetError() == nil {
 				return nil, txn.Errorf(errcode.Internal, "node %s returned an unexpected or empty result", id)

@@ -193,7 +193,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 	}
 	out, size := &edgev1.TunnelReadResponse{}, 0
 	for i, a := range answers {
-		t := &edgev1.TunnelReadAnswer{Index: uint32(i)} //nolint:gosec // at most 1,000
+		t := &edgev1.TunnelReadResult{Index: uint32(i)} //nolint:gosec // at most 1,000
 		if a.Err != nil {
 			t.Error = txn.AsError(a.Err).ToProto()
 		} else {
@@ -202,7 +202,7 @@ func (s *Server) Read(in *edgev1.TunnelReadRequest, stream grpc.ServerStreamingS
 			t.Instance = &rkcyv1.Instance{Value: a.Instance.GetValue(), Version: a.Instance.GetVersion()}
 			size += len(a.Instance.GetValue())
 		}
-		out.Answers = append(out.Answers, t)
+		out.Results = append(out.Results, t)
 		if size >= chunkBytes || i == len(answers)-1 {
 			if err := stream.Send(out); err != nil {
 				return err
@@ -233,15 +233,15 @@ func (s *Server) Submit(in *edgev1.TunnelSubmitRequest, stream grpc.ServerStream
 	if err != nil {
 		return err
 	}
-	out, size := &edgev1.TunnelSubmitResponse{Refused: refused}, 0
+	out, size := &edgev1.TunnelSubmitResponse{Rejected: refused}, 0
 	for _, a := range answers {
-		if size += len(a); size > chunkBytes && len(out.GetAnswers()) > 0 {
+		if size += len(a); size > chunkBytes && len(out.GetResponses()) > 0 {
 			if err := stream.Send(out); err != nil {
 				return err
 			}
 			out, size = &edgev1.TunnelSubmitResponse{}, len(a)
 		}
-		out.Answers = append(out.Answers, a)
+		out.Responses = append(out.Responses, a)
 	}
 	return stream.Send(out)
 }

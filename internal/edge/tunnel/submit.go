@@ -101,8 +101,8 @@ func (s *Submitter) call(id string, node edgev1.TunnelServiceClient, records []*
 	for err == nil {
 		var out *edgev1.TunnelSubmitResponse
 		out, err = stream.Recv()
-		refused = append(refused, out.GetRefused()...)
-		for _, a := range out.GetAnswers() {
+		refused = append(refused, out.GetRejected()...)
+		for _, a := range out.GetResponses() {
 			s.Deliver(a)
 		}
 	}

@@ -319,13 +319,13 @@ func TestClientBacksOffAfterTimeout(t *testing.T) {
 type recordingStream struct {
 	grpc.ServerStream
 	ctx context.Context //nolint:containedctx // as streams have
-	got []*edgev1.TunnelReadAnswer
+	got []*edgev1.TunnelReadResult
 }
 
 func (h *recordingStream) Context() context.Context { return h.ctx }
 
 func (h *recordingStream) Send(out *edgev1.TunnelReadResponse) error {
-	h.got = append(h.got, out.GetAnswers()...)
+	h.got = append(h.got, out.GetResults()...)
 	return nil
 }
 
@@ -424,11 +424,11 @@ func TestServerLimitsCallsAndRecoversPanics(t *testing.T) {
 // liar is a node that returns results that do not match the request.
 type liar struct {
 	edgev1.UnimplementedTunnelServiceServer
-	answers []*edgev1.TunnelReadAnswer
+	answers []*edgev1.TunnelReadResult
 }
 
 func (l *liar) Read(_ *edgev1.TunnelReadRequest, s grpc.ServerStreamingServer[edgev1.TunnelReadResponse]) error {
-	return s.Send(&edgev1.TunnelReadResponse{Answers: l.answers})
+	return s.Send(&edgev1.TunnelReadResponse{Results: l.answers})
 }
 
 func TestClientRejectsMismatchedResults(t *testing.T) {
@@ -445,7 +445,7 @@ func TestClientRejectsMismatchedResults(t *testing.T) {
 	d.Store("a", l.Addr().String())
 	c := dial(t, Config{}, d)
 	one := &rkcyv1.Instance{Version: 1}
-	for name, answers := range map[string][]*edgev1.TunnelReadAnswer{
+	for name, answers := range map[string][]*edgev1.TunnelReadResult{
 		"none":     nil,
 		"too few":  {{Index: 1, Instance: one}},
 		"twice":    {{Index: 0, Instance: one}, {Index: 0, Instance: one}},

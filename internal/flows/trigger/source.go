@@ -398,7 +398,7 @@ func (s *source) call(t *taken) {
 	// Whoever quarantines it once more writes the same record, which readers take once.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
 	rec := record.Record{
-		Topic: s.names.ErrorTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
+		Topic: s.names.DeadLetterTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
 	s.runner.Logger.Warn("a record of a source is quarantined", "source", s.GetName(), "record", key, "reason", q.GetReason())
 	for {

@@ -60,14 +60,14 @@ func (e *entry) state() string {
 	case e.answered && e.err == nil:
 		return admin.StateCommitted
 	case e.answered && !stuck:
-		return admin.StateRefused
+		return admin.StateAborted
 	}
 	found := admin.StateRunning
 	for _, s := range e.waits {
 		switch {
 		case s == admin.StateStuck:
 			return admin.StateStuck
-		case s == admin.StateTimed || s == admin.StateCalling || s == admin.StateParked && found == admin.StateRunning:
+		case s == admin.StateDelayed || s == admin.StateCalling || s == admin.StateWaiting && found == admin.StateRunning:
 			found = s
 		}
 	}
@@ -77,7 +77,7 @@ func (e *entry) state() string {
 // over reports whether the transaction has committed or aborted.
 func (e *entry) over() bool {
 	s := e.state()
-	return s == admin.StateCommitted || s == admin.StateRefused
+	return s == admin.StateCommitted || s == admin.StateAborted
 }
 
 func (e *entry) at(r record.Record) {

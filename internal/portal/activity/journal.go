@@ -311,7 +311,7 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 			add(topic, partition)
 			add(names.StateTopic(step.GetConcern()), partition)
 			add(names.StorageTopic(step.GetConcern()), partition)
-			add(names.ErrorTopic(step.GetConcern()), 0)
+			add(names.DeadLetterTopic(step.GetConcern()), 0)
 		}
 	}
 	admin, err := kafka.NewAdmin(j.cfg.Log)
@@ -340,7 +340,7 @@ func partitions(p *rkcyv1.PlatformConfig) (all []record.TopicPartition) {
 		add(names.ProcessTopic(c.GetName()), c.GetPartitions())
 		add(names.StateTopic(c.GetName()), c.GetPartitions())
 		add(names.StorageTopic(c.GetName()), c.GetPartitions())
-		add(names.ErrorTopic(c.GetName()), 1)
+		add(names.DeadLetterTopic(c.GetName()), 1)
 	}
 	add(names.ResponseTopic(), p.GetEdgeSlots())
 	return all

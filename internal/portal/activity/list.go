@@ -118,7 +118,7 @@ func activityOf(e *entry, state string) *adminv1.Activity {
 	for _, s := range e.steps {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.concern, Key: s.key, Command: s.command})
 	}
-	if !e.ended.IsZero() && (state == admin.StateCommitted || state == admin.StateRefused) {
+	if !e.ended.IsZero() && (state == admin.StateCommitted || state == admin.StateAborted) {
 		a.EndedMs = e.ended.UnixMilli()
 	}
 	return a
@@ -129,7 +129,7 @@ func (m *memory) throughput(now time.Time) *adminv1.Throughput {
 	from := max(number(now)-buckets+1, 0)
 	out := &adminv1.Throughput{
 		StartMs: from * bucket.Milliseconds(), BucketMs: bucket.Milliseconds(),
-		Committed: m.rates.committed.series(from), Refused: m.rates.refused.series(from),
+		Committed: m.rates.committed.series(from), Aborted: m.rates.refused.series(from),
 	}
 	for key, r := range m.rates.partitions {
 		out.Partitions = append(out.Partitions, &adminv1.PartitionThroughput{

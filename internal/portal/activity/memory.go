@@ -100,7 +100,7 @@ func (m *memory) take(r record.Record) {
 		if proto.Unmarshal(r.Value, response) == nil && response.GetPartition() == nil { // responses about a partition have no transaction
 			m.response(r, response, tp)
 		}
-	case topology.KindError:
+	case topology.KindDeadLetter:
 		q := &rkcyv1.DeadLetter{}
 		if proto.Unmarshal(r.Value, q) == nil {
 			m.note(q.GetTxnId(), r)
@@ -200,9 +200,9 @@ func (m *memory) state(r record.Record, tp record.TopicPartition) {
 		case k.SuspendedVisit.GetCall() != nil:
 			state = admin.StateCalling
 		case k.SuspendedVisit.GetDueMs() > 0:
-			state = admin.StateTimed
+			state = admin.StateDelayed
 		default:
-			state = admin.StateParked
+			state = admin.StateWaiting
 		}
 	}
 	if e == nil {

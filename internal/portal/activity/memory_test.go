@@ -130,8 +130,8 @@ func TestStatesInAnyOrder(t *testing.T) {
 	stuck := &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Message: "undo failed", Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}}
 	made := map[string]*rkcyv1.Transaction{}
 	want := map[string]string{
-		"committed": admin.StateCommitted, "refused": admin.StateRefused, "running": admin.StateRunning, "parked": admin.StateParked, "timed": admin.StateTimed, "calling": admin.StateCalling,
-		"stuck": admin.StateStuck, "was-stuck": admin.StateRefused, "was-parked": admin.StateCommitted, "holds": admin.StateRunning,
+		"committed": admin.StateCommitted, "refused": admin.StateAborted, "running": admin.StateRunning, "parked": admin.StateWaiting, "timed": admin.StateDelayed, "calling": admin.StateCalling,
+		"stuck": admin.StateStuck, "was-stuck": admin.StateAborted, "was-parked": admin.StateCommitted, "holds": admin.StateRunning,
 	}
 	n := 0
 	for key := range want {
@@ -168,7 +168,7 @@ func TestStatesInAnyOrder(t *testing.T) {
 		if fmt.Sprint(states(got)) != fmt.Sprint(want) {
 			t.Fatalf("seed %d: %v, want %v", seed, states(got), want)
 		}
-		if got.GetTotal() != int64(len(want)) || got.GetCounts()[admin.StateCommitted] != 2 || got.GetCounts()[admin.StateRefused] != 2 || got.GetCounts()[admin.StateStuck] != 1 {
+		if got.GetTotal() != int64(len(want)) || got.GetCounts()[admin.StateCommitted] != 2 || got.GetCounts()[admin.StateAborted] != 2 || got.GetCounts()[admin.StateStuck] != 1 {
 			t.Fatalf("seed %d: total %d, counts %v", seed, got.GetTotal(), got.GetCounts())
 		}
 		if committed := m.throughput(start.Add(time.Second)); sum(committed.GetCommitted()) != 2 || sum(committed.GetPartitions()[0].GetProcessed()) != uint32(len(want)) {
@@ -218,7 +218,7 @@ func TestSnapshotEndsWaits(t *testing.T) {
 	for _, r := range l.records {
 		m.take(r)
 	}
-	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != admin.StateRunning || got["b"] != admin.StateParked {
+	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != admin.StateRunning || got["b"] != admin.StateWaiting {
 		t.Errorf("states %v", got)
 	}
 }
@@ -266,7 +266,7 @@ func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 		m.take(r)
 	}
 	got := list(t, m, &adminv1.ListActivityRequest{})
-	if s := states(got); len(s) != 2 || s["waiting"] != admin.StateParked || s["young"] != admin.StateCommitted {
+	if s := states(got); len(s) != 2 || s["waiting"] != admin.StateWaiting || s["young"] != admin.StateCommitted {
 		t.Errorf("states %v", s)
 	}
 	if got.GetSinceMs() != start.Add(time.Minute).UnixMilli() {
@@ -296,7 +296,7 @@ func TestEvictionPrefersSkippedResponses(t *testing.T) {
 		m.take(r)
 	}
 	got := list(t, m, &adminv1.ListActivityRequest{})
-	if c := got.GetCounts(); c[admin.StateCommitted] < most-2 || c[admin.StateRunning] != 1 || c[admin.StateParked] != 1 {
+	if c := got.GetCounts(); c[admin.StateCommitted] < most-2 || c[admin.StateRunning] != 1 || c[admin.StateWaiting] != 1 {
 		t.Errorf("of %d, %v are listed", len(m.entries), c)
 	}
 }
@@ -379,8 +379,8 @@ func TestFilter(t *testing.T) {
 		first string
 	}{
 		"all":           {&adminv1.ListActivityRequest{}, 25, idOf(24)},
-		"states":        {&adminv1.ListActivityRequest{States: []string{admin.StateRefused}}, 5, idOf(20)},
-		"two states":    {&adminv1.ListActivityRequest{States: []string{admin.StateRefused, admin.StateRunning}}, 10, idOf(21)},
+		"states":        {&adminv1.ListActivityRequest{States: []string{admin.StateAborted}}, 5, idOf(20)},
+		"two states":    {&adminv1.ListActivityRequest{States: []string{admin.StateAborted, admin.StateRunning}}, 10, idOf(21)},
 		"key":           {&adminv1.ListActivityRequest{Key: "k7"}, 1, idOf(7)},
 		"shared key":    {&adminv1.ListActivityRequest{Key: "shared", Concern: "account"}, 25, idOf(24)},
 		"other Concern": {&adminv1.ListActivityRequest{Key: "shared", Concern: "other"}, 0, ""},
@@ -422,7 +422,7 @@ func FuzzTake(f *testing.F) {
 	f.Add(0, []byte("k"), marshal(visitRecord(transaction(start, 1, "a"), 1)))
 	f.Add(1, []byte(order.SnapshotKey), []byte{})
 	f.Add(2, []byte{}, []byte{0xff})
-	topics := []string{l.names.ProcessTopic("account"), l.names.StateTopic("account"), l.names.StorageTopic("account"), l.names.ResponseTopic(), l.names.ErrorTopic("account"), "other"}
+	topics := []string{l.names.ProcessTopic("account"), l.names.StateTopic("account"), l.names.StorageTopic("account"), l.names.ResponseTopic(), l.names.DeadLetterTopic("account"), "other"}
 	f.Fuzz(func(_ *testing.T, topic int, key, value []byte) {
 		m := newMemory(10, start, nil)
 		for n := range 3 {

@@ -200,7 +200,7 @@ func (t *tracer) take(r record.Record) {
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.response = m
 		}
-	case topology.KindError, topology.KindPlatform, topology.KindConfig:
+	case topology.KindDeadLetter, topology.KindPlatform, topology.KindConfig:
 	}
 }
 
@@ -212,7 +212,7 @@ func (t *tracer) visit(v *rkcyv1.Visit) {
 
 func rank(topic string) int {
 	_, _, _, kind, _, _ := topology.ParseTopic(topic)
-	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindError, topology.KindResponse}, kind)
+	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindDeadLetter, topology.KindResponse}, kind)
 }
 
 // lookBack is the number of storage-topic offsets searched for an instance's previous value.
@@ -298,7 +298,7 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 		}
 		switch {
 		case s.GetExternal():
-			own.Access = "outside"
+			own.Access = "external"
 		case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 			own.Access = "read"
 		}

@@ -42,7 +42,7 @@ func TestWatch(t *testing.T) {
 		}
 		nextOffset = len(l.records)
 	}
-	next := follower(t, m, admin.StateCommitted, admin.StateRefused, admin.StateParked)
+	next := follower(t, m, admin.StateCommitted, admin.StateAborted, admin.StateWaiting)
 	first := transaction(l.now, 1, "first")
 	l.visit(first, 0, 1)
 	l.answer(first, nil)

@@ -338,7 +338,7 @@ type firstRecord struct {
 func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
 	if t.GetIdempotency() != nil {
-		concern, key = c.cfg.Router.IdempotencyHome(), protocol.CoordinatorKey(t.GetIdempotency().GetKey())
+		concern, key = c.cfg.Router.IdempotencyCoordinator(), protocol.CoordinatorKey(t.GetIdempotency().GetKey())
 	}
 	r.key = key
 	if r.topic, r.partition, err = c.cfg.Router.Route(concern, key); err != nil {

@@ -508,7 +508,7 @@ func (tenPartitions) Route(concern, key string) (string, int32, error) {
 	return concern, int32(key[len(key)-1] - '0'), nil
 }
 
-func (tenPartitions) IdempotencyHome() string { return "thing" }
+func (tenPartitions) IdempotencyCoordinator() string { return "thing" }
 
 // Large transactions visit one partition after the other, small ones go by keys alone.
 func TestLargePlanGoesByPartition(t *testing.T) {

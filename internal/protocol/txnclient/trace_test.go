@@ -77,7 +77,7 @@ func TestTransactionsCarryTheirTrace(t *testing.T) {
 	}
 }
 
-func (everywhere) IdempotencyHome() string { return "thing" }
+func (everywhere) IdempotencyCoordinator() string { return "thing" }
 
 func BenchmarkTraceHeadersOff(b *testing.B) {
 	b.ReportAllocs()

@@ -195,8 +195,8 @@ type Router interface {
 	// Route returns the process topic of a Concern and the partition of a key
 	// in it. An unknown Concern is an Error with errcode.Unimplemented.
 	Route(concern, key string) (topic string, partition int32, err error)
-	// IdempotencyHome returns the Concern whose partitions remember idempotency
+	// IdempotencyCoordinator returns the Concern whose partitions remember idempotency
 	// keys, those of all requests: one key has one home, whatever it is used for.
 	// It is the same as long as the platform exists.
-	IdempotencyHome() string
+	IdempotencyCoordinator() string
 }

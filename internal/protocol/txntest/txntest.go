@@ -32,7 +32,7 @@ func (OneTopic) Route(concern, _ string) (string, int32, error) {
 	return "things", 1, nil
 }
 
-func (OneTopic) IdempotencyHome() string { return "thing" }
+func (OneTopic) IdempotencyCoordinator() string { return "thing" }
 
 // Thing returns a step that writes.
 func Thing(command, key string) txn.TypedStep[*rkcyv1.Visit] {

@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	watermarkTable = "rkcy_watermark"
+	watermarkTable = "rkcy_applied_offset"
 	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
 	endedTable = "rkcy_ended"
 

@@ -25,7 +25,7 @@ func TestLoadSkipsUnreadableRows(t *testing.T) {
 	}
 	// The mapping rejects b. The rejected change of d ends the query, since it is no protobuf.
 	execute(t, target.cfg.DSN, `UPDATE first SET words = '{"no":"list"}' WHERE id = 'b';
-		INSERT INTO rkcy_parked (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+`', 'd', 0, 0, '\xff', '')`)
+		INSERT INTO rkcy_rejected (concern, key, generation, partition, change, reason) VALUES ('`+storagetest.First+`', 'd', 0, 0, '\xff', '')`)
 	found, err := target.Load(t.Context(), storagetest.First, keys)
 	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, []string{"a", "c", "e"}) {
 		t.Errorf("loaded %v, %v", got, err)

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	parkedTable = "rkcy_parked"
+	parkedTable = "rkcy_rejected"
 
 	park = `INSERT INTO ` + parkedTable + ` (concern, generation, partition, key, change, reason)
 SELECT $1, $2, $3, u.key, u.change, u.reason FROM unnest($4::text[], $5::bytea[], $6::text[]) AS u(key, change, reason)

@@ -50,7 +50,7 @@ func TestReadSnapshot(t *testing.T) {
 			if err := tx.QueryRow(t.Context(), query).Scan(&got); err != nil {
 				return err
 			}
-			if _, err := tx.Exec(t.Context(), `DELETE FROM rkcy_parked`); err == nil {
+			if _, err := tx.Exec(t.Context(), `DELETE FROM rkcy_rejected`); err == nil {
 				t.Error("the transaction can write")
 			}
 			return nil

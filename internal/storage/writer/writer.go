@@ -371,7 +371,7 @@ func (w *Writer) take(records []record.Record) {
 			}
 			if p.waits && !waited {
 				w.cfg.Logger.Warn("a change has not arrived, while a later one has; both come again", "concern", w.cfg.Concern,
-					"topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "number", p.number+1)
+					"topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "sequence", p.number+1)
 			}
 		}
 	}

@@ -129,8 +129,8 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 			[]string{`shop.proto:2: message Cart: the table's name "my-carts" must match ^[a-z_][a-z0-9_]{0,62}$; set it with option (rkcy.v1.concern).table`},
 		},
 		"reserved table": {
-			`message Cart { option (rkcy.v1.concern).table = "rkcy_watermark"; string id = 1 [(rkcy.v1.field).key = true]; }`,
-			[]string{`shop.proto:2: message Cart: the table's name "rkcy_watermark" is reserved (rkcy_*, pg_*); set another with option (rkcy.v1.concern).table`},
+			`message Cart { option (rkcy.v1.concern).table = "rkcy_applied_offset"; string id = 1 [(rkcy.v1.field).key = true]; }`,
+			[]string{`shop.proto:2: message Cart: the table's name "rkcy_applied_offset" is reserved (rkcy_*, pg_*); set another with option (rkcy.v1.concern).table`},
 		},
 		"table twice": {
 			cart + `message Basket { option (rkcy.v1.concern).table = "cart"; string id = 1 [(rkcy.v1.field).key = true]; }`,

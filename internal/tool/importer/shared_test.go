@@ -157,7 +157,7 @@ func TestSharedTables(t *testing.T) {
 			t.Errorf("%s: %v", c.sql, err)
 		}
 	}
-	execute("DELETE FROM rkcy_parked")
+	execute("DELETE FROM rkcy_rejected")
 	if err := cfg.Eject(t.Context(), &out); err != nil {
 		t.Error(err)
 	}

@@ -21,7 +21,7 @@ import (
 // States of a finished transaction. A stuck saga may be retried and finish again.
 const (
 	Committed = "committed"
-	Refused   = "refused"
+	Aborted   = "aborted"
 	Stuck     = "stuck"
 )
 
@@ -128,7 +128,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 func (e *entry) refused(value []byte, add func(int64)) error {
 	failure := &rkcyv1.Error{}
 	err := proto.Unmarshal(value, failure)
-	if e.state = Refused; failure.GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
+	if e.state = Aborted; failure.GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
 		e.state = Stuck
 	}
 	add(term(termState, e.state))

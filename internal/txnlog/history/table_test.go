@@ -132,7 +132,7 @@ func TestSearch(t *testing.T) {
 		"an instance":             {history.Query{Instances: brock}, []txn.ID{late, mine}},
 		"one of several":          {history.Query{Instances: append([]history.Instance{{Concern: "player", Key: "thora"}, {Concern: "character", Key: "silva"}}, brock...)}, []txn.ID{late, mine}},
 		"that committed":          {history.Query{Instances: brock, States: []string{history.Committed}, Request: "Trade"}, []txn.ID{mine}},
-		"that was refused":        {history.Query{Caller: "key:shop", States: []string{history.Refused}}, []txn.ID{late}},
+		"that was refused":        {history.Query{Caller: "key:shop", States: []string{history.Aborted}}, []txn.ID{late}},
 		"the next page":           {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
 		"a time":                  {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
 		"before that time":        {history.Query{Instances: brock, Until: yesterday}, nil},
@@ -169,7 +169,7 @@ func TestSearch(t *testing.T) {
 		})
 	}
 	t.Run("pages", func(t *testing.T) {
-		q := history.Query{Request: "Trade", States: []string{history.Refused}, Error: "gold", Limit: 70}
+		q := history.Query{Request: "Trade", States: []string{history.Aborted}, Error: "gold", Limit: 70}
 		var all []history.Ended
 		for range 5 {
 			began := time.Now()
@@ -217,10 +217,10 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 		}
 	}
 	found, _, err := table.Search(t.Context(), history.Query{Limit: 10})
-	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != history.Refused || found[1].State != history.Committed {
+	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != history.Aborted || found[1].State != history.Committed {
 		t.Fatalf("%v, %v", found, err)
 	}
-	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != history.Refused {
+	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != history.Aborted {
 		t.Errorf("%v, %v, %v", e, ok, err)
 	}
 	if _, ok, err := table.Find(t.Context(), history.IDAt(time.Now(), 9)); err != nil || ok {

@@ -95,7 +95,7 @@ func (g *game) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResp
 	g.after = in.GetAfter()
 	out := &edgev1.ReadResponse{}
 	for _, k := range in.GetKeys() {
-		out.Answers = append(out.Answers, &edgev1.ReadAnswer{Key: k, Version: 1})
+		out.Results = append(out.Results, &edgev1.ReadResult{Key: k, Version: 1})
 	}
 	return out, nil
 }

@@ -18,8 +18,8 @@ const (
 
 // readAtOwners reads instances directly from their owners, following up to maxHops redirects. It
 // reads any remaining keys through the current edge.
-func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*edgev1.ReadAnswer, error) {
-	answers := make([]*edgev1.ReadAnswer, len(in.GetKeys()))
+func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*edgev1.ReadResult, error) {
+	answers := make([]*edgev1.ReadResult, len(in.GetKeys()))
 	all := make([]int, len(answers))
 	for i := range all {
 		all[i] = i
@@ -59,7 +59,7 @@ func (c *Client) readAtOwners(ctx context.Context, in *edgev1.ReadRequest) ([]*e
 	if err != nil {
 		return nil, err
 	}
-	for n, a := range out.GetAnswers() {
+	for n, a := range out.GetResults() {
 		answers[left[n]] = a
 	}
 	return answers, nil
@@ -76,7 +76,7 @@ func part(in *edgev1.ReadRequest, list []int, redirect bool) *edgev1.ReadRequest
 
 // ownerIn reports whether a response is a redirect. addr is the owner's address, or empty if it is
 // unknown.
-func ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
+func ownerIn(a *edgev1.ReadResult) (addr string, elsewhere bool) {
 	details := a.GetError().GetDetails()
 	if details[notOwner] != "true" {
 		return "", false
@@ -88,7 +88,7 @@ func ownerIn(a *edgev1.ReadAnswer) (addr string, elsewhere bool) {
 const ownerTimeout = 2 * time.Second
 
 // readAt sends a read to one node, without retries.
-func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest) ([]*edgev1.ReadAnswer, error) {
+func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest) ([]*edgev1.ReadResult, error) {
 	ctx, leave, err := c.enter(ctx)
 	if err != nil {
 		return nil, err
@@ -101,5 +101,5 @@ func (c *Client) readAt(ctx context.Context, addr string, in *edgev1.ReadRequest
 		return nil, err
 	}
 	out, err := edgev1.NewReadServiceClient(conn).Read(ctx, in)
-	return out.GetAnswers(), err
+	return out.GetResults(), err
 }

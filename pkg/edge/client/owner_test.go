@@ -26,11 +26,11 @@ type owner struct {
 func (o *owner) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
 	out := &edgev1.ReadResponse{}
 	for _, k := range in.GetKeys() {
-		a := &edgev1.ReadAnswer{Key: k, Version: 1, Node: o.name}
+		a := &edgev1.ReadResult{Key: k, Version: 1, Node: o.name}
 		text := k
 		if in.GetRedirect() {
 			if g := o.where(k); g != "" {
-				a = &edgev1.ReadAnswer{Key: k, Error: &rkcyv1.Error{Code: 14, Details: map[string]string{"not_owner": "true"}}}
+				a = &edgev1.ReadResult{Key: k, Error: &rkcyv1.Error{Code: 14, Details: map[string]string{"not_owner": "true"}}}
 				if g != "nobody" {
 					a.Error.Details["owner_grpc"] = g
 				}
@@ -40,7 +40,7 @@ func (o *owner) Read(_ context.Context, in *edgev1.ReadRequest) (*edgev1.ReadRes
 			text += " for the caller"
 		}
 		o.asked = append(o.asked, text)
-		out.Answers = append(out.Answers, a)
+		out.Results = append(out.Results, a)
 	}
 	return out, nil
 }

@@ -62,13 +62,13 @@ func (c *Client) Join(ids ...string) {
 // Read returns the committed state of instances, one result per key and in the same order. It
 // normally does not go through the log. The results reflect every transaction whose response the
 // client has received.
-func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadAnswer, error) {
+func (c *Client) Read(ctx context.Context, concern string, keys ...string) ([]*edgev1.ReadResult, error) {
 	in := &edgev1.ReadRequest{Concern: concern, Keys: keys, Consistency: edgev1.Consistency_CONSISTENCY_SESSION, After: c.Session()}
 	if c.cfg.AskOwners {
 		return c.readAtOwners(ctx, in)
 	}
 	out, err := edgev1.NewReadServiceClient(c).Read(ctx, in)
-	return out.GetAnswers(), err
+	return out.GetResults(), err
 }
 
 // List returns a page of instances. Unless the request sets Consistency or After, the page reflects

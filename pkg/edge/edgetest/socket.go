@@ -41,7 +41,7 @@ func (c socketConn) Invoke(ctx context.Context, method string, args, reply any, 
 		return err
 	}
 	f, err := frame.Proto.Server(raw)
-	response := f.GetAnswer()
+	response := f.GetResponse()
 	if err != nil || response == nil {
 		return status.Errorf(codes.Internal, "the edge sent a frame that is not a response: %.200q", raw)
 	}

@@ -257,7 +257,7 @@ func (p *Platform) Verify() {
 	p.t.Helper()
 	p.Idle()
 	for _, w := range p.Waiting() {
-		if w.GetState() == admin.StateHolds || w.GetState() == admin.StateParked {
+		if w.GetState() == admin.StatePrepared || w.GetState() == admin.StateWaiting {
 			p.t.Errorf("transaction %s %s %s %q, and nothing is in flight", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
 	}

@@ -31,8 +31,8 @@ const (
 	Version      = "version"
 	// Saga is SagaCompensated or SagaStuck, Refusal why a
 	// compensation is refused.
-	Saga    = "saga"
-	Refusal = "refusal"
+	Saga              = "saga"
+	CompensationError = "compensation_error"
 	// Step is the number of the step, from 1, at which a saga failed.
 	Step = "step"
 	// Kept has the numbers of the steps, from 1, that a saga which failed has

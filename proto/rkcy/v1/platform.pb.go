@@ -282,13 +282,13 @@ type ConcernConfig struct {
 	// target has applied them.
 	StorageRetentionMs int64 `protobuf:"varint,5,opt,name=storage_retention_ms,json=storageRetentionMs,proto3" json:"storage_retention_ms,omitempty"`
 	// How long quarantined records are kept, ms.
-	ErrorRetentionMs int64 `protobuf:"varint,6,opt,name=error_retention_ms,json=errorRetentionMs,proto3" json:"error_retention_ms,omitempty"`
+	DeadLetterRetentionMs int64 `protobuf:"varint,6,opt,name=dead_letter_retention_ms,json=deadLetterRetentionMs,proto3" json:"dead_letter_retention_ms,omitempty"`
 	// Generations before this one, oldest first.
 	Retired []*RetiredGeneration `protobuf:"bytes,7,rep,name=retired,proto3" json:"retired,omitempty"`
 	// Consumers of its changes, in order of name: what one of them has not dealt with is kept.
-	Consumers     []*ChangeHandlerConfig `protobuf:"bytes,8,rep,name=consumers,proto3" json:"consumers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ChangeHandlers []*ChangeHandlerConfig `protobuf:"bytes,8,rep,name=change_handlers,json=changeHandlers,proto3" json:"change_handlers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ConcernConfig) Reset() {
@@ -356,9 +356,9 @@ func (x *ConcernConfig) GetStorageRetentionMs() int64 {
 	return 0
 }
 
-func (x *ConcernConfig) GetErrorRetentionMs() int64 {
+func (x *ConcernConfig) GetDeadLetterRetentionMs() int64 {
 	if x != nil {
-		return x.ErrorRetentionMs
+		return x.DeadLetterRetentionMs
 	}
 	return 0
 }
@@ -370,9 +370,9 @@ func (x *ConcernConfig) GetRetired() []*RetiredGeneration {
 	return nil
 }
 
-func (x *ConcernConfig) GetConsumers() []*ChangeHandlerConfig {
+func (x *ConcernConfig) GetChangeHandlers() []*ChangeHandlerConfig {
 	if x != nil {
-		return x.Consumers
+		return x.ChangeHandlers
 	}
 	return nil
 }
@@ -1561,7 +1561,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	" \x03(\v2\x1a.rkcy.platform.v1.ScheduleR\tschedules\x122\n" +
 	"\asources\x18\v \x03(\v2\x18.rkcy.platform.v1.SourceR\asources\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\x12?\n" +
-	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\"\xe7\x02\n" +
+	"\fevent_topics\x18\x0f \x03(\v2\x1c.rkcy.platform.v1.EventTopicR\veventTopics\"\xfd\x02\n" +
 	"\rConcernConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
@@ -1571,10 +1571,10 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\rR\n" +
 	"generation\x120\n" +
 	"\x14process_retention_ms\x18\x04 \x01(\x03R\x12processRetentionMs\x120\n" +
-	"\x14storage_retention_ms\x18\x05 \x01(\x03R\x12storageRetentionMs\x12,\n" +
-	"\x12error_retention_ms\x18\x06 \x01(\x03R\x10errorRetentionMs\x124\n" +
-	"\aretired\x18\a \x03(\v2\x1a.rkcy.v1.RetiredGenerationR\aretired\x12:\n" +
-	"\tconsumers\x18\b \x03(\v2\x1c.rkcy.v1.ChangeHandlerConfigR\tconsumers\"V\n" +
+	"\x14storage_retention_ms\x18\x05 \x01(\x03R\x12storageRetentionMs\x127\n" +
+	"\x18dead_letter_retention_ms\x18\x06 \x01(\x03R\x15deadLetterRetentionMs\x124\n" +
+	"\aretired\x18\a \x03(\v2\x1a.rkcy.v1.RetiredGenerationR\aretired\x12E\n" +
+	"\x0fchange_handlers\x18\b \x03(\v2\x1c.rkcy.v1.ChangeHandlerConfigR\x0echangeHandlers\"V\n" +
 	"\x13ChangeHandlerConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x10\n" +
@@ -1720,7 +1720,7 @@ var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	17, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
 	18, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
-	3,  // 7: rkcy.v1.ConcernConfig.consumers:type_name -> rkcy.v1.ChangeHandlerConfig
+	3,  // 7: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
 	8,  // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
 	10, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
 	11, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation

@@ -125,8 +125,8 @@ func (s site) Route(name, key string) (string, int32, error) {
 	return s.topic(name, "process"), record.PartitionFor([]byte(key), s.Partitions), nil
 }
 
-// IdempotencyHome implements txnplan.Router.
-func (s site) IdempotencyHome() string { return concerns[0] }
+// IdempotencyCoordinator implements txnplan.Router.
+func (s site) IdempotencyCoordinator() string { return concerns[0] }
 
 func (s site) topic(name, kind string) string { return s.Prefix + "." + name + "." + kind }
 

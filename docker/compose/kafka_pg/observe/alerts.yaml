@@ -37,7 +37,7 @@ groups:
           summary: No storage worker is writing the changes of {{ $labels.concern }}.
           runbook: docs/runbooks/storage-lag.md
       - alert: NewDeadLetters
-        expr: sum(increase(rkcy_quarantined_total[5m])) > 0
+        expr: sum(increase(rkcy_dead_letters_total[5m])) > 0
         labels:
           severity: ticket
         annotations:

@@ -17,7 +17,7 @@ tests:
         values: 0x30 61x60
       - series: rkcy_storage_failing{concern="player",target="copy"}
         values: 0x60
-      - series: rkcy_quarantined_total{instance="a"}
+      - series: rkcy_dead_letters_total{instance="a"}
         values: 0x30 1x60
       - series: rkcy_platform_partitions{concern="player",instance="a"}
         values: 4x120

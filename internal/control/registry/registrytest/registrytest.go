@@ -31,7 +31,7 @@ kafka:
 concerns:
   - name: player
     partitions: 8
-    retention: {process: 2d, storage: forever, error: 90m}
+    retention: {process: 2d, storage: forever, dead_letter: 90m}
   - name: character
 storage:
   targets:

@@ -11,15 +11,15 @@ import { instances } from './pages/instances.js';
 import { concerns } from './pages/concerns.js';
 import { storage } from './pages/storage.js';
 import { flows } from './pages/flows.js';
-import { errors } from './pages/errors.js';
+import { deadLetters } from './pages/dead-letters.js';
 import { platform } from './pages/platform.js';
 import { messages } from './pages/messages.js';
 
 const nav = [
   ['transactions', 'Transactions', 't'], ['history', 'History', 'h'], ['instances', 'Instances', 'i'], ['concerns', 'Concerns', 'c'], ['storage', 'Storage', 's'],
-  ['flows', 'Flows', 'f'], ['errors', 'Errors', 'e'], ['platform', 'Platform', 'p'], ['messages', 'Messages', 'm'],
+  ['flows', 'Flows', 'f'], ['dead-letters', 'Dead letters', 'e'], ['platform', 'Platform', 'p'], ['messages', 'Messages', 'm'],
 ];
-const pages = { transactions, history: ended, instances, concerns, storage, flows, errors, platform, messages };
+const pages = { transactions, history: ended, instances, concerns, storage, flows, 'dead-letters': deadLetters, platform, messages };
 const app = document.getElementById('app');
 let current = null; // { keys, leave }
 let main, links = {};
@@ -76,7 +76,7 @@ function frame() {
   put(app, h('a', { class: 'skip', href: '#main', onclick: (e) => { e.preventDefault(); main.focus(); } }, 'Skip to the content'),
     h('aside', null,
       h('a', { class: 'brand', href: '#/transactions' }, h('img', { src: '/assets/icon.svg', alt: '', width: '26', height: '26' }), h('span', null, h('b', null, p.application), h('small', null, p.platform === p.application ? p.environment : `${p.platform} · ${p.environment}`))),
-      h('nav', { 'aria-label': 'Pages' }, nav.map(([name, text, key]) => (links[name] = h('a', { href: `#/${name}`, title: text }, icon(name, 18), h('span', null, text), h('kbd', { 'aria-hidden': 'true' }, key))))),
+      h('nav', { 'aria-label': 'Pages' }, nav.map(([name, text, key]) => (links[name] = h('a', { href: `#/${name}`, title: text }, icon(name === 'dead-letters' ? 'warning' : name, 18), h('span', null, text), h('kbd', { 'aria-hidden': 'true' }, key))))),
       h('div', { class: 'spring' }),
       h('div', { class: 'who', title: p.user }, icon('key', 15), h('span', null, p.role ? [h('b', null, p.user.replace(/^[a-z]+:/, '')), h('small', null, p.role)] : [h('b', null, 'Everybody'), h('small', null, 'no authentication')]),
         token() ? h('button', { type: 'button', class: 'ghost tiny', title: 'Sign out', 'aria-label': 'Sign out', onclick: () => { setToken(''); location.reload(); } }, icon('cross', 14)) : null),

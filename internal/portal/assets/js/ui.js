@@ -2,9 +2,9 @@
 import { h, s, put, icon } from './dom.js';
 import { ago, clock, code, full, num, shortId } from './format.js';
 
-export const states = ['running', 'parked', 'timed', 'calling', 'stuck', 'committed', 'refused'];
+export const states = ['running', 'waiting', 'delayed', 'calling', 'stuck', 'committed', 'aborted'];
 const tones = {
-  committed: 'good', refused: 'bad', stuck: 'bad', running: 'info', parked: 'warn', timed: 'warn', calling: 'info', holds: 'info', restarts: 'warn', unknown: '',
+  committed: 'good', aborted: 'bad', stuck: 'bad', running: 'info', waiting: 'warn', calling: 'info', prepared: 'info', restarting: 'warn', unknown: '',
   paused: 'warn', redriven: 'good', redriving: 'warn', discarded: '', delayed: 'warn',
 };
 
@@ -50,7 +50,7 @@ export function empty(iconName, title, text, ...more) {
 
 export function failure(err, retry) {
   const away = err.status === 0 || err.status === 503;
-  return h('div', { class: 'empty bad', role: 'alert' }, icon('errors', 30),
+  return h('div', { class: 'empty bad', role: 'alert' }, icon('warning', 30),
     h('h3', null, away ? 'Nothing can be read at the moment' : err.status === 404 ? 'It is not there' : err.status === 403 ? 'You may not see this' : 'That did not work'),
     h('p', null, err.message), retry ? h('button', { type: 'button', onclick: retry }, icon('retry'), 'Try again') : null);
 }
@@ -60,7 +60,7 @@ export function loading(rows = 4) {
 }
 
 export function callout(tone, title, ...body) {
-  return h('div', { class: `callout ${tone}`, role: tone === 'bad' ? 'alert' : 'note' }, icon(tone === 'bad' || tone === 'warn' ? 'errors' : 'help', 18),
+  return h('div', { class: `callout ${tone}`, role: tone === 'bad' ? 'alert' : 'note' }, icon(tone === 'bad' || tone === 'warn' ? 'warning' : 'help', 18),
     h('div', null, h('strong', null, title), body.length ? h('div', null, body) : null));
 }
 

@@ -966,7 +966,7 @@ type Throughput struct {
 	BucketMs int64 `protobuf:"varint,2,opt,name=bucket_ms,json=bucketMs,proto3" json:"bucket_ms,omitempty"`
 	// Of the whole platform, by bucket.
 	Committed     []uint32               `protobuf:"varint,3,rep,packed,name=committed,proto3" json:"committed,omitempty"`
-	Refused       []uint32               `protobuf:"varint,4,rep,packed,name=refused,proto3" json:"refused,omitempty"`
+	Aborted       []uint32               `protobuf:"varint,4,rep,packed,name=aborted,proto3" json:"aborted,omitempty"`
 	Partitions    []*PartitionThroughput `protobuf:"bytes,5,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	Loading       bool                   `protobuf:"varint,6,opt,name=loading,proto3" json:"loading,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1024,9 +1024,9 @@ func (x *Throughput) GetCommitted() []uint32 {
 	return nil
 }
 
-func (x *Throughput) GetRefused() []uint32 {
+func (x *Throughput) GetAborted() []uint32 {
 	if x != nil {
-		return x.Refused
+		return x.Aborted
 	}
 	return nil
 }
@@ -1211,7 +1211,7 @@ const file_rkcy_admin_v1_activity_proto_rawDesc = "" +
 	"\bstart_ms\x18\x01 \x01(\x03R\astartMs\x12\x1b\n" +
 	"\tbucket_ms\x18\x02 \x01(\x03R\bbucketMs\x12\x1c\n" +
 	"\tcommitted\x18\x03 \x03(\rR\tcommitted\x12\x18\n" +
-	"\arefused\x18\x04 \x03(\rR\arefused\x12B\n" +
+	"\aaborted\x18\x04 \x03(\rR\aaborted\x12B\n" +
 	"\n" +
 	"partitions\x18\x05 \x03(\v2\".rkcy.admin.v1.PartitionThroughputR\n" +
 	"partitions\x12\x18\n" +

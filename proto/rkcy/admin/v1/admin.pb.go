@@ -40,7 +40,7 @@ const (
 	TransactionStatus_STATE_DELAYED   TransactionStatus_State = 3
 	TransactionStatus_STATE_COMMITTED TransactionStatus_State = 4
 	// It ended without effect.
-	TransactionStatus_STATE_REFUSED TransactionStatus_State = 5
+	TransactionStatus_STATE_ABORTED TransactionStatus_State = 5
 	// A saga whose compensation is refused.
 	TransactionStatus_STATE_STUCK TransactionStatus_State = 6
 )
@@ -53,7 +53,7 @@ var (
 		2: "STATE_RUNNING",
 		3: "STATE_DELAYED",
 		4: "STATE_COMMITTED",
-		5: "STATE_REFUSED",
+		5: "STATE_ABORTED",
 		6: "STATE_STUCK",
 	}
 	TransactionStatus_State_value = map[string]int32{
@@ -62,7 +62,7 @@ var (
 		"STATE_RUNNING":     2,
 		"STATE_DELAYED":     3,
 		"STATE_COMMITTED":   4,
-		"STATE_REFUSED":     5,
+		"STATE_ABORTED":     5,
 		"STATE_STUCK":       6,
 	}
 )
@@ -444,7 +444,7 @@ type WaitingTransaction struct {
 	// Why a saga is undone.
 	Reason string `protobuf:"bytes,12,opt,name=reason,proto3" json:"reason,omitempty"`
 	// What a hold has prepared.
-	Pending *structpb.Value `protobuf:"bytes,13,opt,name=pending,proto3" json:"pending,omitempty"`
+	Intent *structpb.Value `protobuf:"bytes,13,opt,name=intent,proto3" json:"intent,omitempty"`
 	// Of calling: since when which step calls another service, and how the last call failed.
 	Calls         string `protobuf:"bytes,14,opt,name=calls,proto3" json:"calls,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -565,9 +565,9 @@ func (x *WaitingTransaction) GetReason() string {
 	return ""
 }
 
-func (x *WaitingTransaction) GetPending() *structpb.Value {
+func (x *WaitingTransaction) GetIntent() *structpb.Value {
 	if x != nil {
-		return x.Pending
+		return x.Intent
 	}
 	return nil
 }
@@ -612,8 +612,8 @@ const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\rSTATE_RUNNING\x10\x02\x12\x11\n" +
 	"\rSTATE_DELAYED\x10\x03\x12\x13\n" +
 	"\x0fSTATE_COMMITTED\x10\x04\x12\x11\n" +
-	"\rSTATE_REFUSED\x10\x05\x12\x0f\n" +
-	"\vSTATE_STUCK\x10\x06\"\x94\x03\n" +
+	"\rSTATE_ABORTED\x10\x05\x12\x0f\n" +
+	"\vSTATE_STUCK\x10\x06\"\x92\x03\n" +
 	"\x12WaitingTransaction\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
@@ -628,8 +628,8 @@ const file_rkcy_admin_v1_admin_proto_rawDesc = "" +
 	"\aattempt\x18\n" +
 	" \x01(\rR\aattempt\x12\x1a\n" +
 	"\bcommands\x18\v \x03(\tR\bcommands\x12\x16\n" +
-	"\x06reason\x18\f \x01(\tR\x06reason\x120\n" +
-	"\apending\x18\r \x01(\v2\x16.google.protobuf.ValueR\apending\x12\x14\n" +
+	"\x06reason\x18\f \x01(\tR\x06reason\x12.\n" +
+	"\x06intent\x18\r \x01(\v2\x16.google.protobuf.ValueR\x06intent\x12\x14\n" +
 	"\x05calls\x18\x0e \x01(\tR\x05calls2\xd3\x04\n" +
 	"\x12TransactionService\x12\x88\x01\n" +
 	"\x0eGetTransaction\x12$.rkcy.admin.v1.GetTransactionRequest\x1a .rkcy.admin.v1.TransactionStatus\".\x82\xd3\xe4\x93\x02(Z\x0f\x12\r/v1/txns/{id}\x12\x15/v1/transactions/{id}\x12\x94\x01\n" +
@@ -670,7 +670,7 @@ var file_rkcy_admin_v1_admin_proto_depIdxs = []int32{
 	8,  // 2: rkcy.admin.v1.TransactionStatus.results:type_name -> rkcy.v1.StepResult
 	6,  // 3: rkcy.admin.v1.TransactionStatus.at:type_name -> rkcy.admin.v1.WaitingTransaction
 	9,  // 4: rkcy.admin.v1.TransactionStatus.steps:type_name -> rkcy.edge.v1.EventStep
-	10, // 5: rkcy.admin.v1.WaitingTransaction.pending:type_name -> google.protobuf.Value
+	10, // 5: rkcy.admin.v1.WaitingTransaction.intent:type_name -> google.protobuf.Value
 	1,  // 6: rkcy.admin.v1.TransactionService.GetTransaction:input_type -> rkcy.admin.v1.GetTransactionRequest
 	2,  // 7: rkcy.admin.v1.TransactionService.WaitTransaction:input_type -> rkcy.admin.v1.WaitTransactionRequest
 	3,  // 8: rkcy.admin.v1.TransactionService.CancelTransaction:input_type -> rkcy.admin.v1.CancelTransactionRequest

@@ -116,7 +116,7 @@ type CallerUse struct {
 	InFlight int32 `protobuf:"varint,3,opt,name=in_flight,json=inFlight,proto3" json:"in_flight,omitempty"`
 	// Requests in about the last minute, and how many more were refused by its limit.
 	Requests int32 `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
-	Refused  int32 `protobuf:"varint,5,opt,name=refused,proto3" json:"refused,omitempty"`
+	Rejected int32 `protobuf:"varint,5,opt,name=rejected,proto3" json:"rejected,omitempty"`
 	// Id of the node.
 	Edge          string `protobuf:"bytes,6,opt,name=edge,proto3" json:"edge,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -181,9 +181,9 @@ func (x *CallerUse) GetRequests() int32 {
 	return 0
 }
 
-func (x *CallerUse) GetRefused() int32 {
+func (x *CallerUse) GetRejected() int32 {
 	if x != nil {
-		return x.Refused
+		return x.Rejected
 	}
 	return 0
 }
@@ -558,13 +558,13 @@ const file_rkcy_admin_v1_cluster_proto_rawDesc = "" +
 	"\x1brkcy/admin/v1/cluster.proto\x12\rrkcy.admin.v1\x1a\x1cgoogle/api/annotations.proto\"\x14\n" +
 	"\x12ListCallersRequest\"I\n" +
 	"\x13ListCallersResponse\x122\n" +
-	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\"\xa0\x01\n" +
+	"\acallers\x18\x01 \x03(\v2\x18.rkcy.admin.v1.CallerUseR\acallers\"\xa2\x01\n" +
 	"\tCallerUse\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x1b\n" +
 	"\tin_flight\x18\x03 \x01(\x05R\binFlight\x12\x1a\n" +
-	"\brequests\x18\x04 \x01(\x05R\brequests\x12\x18\n" +
-	"\arefused\x18\x05 \x01(\x05R\arefused\x12\x12\n" +
+	"\brequests\x18\x04 \x01(\x05R\brequests\x12\x1a\n" +
+	"\brejected\x18\x05 \x01(\x05R\brejected\x12\x12\n" +
 	"\x04edge\x18\x06 \x01(\tR\x04edge\"3\n" +
 	"\x10ListNodesRequest\x12\x1f\n" +
 	"\vreplica_set\x18\x01 \x01(\tR\n" +

@@ -2545,7 +2545,7 @@ func (x *BulkItem) GetError() *v1.Error {
 	return nil
 }
 
-type ListErrorsRequest struct {
+type ListDeadLettersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only those of this Concern.
 	Concern string `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
@@ -2560,20 +2560,20 @@ type ListErrorsRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListErrorsRequest) Reset() {
-	*x = ListErrorsRequest{}
+func (x *ListDeadLettersRequest) Reset() {
+	*x = ListDeadLettersRequest{}
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListErrorsRequest) String() string {
+func (x *ListDeadLettersRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListErrorsRequest) ProtoMessage() {}
+func (*ListDeadLettersRequest) ProtoMessage() {}
 
-func (x *ListErrorsRequest) ProtoReflect() protoreflect.Message {
+func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2585,68 +2585,68 @@ func (x *ListErrorsRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListErrorsRequest.ProtoReflect.Descriptor instead.
-func (*ListErrorsRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
+func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{32}
 }
 
-func (x *ListErrorsRequest) GetConcern() string {
+func (x *ListDeadLettersRequest) GetConcern() string {
 	if x != nil {
 		return x.Concern
 	}
 	return ""
 }
 
-func (x *ListErrorsRequest) GetSinceMs() int64 {
+func (x *ListDeadLettersRequest) GetSinceMs() int64 {
 	if x != nil {
 		return x.SinceMs
 	}
 	return 0
 }
 
-func (x *ListErrorsRequest) GetError() string {
+func (x *ListDeadLettersRequest) GetError() string {
 	if x != nil {
 		return x.Error
 	}
 	return ""
 }
 
-func (x *ListErrorsRequest) GetPageSize() int32 {
+func (x *ListDeadLettersRequest) GetPageSize() int32 {
 	if x != nil {
 		return x.PageSize
 	}
 	return 0
 }
 
-func (x *ListErrorsRequest) GetPageToken() string {
+func (x *ListDeadLettersRequest) GetPageToken() string {
 	if x != nil {
 		return x.PageToken
 	}
 	return ""
 }
 
-type ListErrorsResponse struct {
+type ListDeadLettersResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Errors        []*DeadLetter          `protobuf:"bytes,1,rep,name=errors,proto3" json:"errors,omitempty"`
+	DeadLetters   []*DeadLetter          `protobuf:"bytes,1,rep,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
 	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ListErrorsResponse) Reset() {
-	*x = ListErrorsResponse{}
+func (x *ListDeadLettersResponse) Reset() {
+	*x = ListDeadLettersResponse{}
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ListErrorsResponse) String() string {
+func (x *ListDeadLettersResponse) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ListErrorsResponse) ProtoMessage() {}
+func (*ListDeadLettersResponse) ProtoMessage() {}
 
-func (x *ListErrorsResponse) ProtoReflect() protoreflect.Message {
+func (x *ListDeadLettersResponse) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2658,19 +2658,19 @@ func (x *ListErrorsResponse) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ListErrorsResponse.ProtoReflect.Descriptor instead.
-func (*ListErrorsResponse) Descriptor() ([]byte, []int) {
+// Deprecated: Use ListDeadLettersResponse.ProtoReflect.Descriptor instead.
+func (*ListDeadLettersResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{33}
 }
 
-func (x *ListErrorsResponse) GetErrors() []*DeadLetter {
+func (x *ListDeadLettersResponse) GetDeadLetters() []*DeadLetter {
 	if x != nil {
-		return x.Errors
+		return x.DeadLetters
 	}
 	return nil
 }
 
-func (x *ListErrorsResponse) GetNextPageToken() string {
+func (x *ListDeadLettersResponse) GetNextPageToken() string {
 	if x != nil {
 		return x.NextPageToken
 	}
@@ -2693,10 +2693,10 @@ type DeadLetter struct {
 	// The record, decoded; with GetError only.
 	Record *structpb.Value `protobuf:"bytes,10,opt,name=record,proto3" json:"record,omitempty"`
 	// What became of its transaction: refused, unread, …
-	Fate string `protobuf:"bytes,11,opt,name=fate,proto3" json:"fate,omitempty"`
+	Disposition string `protobuf:"bytes,11,opt,name=disposition,proto3" json:"disposition,omitempty"`
 	// redriven; discarded; redriving: it was begun, and has to be redriven again if that
 	// was interrupted; empty: nothing yet.
-	Done          string `protobuf:"bytes,12,opt,name=done,proto3" json:"done,omitempty"`
+	RedriveState  string `protobuf:"bytes,12,opt,name=redrive_state,json=redriveState,proto3" json:"redrive_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2801,21 +2801,21 @@ func (x *DeadLetter) GetRecord() *structpb.Value {
 	return nil
 }
 
-func (x *DeadLetter) GetFate() string {
+func (x *DeadLetter) GetDisposition() string {
 	if x != nil {
-		return x.Fate
+		return x.Disposition
 	}
 	return ""
 }
 
-func (x *DeadLetter) GetDone() string {
+func (x *DeadLetter) GetRedriveState() string {
 	if x != nil {
-		return x.Done
+		return x.RedriveState
 	}
 	return ""
 }
 
-type GetErrorRequest struct {
+type GetDeadLetterRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Concern string                 `protobuf:"bytes,1,opt,name=concern,proto3" json:"concern,omitempty"`
 	// In the error topic of the Concern.
@@ -2824,20 +2824,20 @@ type GetErrorRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *GetErrorRequest) Reset() {
-	*x = GetErrorRequest{}
+func (x *GetDeadLetterRequest) Reset() {
+	*x = GetDeadLetterRequest{}
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *GetErrorRequest) String() string {
+func (x *GetDeadLetterRequest) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*GetErrorRequest) ProtoMessage() {}
+func (*GetDeadLetterRequest) ProtoMessage() {}
 
-func (x *GetErrorRequest) ProtoReflect() protoreflect.Message {
+func (x *GetDeadLetterRequest) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -2849,19 +2849,19 @@ func (x *GetErrorRequest) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use GetErrorRequest.ProtoReflect.Descriptor instead.
-func (*GetErrorRequest) Descriptor() ([]byte, []int) {
+// Deprecated: Use GetDeadLetterRequest.ProtoReflect.Descriptor instead.
+func (*GetDeadLetterRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{35}
 }
 
-func (x *GetErrorRequest) GetConcern() string {
+func (x *GetDeadLetterRequest) GetConcern() string {
 	if x != nil {
 		return x.Concern
 	}
 	return ""
 }
 
-func (x *GetErrorRequest) GetOffset() int64 {
+func (x *GetDeadLetterRequest) GetOffset() int64 {
 	if x != nil {
 		return x.Offset
 	}
@@ -3667,8 +3667,8 @@ func (x *PauseState) GetReason() string {
 }
 
 type SkipRequest struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Consumer string                 `protobuf:"bytes,1,opt,name=consumer,proto3" json:"consumer,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ChangeHandler string                 `protobuf:"bytes,1,opt,name=change_handler,json=changeHandler,proto3" json:"change_handler,omitempty"`
 	// Of the change, as the status has it.
 	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// Why, for the audit log; needed.
@@ -3707,9 +3707,9 @@ func (*SkipRequest) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{47}
 }
 
-func (x *SkipRequest) GetConsumer() string {
+func (x *SkipRequest) GetChangeHandler() string {
 	if x != nil {
-		return x.Consumer
+		return x.ChangeHandler
 	}
 	return ""
 }
@@ -3925,7 +3925,7 @@ func (x *PurgeRequest) GetReason() string {
 
 type PurgeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Partitions    []*Purged              `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	Partitions    []*PurgedPartition     `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	AuditId       string                 `protobuf:"bytes,2,opt,name=audit_id,json=auditId,proto3" json:"audit_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3961,7 +3961,7 @@ func (*PurgeResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{51}
 }
 
-func (x *PurgeResponse) GetPartitions() []*Purged {
+func (x *PurgeResponse) GetPartitions() []*PurgedPartition {
 	if x != nil {
 		return x.Partitions
 	}
@@ -3975,7 +3975,7 @@ func (x *PurgeResponse) GetAuditId() string {
 	return ""
 }
 
-type Purged struct {
+type PurgedPartition struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Partition int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
@@ -3988,20 +3988,20 @@ type Purged struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Purged) Reset() {
-	*x = Purged{}
+func (x *PurgedPartition) Reset() {
+	*x = PurgedPartition{}
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Purged) String() string {
+func (x *PurgedPartition) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Purged) ProtoMessage() {}
+func (*PurgedPartition) ProtoMessage() {}
 
-func (x *Purged) ProtoReflect() protoreflect.Message {
+func (x *PurgedPartition) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_admin_v1_platform_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4013,40 +4013,40 @@ func (x *Purged) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Purged.ProtoReflect.Descriptor instead.
-func (*Purged) Descriptor() ([]byte, []int) {
+// Deprecated: Use PurgedPartition.ProtoReflect.Descriptor instead.
+func (*PurgedPartition) Descriptor() ([]byte, []int) {
 	return file_rkcy_admin_v1_platform_proto_rawDescGZIP(), []int{52}
 }
 
-func (x *Purged) GetTopic() string {
+func (x *PurgedPartition) GetTopic() string {
 	if x != nil {
 		return x.Topic
 	}
 	return ""
 }
 
-func (x *Purged) GetPartition() int32 {
+func (x *PurgedPartition) GetPartition() int32 {
 	if x != nil {
 		return x.Partition
 	}
 	return 0
 }
 
-func (x *Purged) GetFrom() int64 {
+func (x *PurgedPartition) GetFrom() int64 {
 	if x != nil {
 		return x.From
 	}
 	return 0
 }
 
-func (x *Purged) GetTo() int64 {
+func (x *PurgedPartition) GetTo() int64 {
 	if x != nil {
 		return x.To
 	}
 	return 0
 }
 
-func (x *Purged) GetKept() string {
+func (x *PurgedPartition) GetKept() string {
 	if x != nil {
 		return x.Kept
 	}
@@ -5515,17 +5515,17 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\bBulkItem\x12\x15\n" +
 	"\x06txn_id\x18\x01 \x01(\tR\x05txnId\x12<\n" +
 	"\x05state\x18\x02 \x01(\x0e2&.rkcy.admin.v1.TransactionStatus.StateR\x05state\x12$\n" +
-	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"\x9a\x01\n" +
-	"\x11ListErrorsRequest\x12\x18\n" +
+	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"\x9f\x01\n" +
+	"\x16ListDeadLettersRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1b\n" +
 	"\tpage_size\x18\x04 \x01(\x05R\bpageSize\x12\x1d\n" +
 	"\n" +
-	"page_token\x18\x05 \x01(\tR\tpageToken\"o\n" +
-	"\x12ListErrorsResponse\x121\n" +
-	"\x06errors\x18\x01 \x03(\v2\x19.rkcy.admin.v1.DeadLetterR\x06errors\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xe3\x02\n" +
+	"page_token\x18\x05 \x01(\tR\tpageToken\"\x7f\n" +
+	"\x17ListDeadLettersResponse\x12<\n" +
+	"\fdead_letters\x18\x01 \x03(\v2\x19.rkcy.admin.v1.DeadLetterR\vdeadLetters\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x82\x03\n" +
 	"\n" +
 	"DeadLetter\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
@@ -5538,10 +5538,10 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x10source_partition\x18\b \x01(\x05R\x0fsourcePartition\x12#\n" +
 	"\rsource_offset\x18\t \x01(\x03R\fsourceOffset\x12.\n" +
 	"\x06record\x18\n" +
-	" \x01(\v2\x16.google.protobuf.ValueR\x06record\x12\x12\n" +
-	"\x04fate\x18\v \x01(\tR\x04fate\x12\x12\n" +
-	"\x04done\x18\f \x01(\tR\x04done\"C\n" +
-	"\x0fGetErrorRequest\x12\x18\n" +
+	" \x01(\v2\x16.google.protobuf.ValueR\x06record\x12 \n" +
+	"\vdisposition\x18\v \x01(\tR\vdisposition\x12#\n" +
+	"\rredrive_state\x18\f \x01(\tR\fredriveState\"H\n" +
+	"\x14GetDeadLetterRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\xc4\x02\n" +
 	"\x0eRedriveRequest\x12\x18\n" +
@@ -5605,9 +5605,9 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x14.rkcy.admin.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x19\n" +
 	"\bsince_ms\x18\x03 \x01(\x03R\asinceMs\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\"Q\n" +
-	"\vSkipRequest\x12\x1a\n" +
-	"\bconsumer\x18\x01 \x01(\tR\bconsumer\x12\x0e\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"\\\n" +
+	"\vSkipRequest\x12%\n" +
+	"\x0echange_handler\x18\x01 \x01(\tR\rchangeHandler\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\"H\n" +
 	"\fSkipResponse\x128\n" +
@@ -5622,13 +5622,13 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x05kinds\x18\x02 \x03(\tR\x05kinds\x12\"\n" +
 	"\rolder_than_ms\x18\x03 \x01(\x03R\volderThanMs\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"a\n" +
-	"\rPurgeResponse\x125\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\"j\n" +
+	"\rPurgeResponse\x12>\n" +
 	"\n" +
-	"partitions\x18\x01 \x03(\v2\x15.rkcy.admin.v1.PurgedR\n" +
+	"partitions\x18\x01 \x03(\v2\x1e.rkcy.admin.v1.PurgedPartitionR\n" +
 	"partitions\x12\x19\n" +
-	"\baudit_id\x18\x02 \x01(\tR\aauditId\"t\n" +
-	"\x06Purged\x12\x14\n" +
+	"\baudit_id\x18\x02 \x01(\tR\aauditId\"}\n" +
+	"\x0fPurgedPartition\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x0e\n" +
@@ -5738,7 +5738,7 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x03key\x18\t \x01(\tR\x03key\x12\x12\n" +
 	"\x04text\x18\n" +
 	" \x01(\tR\x04text\x12.\n" +
-	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xa2\x1a\n" +
+	"\x06record\x18\v \x01(\v2\x16.google.protobuf.ValueR\x06record2\xd5\x1a\n" +
 	"\x0fPlatformService\x12`\n" +
 	"\vGetPlatform\x12!.rkcy.admin.v1.GetPlatformRequest\x1a\x18.rkcy.v1.PlatformVersion\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/platform\x12v\n" +
 	"\fListVersions\x12\".rkcy.admin.v1.ListVersionsRequest\x1a#.rkcy.admin.v1.ListVersionsResponse\"\x1d\x82\xd3\xe4\x93\x02\x17\x12\x15/v1/platform/versions\x12{\n" +
@@ -5750,12 +5750,11 @@ const file_rkcy_admin_v1_platform_proto_rawDesc = "" +
 	"\x12SearchTransactions\x12(.rkcy.admin.v1.SearchTransactionsRequest\x1a).rkcy.admin.v1.SearchTransactionsResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/platform/transactions:search\x12\x80\x01\n" +
 	"\x12CancelTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"1\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02%:\x01*\" /v1/platform/transactions:cancel\x12~\n" +
 	"\x11RetryTransactions\x12\x1a.rkcy.admin.v1.BulkRequest\x1a\x1b.rkcy.admin.v1.BulkResponse\"0\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/platform/transactions:retry\x12\x9d\x01\n" +
-	"\x12ResolveTransaction\x12(.rkcy.admin.v1.ResolveTransactionRequest\x1a).rkcy.admin.v1.ResolveTransactionResponse\"2\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/transactions:resolve\x12n\n" +
-	"\n" +
-	"ListErrors\x12 .rkcy.admin.v1.ListErrorsRequest\x1a!.rkcy.admin.v1.ListErrorsResponse\"\x1b\x82\xd3\xe4\x93\x02\x15\x12\x13/v1/platform/errors\x12u\n" +
-	"\bGetError\x12\x1e.rkcy.admin.v1.GetErrorRequest\x1a\x19.rkcy.admin.v1.DeadLetter\".\x82\xd3\xe4\x93\x02(\x12&/v1/platform/errors/{concern}/{offset}\x12v\n" +
-	"\aRedrive\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\",\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1/platform/errors:redrive\x12v\n" +
-	"\aDiscard\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\",\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02 :\x01*\"\x1b/v1/platform/errors:discard\x12z\n" +
+	"\x12ResolveTransaction\x12(.rkcy.admin.v1.ResolveTransactionRequest\x1a).rkcy.admin.v1.ResolveTransactionResponse\"2\xf2\x86\x19\x02\x18\x04\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/transactions:resolve\x12\x83\x01\n" +
+	"\x0fListDeadLetters\x12%.rkcy.admin.v1.ListDeadLettersRequest\x1a&.rkcy.admin.v1.ListDeadLettersResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/platform/dead-letters\x12\x85\x01\n" +
+	"\rGetDeadLetter\x12#.rkcy.admin.v1.GetDeadLetterRequest\x1a\x19.rkcy.admin.v1.DeadLetter\"4\x82\xd3\xe4\x93\x02.\x12,/v1/platform/dead-letters/{concern}/{offset}\x12|\n" +
+	"\aRedrive\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\"2\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/dead-letters:redrive\x12|\n" +
+	"\aDiscard\x12\x1d.rkcy.admin.v1.RedriveRequest\x1a\x1e.rkcy.admin.v1.RedriveResponse\"2\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/platform/dead-letters:discard\x12z\n" +
 	"\rListSchedules\x12#.rkcy.admin.v1.ListSchedulesRequest\x1a$.rkcy.admin.v1.ListSchedulesResponse\"\x1e\x82\xd3\xe4\x93\x02\x18\x12\x16/v1/platform/schedules\x12\x83\x01\n" +
 	"\vRunSchedule\x12!.rkcy.admin.v1.RunScheduleRequest\x1a$.rkcy.admin.v1.ListSchedulesResponse\"+\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/platform/schedules:run\x12g\n" +
 	"\x05Pause\x12\x1b.rkcy.admin.v1.PauseRequest\x1a\x1c.rkcy.admin.v1.PauseResponse\"#\xf2\x86\x19\x02\x18\x03\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/platform:pause\x12i\n" +
@@ -5815,10 +5814,10 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*BulkRequest)(nil),                // 29: rkcy.admin.v1.BulkRequest
 	(*BulkResponse)(nil),               // 30: rkcy.admin.v1.BulkResponse
 	(*BulkItem)(nil),                   // 31: rkcy.admin.v1.BulkItem
-	(*ListErrorsRequest)(nil),          // 32: rkcy.admin.v1.ListErrorsRequest
-	(*ListErrorsResponse)(nil),         // 33: rkcy.admin.v1.ListErrorsResponse
+	(*ListDeadLettersRequest)(nil),     // 32: rkcy.admin.v1.ListDeadLettersRequest
+	(*ListDeadLettersResponse)(nil),    // 33: rkcy.admin.v1.ListDeadLettersResponse
 	(*DeadLetter)(nil),                 // 34: rkcy.admin.v1.DeadLetter
-	(*GetErrorRequest)(nil),            // 35: rkcy.admin.v1.GetErrorRequest
+	(*GetDeadLetterRequest)(nil),       // 35: rkcy.admin.v1.GetDeadLetterRequest
 	(*RedriveRequest)(nil),             // 36: rkcy.admin.v1.RedriveRequest
 	(*RedriveResponse)(nil),            // 37: rkcy.admin.v1.RedriveResponse
 	(*RedriveItem)(nil),                // 38: rkcy.admin.v1.RedriveItem
@@ -5835,7 +5834,7 @@ var file_rkcy_admin_v1_platform_proto_goTypes = []any{
 	(*SkippableChange)(nil),            // 49: rkcy.admin.v1.SkippableChange
 	(*PurgeRequest)(nil),               // 50: rkcy.admin.v1.PurgeRequest
 	(*PurgeResponse)(nil),              // 51: rkcy.admin.v1.PurgeResponse
-	(*Purged)(nil),                     // 52: rkcy.admin.v1.Purged
+	(*PurgedPartition)(nil),            // 52: rkcy.admin.v1.PurgedPartition
 	(*ListAuditRequest)(nil),           // 53: rkcy.admin.v1.ListAuditRequest
 	(*ListAuditResponse)(nil),          // 54: rkcy.admin.v1.ListAuditResponse
 	(*AuditEntry)(nil),                 // 55: rkcy.admin.v1.AuditEntry
@@ -5890,7 +5889,7 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	31, // 25: rkcy.admin.v1.BulkResponse.items:type_name -> rkcy.admin.v1.BulkItem
 	74, // 26: rkcy.admin.v1.BulkItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
 	73, // 27: rkcy.admin.v1.BulkItem.error:type_name -> rkcy.v1.Error
-	34, // 28: rkcy.admin.v1.ListErrorsResponse.errors:type_name -> rkcy.admin.v1.DeadLetter
+	34, // 28: rkcy.admin.v1.ListDeadLettersResponse.dead_letters:type_name -> rkcy.admin.v1.DeadLetter
 	75, // 29: rkcy.admin.v1.DeadLetter.record:type_name -> google.protobuf.Value
 	38, // 30: rkcy.admin.v1.RedriveResponse.items:type_name -> rkcy.admin.v1.RedriveItem
 	74, // 31: rkcy.admin.v1.RedriveItem.state:type_name -> rkcy.admin.v1.TransactionStatus.State
@@ -5900,7 +5899,7 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	46, // 35: rkcy.admin.v1.PauseResponse.pauses:type_name -> rkcy.admin.v1.PauseState
 	43, // 36: rkcy.admin.v1.PauseState.scope:type_name -> rkcy.admin.v1.Scope
 	49, // 37: rkcy.admin.v1.SkipResponse.failing:type_name -> rkcy.admin.v1.SkippableChange
-	52, // 38: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.Purged
+	52, // 38: rkcy.admin.v1.PurgeResponse.partitions:type_name -> rkcy.admin.v1.PurgedPartition
 	55, // 39: rkcy.admin.v1.ListAuditResponse.entries:type_name -> rkcy.admin.v1.AuditEntry
 	58, // 40: rkcy.admin.v1.ListInstancesResponse.instances:type_name -> rkcy.admin.v1.ListedInstance
 	75, // 41: rkcy.admin.v1.ListedInstance.instance:type_name -> google.protobuf.Value
@@ -5924,8 +5923,8 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	29, // 59: rkcy.admin.v1.PlatformService.CancelTransactions:input_type -> rkcy.admin.v1.BulkRequest
 	29, // 60: rkcy.admin.v1.PlatformService.RetryTransactions:input_type -> rkcy.admin.v1.BulkRequest
 	20, // 61: rkcy.admin.v1.PlatformService.ResolveTransaction:input_type -> rkcy.admin.v1.ResolveTransactionRequest
-	32, // 62: rkcy.admin.v1.PlatformService.ListErrors:input_type -> rkcy.admin.v1.ListErrorsRequest
-	35, // 63: rkcy.admin.v1.PlatformService.GetError:input_type -> rkcy.admin.v1.GetErrorRequest
+	32, // 62: rkcy.admin.v1.PlatformService.ListDeadLetters:input_type -> rkcy.admin.v1.ListDeadLettersRequest
+	35, // 63: rkcy.admin.v1.PlatformService.GetDeadLetter:input_type -> rkcy.admin.v1.GetDeadLetterRequest
 	36, // 64: rkcy.admin.v1.PlatformService.Redrive:input_type -> rkcy.admin.v1.RedriveRequest
 	36, // 65: rkcy.admin.v1.PlatformService.Discard:input_type -> rkcy.admin.v1.RedriveRequest
 	39, // 66: rkcy.admin.v1.PlatformService.ListSchedules:input_type -> rkcy.admin.v1.ListSchedulesRequest
@@ -5951,8 +5950,8 @@ var file_rkcy_admin_v1_platform_proto_depIdxs = []int32{
 	30, // 86: rkcy.admin.v1.PlatformService.CancelTransactions:output_type -> rkcy.admin.v1.BulkResponse
 	30, // 87: rkcy.admin.v1.PlatformService.RetryTransactions:output_type -> rkcy.admin.v1.BulkResponse
 	21, // 88: rkcy.admin.v1.PlatformService.ResolveTransaction:output_type -> rkcy.admin.v1.ResolveTransactionResponse
-	33, // 89: rkcy.admin.v1.PlatformService.ListErrors:output_type -> rkcy.admin.v1.ListErrorsResponse
-	34, // 90: rkcy.admin.v1.PlatformService.GetError:output_type -> rkcy.admin.v1.DeadLetter
+	33, // 89: rkcy.admin.v1.PlatformService.ListDeadLetters:output_type -> rkcy.admin.v1.ListDeadLettersResponse
+	34, // 90: rkcy.admin.v1.PlatformService.GetDeadLetter:output_type -> rkcy.admin.v1.DeadLetter
 	37, // 91: rkcy.admin.v1.PlatformService.Redrive:output_type -> rkcy.admin.v1.RedriveResponse
 	37, // 92: rkcy.admin.v1.PlatformService.Discard:output_type -> rkcy.admin.v1.RedriveResponse
 	40, // 93: rkcy.admin.v1.PlatformService.ListSchedules:output_type -> rkcy.admin.v1.ListSchedulesResponse

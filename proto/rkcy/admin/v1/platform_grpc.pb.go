@@ -33,8 +33,8 @@ const (
 	PlatformService_CancelTransactions_FullMethodName = "/rkcy.admin.v1.PlatformService/CancelTransactions"
 	PlatformService_RetryTransactions_FullMethodName  = "/rkcy.admin.v1.PlatformService/RetryTransactions"
 	PlatformService_ResolveTransaction_FullMethodName = "/rkcy.admin.v1.PlatformService/ResolveTransaction"
-	PlatformService_ListErrors_FullMethodName         = "/rkcy.admin.v1.PlatformService/ListErrors"
-	PlatformService_GetError_FullMethodName           = "/rkcy.admin.v1.PlatformService/GetError"
+	PlatformService_ListDeadLetters_FullMethodName    = "/rkcy.admin.v1.PlatformService/ListDeadLetters"
+	PlatformService_GetDeadLetter_FullMethodName      = "/rkcy.admin.v1.PlatformService/GetDeadLetter"
 	PlatformService_Redrive_FullMethodName            = "/rkcy.admin.v1.PlatformService/Redrive"
 	PlatformService_Discard_FullMethodName            = "/rkcy.admin.v1.PlatformService/Discard"
 	PlatformService_ListSchedules_FullMethodName      = "/rkcy.admin.v1.PlatformService/ListSchedules"
@@ -121,9 +121,9 @@ type PlatformServiceClient interface {
 	// that had effects, "untold" is of relations: these are not redriven. Records of a source
 	// are here, too; "uncertain" is a source record or request that may have taken effect.
 	// "lost" reports messages between partitions that the brokers lost.
-	ListErrors(ctx context.Context, in *ListErrorsRequest, opts ...grpc.CallOption) (*ListErrorsResponse, error)
+	ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
-	GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*DeadLetter, error)
+	GetDeadLetter(ctx context.Context, in *GetDeadLetterRequest, opts ...grpc.CallOption) (*DeadLetter, error)
 	// Sends quarantined records again.
 	//
 	// A transaction that was refused starts again from its first step, as a new one: its
@@ -314,20 +314,20 @@ func (c *platformServiceClient) ResolveTransaction(ctx context.Context, in *Reso
 	return out, nil
 }
 
-func (c *platformServiceClient) ListErrors(ctx context.Context, in *ListErrorsRequest, opts ...grpc.CallOption) (*ListErrorsResponse, error) {
+func (c *platformServiceClient) ListDeadLetters(ctx context.Context, in *ListDeadLettersRequest, opts ...grpc.CallOption) (*ListDeadLettersResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(ListErrorsResponse)
-	err := c.cc.Invoke(ctx, PlatformService_ListErrors_FullMethodName, in, out, cOpts...)
+	out := new(ListDeadLettersResponse)
+	err := c.cc.Invoke(ctx, PlatformService_ListDeadLetters_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
 	return out, nil
 }
 
-func (c *platformServiceClient) GetError(ctx context.Context, in *GetErrorRequest, opts ...grpc.CallOption) (*DeadLetter, error) {
+func (c *platformServiceClient) GetDeadLetter(ctx context.Context, in *GetDeadLetterRequest, opts ...grpc.CallOption) (*DeadLetter, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeadLetter)
-	err := c.cc.Invoke(ctx, PlatformService_GetError_FullMethodName, in, out, cOpts...)
+	err := c.cc.Invoke(ctx, PlatformService_GetDeadLetter_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -553,9 +553,9 @@ type PlatformServiceServer interface {
 	// that had effects, "untold" is of relations: these are not redriven. Records of a source
 	// are here, too; "uncertain" is a source record or request that may have taken effect.
 	// "lost" reports messages between partitions that the brokers lost.
-	ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error)
+	ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error)
 	// Shows a quarantined record, decoded as far as it can be.
-	GetError(context.Context, *GetErrorRequest) (*DeadLetter, error)
+	GetDeadLetter(context.Context, *GetDeadLetterRequest) (*DeadLetter, error)
 	// Sends quarantined records again.
 	//
 	// A transaction that was refused starts again from its first step, as a new one: its
@@ -669,11 +669,11 @@ func (UnimplementedPlatformServiceServer) RetryTransactions(context.Context, *Bu
 func (UnimplementedPlatformServiceServer) ResolveTransaction(context.Context, *ResolveTransactionRequest) (*ResolveTransactionResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResolveTransaction not implemented")
 }
-func (UnimplementedPlatformServiceServer) ListErrors(context.Context, *ListErrorsRequest) (*ListErrorsResponse, error) {
-	return nil, status.Error(codes.Unimplemented, "method ListErrors not implemented")
+func (UnimplementedPlatformServiceServer) ListDeadLetters(context.Context, *ListDeadLettersRequest) (*ListDeadLettersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDeadLetters not implemented")
 }
-func (UnimplementedPlatformServiceServer) GetError(context.Context, *GetErrorRequest) (*DeadLetter, error) {
-	return nil, status.Error(codes.Unimplemented, "method GetError not implemented")
+func (UnimplementedPlatformServiceServer) GetDeadLetter(context.Context, *GetDeadLetterRequest) (*DeadLetter, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetDeadLetter not implemented")
 }
 func (UnimplementedPlatformServiceServer) Redrive(context.Context, *RedriveRequest) (*RedriveResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Redrive not implemented")
@@ -936,38 +936,38 @@ func _PlatformService_ResolveTransaction_Handler(srv interface{}, ctx context.Co
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PlatformService_ListErrors_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(ListErrorsRequest)
+func _PlatformService_ListDeadLetters_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDeadLettersRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PlatformServiceServer).ListErrors(ctx, in)
+		return srv.(PlatformServiceServer).ListDeadLetters(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PlatformService_ListErrors_FullMethodName,
+		FullMethod: PlatformService_ListDeadLetters_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).ListErrors(ctx, req.(*ListErrorsRequest))
+		return srv.(PlatformServiceServer).ListDeadLetters(ctx, req.(*ListDeadLettersRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
 
-func _PlatformService_GetError_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
-	in := new(GetErrorRequest)
+func _PlatformService_GetDeadLetter_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetDeadLetterRequest)
 	if err := dec(in); err != nil {
 		return nil, err
 	}
 	if interceptor == nil {
-		return srv.(PlatformServiceServer).GetError(ctx, in)
+		return srv.(PlatformServiceServer).GetDeadLetter(ctx, in)
 	}
 	info := &grpc.UnaryServerInfo{
 		Server:     srv,
-		FullMethod: PlatformService_GetError_FullMethodName,
+		FullMethod: PlatformService_GetDeadLetter_FullMethodName,
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
-		return srv.(PlatformServiceServer).GetError(ctx, req.(*GetErrorRequest))
+		return srv.(PlatformServiceServer).GetDeadLetter(ctx, req.(*GetDeadLetterRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1269,12 +1269,12 @@ var PlatformService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _PlatformService_ResolveTransaction_Handler,
 		},
 		{
-			MethodName: "ListErrors",
-			Handler:    _PlatformService_ListErrors_Handler,
+			MethodName: "ListDeadLetters",
+			Handler:    _PlatformService_ListDeadLetters_Handler,
 		},
 		{
-			MethodName: "GetError",
-			Handler:    _PlatformService_GetError_Handler,
+			MethodName: "GetDeadLetter",
+			Handler:    _PlatformService_GetDeadLetter_Handler,
 		},
 		{
 			MethodName: "Redrive",

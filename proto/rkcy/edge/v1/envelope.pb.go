@@ -183,16 +183,16 @@ func (x *Envelope) GetAccepted() bool {
 	return false
 }
 
-// Answer is the response to one request.
-type Answer struct {
+// Response is the response to one request.
+type Response struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// Types that are valid to be assigned to Outcome:
 	//
-	//	*Answer_Error
-	//	*Answer_Body
-	//	*Answer_Pending
-	Outcome isAnswer_Outcome `protobuf_oneof:"outcome"`
+	//	*Response_Error
+	//	*Response_Body
+	//	*Response_Pending
+	Outcome isResponse_Outcome `protobuf_oneof:"outcome"`
 	// Response headers, when set: rkcy-txn-id, idempotent-replayed, etag, preference-applied,
 	// location and traceparent. If the request ran several transactions, rkcy-txn-id is a
 	// comma-separated list.
@@ -201,20 +201,20 @@ type Answer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *Answer) Reset() {
-	*x = Answer{}
+func (x *Response) Reset() {
+	*x = Response{}
 	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Answer) String() string {
+func (x *Response) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Answer) ProtoMessage() {}
+func (*Response) ProtoMessage() {}
 
-func (x *Answer) ProtoReflect() protoreflect.Message {
+func (x *Response) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_edge_v1_envelope_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -226,82 +226,82 @@ func (x *Answer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Answer.ProtoReflect.Descriptor instead.
-func (*Answer) Descriptor() ([]byte, []int) {
+// Deprecated: Use Response.ProtoReflect.Descriptor instead.
+func (*Response) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_envelope_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *Answer) GetRequestId() string {
+func (x *Response) GetRequestId() string {
 	if x != nil {
 		return x.RequestId
 	}
 	return ""
 }
 
-func (x *Answer) GetOutcome() isAnswer_Outcome {
+func (x *Response) GetOutcome() isResponse_Outcome {
 	if x != nil {
 		return x.Outcome
 	}
 	return nil
 }
 
-func (x *Answer) GetError() *status.Status {
+func (x *Response) GetError() *status.Status {
 	if x != nil {
-		if x, ok := x.Outcome.(*Answer_Error); ok {
+		if x, ok := x.Outcome.(*Response_Error); ok {
 			return x.Error
 		}
 	}
 	return nil
 }
 
-func (x *Answer) GetBody() []byte {
+func (x *Response) GetBody() []byte {
 	if x != nil {
-		if x, ok := x.Outcome.(*Answer_Body); ok {
+		if x, ok := x.Outcome.(*Response_Body); ok {
 			return x.Body
 		}
 	}
 	return nil
 }
 
-func (x *Answer) GetPending() *Pending {
+func (x *Response) GetPending() *Pending {
 	if x != nil {
-		if x, ok := x.Outcome.(*Answer_Pending); ok {
+		if x, ok := x.Outcome.(*Response_Pending); ok {
 			return x.Pending
 		}
 	}
 	return nil
 }
 
-func (x *Answer) GetHeaders() map[string]string {
+func (x *Response) GetHeaders() map[string]string {
 	if x != nil {
 		return x.Headers
 	}
 	return nil
 }
 
-type isAnswer_Outcome interface {
-	isAnswer_Outcome()
+type isResponse_Outcome interface {
+	isResponse_Outcome()
 }
 
-type Answer_Error struct {
+type Response_Error struct {
 	Error *status.Status `protobuf:"bytes,2,opt,name=error,proto3,oneof"`
 }
 
-type Answer_Body struct {
+type Response_Body struct {
 	// The response message, encoded like the body of the request.
 	Body []byte `protobuf:"bytes,3,opt,name=body,proto3,oneof"`
 }
 
-type Answer_Pending struct {
+type Response_Pending struct {
 	// The transaction is in the log, and the client preferred not to wait for its result.
 	Pending *Pending `protobuf:"bytes,4,opt,name=pending,proto3,oneof"`
 }
 
-func (*Answer_Error) isAnswer_Outcome() {}
+func (*Response_Error) isResponse_Outcome() {}
 
-func (*Answer_Body) isAnswer_Outcome() {}
+func (*Response_Body) isResponse_Outcome() {}
 
-func (*Answer_Pending) isAnswer_Outcome() {}
+func (*Response_Pending) isResponse_Outcome() {}
 
 // Pending is the response to a request with "Prefer: respond-async" whose transaction has not
 // finished yet.
@@ -443,7 +443,7 @@ type BatchResponse struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	RequestId string                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// One result per item, in the same order.
-	Results       []*Answer `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
+	Results       []*Response `protobuf:"bytes,2,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -485,7 +485,7 @@ func (x *BatchResponse) GetRequestId() string {
 	return ""
 }
 
-func (x *BatchResponse) GetResults() []*Answer {
+func (x *BatchResponse) GetResults() []*Response {
 	if x != nil {
 		return x.Results
 	}
@@ -642,7 +642,7 @@ type ServerFrame struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Kind:
 	//
-	//	*ServerFrame_Answer
+	//	*ServerFrame_Response
 	//	*ServerFrame_Batch
 	//	*ServerFrame_Part
 	//	*ServerFrame_Accepted
@@ -688,10 +688,10 @@ func (x *ServerFrame) GetKind() isServerFrame_Kind {
 	return nil
 }
 
-func (x *ServerFrame) GetAnswer() *Answer {
+func (x *ServerFrame) GetResponse() *Response {
 	if x != nil {
-		if x, ok := x.Kind.(*ServerFrame_Answer); ok {
-			return x.Answer
+		if x, ok := x.Kind.(*ServerFrame_Response); ok {
+			return x.Response
 		}
 	}
 	return nil
@@ -728,10 +728,10 @@ type isServerFrame_Kind interface {
 	isServerFrame_Kind()
 }
 
-type ServerFrame_Answer struct {
+type ServerFrame_Response struct {
 	// The response to a request, or the rejection of any frame. A rejection includes the frame's
 	// request_id if it could be decoded.
-	Answer *Answer `protobuf:"bytes,1,opt,name=answer,proto3,oneof"`
+	Response *Response `protobuf:"bytes,1,opt,name=response,proto3,oneof"`
 }
 
 type ServerFrame_Batch struct {
@@ -739,16 +739,16 @@ type ServerFrame_Batch struct {
 }
 
 type ServerFrame_Part struct {
-	// One message of a lasting stream. The stream ends with an Answer that has no body.
+	// One message of a lasting stream. The stream ends with an Response that has no body.
 	Part *Part `protobuf:"bytes,3,opt,name=part,proto3,oneof"`
 }
 
 type ServerFrame_Accepted struct {
-	// Sent before the Answer if the request set Envelope.accepted.
+	// Sent before the Response if the request set Envelope.accepted.
 	Accepted *Accepted `protobuf:"bytes,4,opt,name=accepted,proto3,oneof"`
 }
 
-func (*ServerFrame_Answer) isServerFrame_Kind() {}
+func (*ServerFrame_Response) isServerFrame_Kind() {}
 
 func (*ServerFrame_Batch) isServerFrame_Kind() {}
 
@@ -879,14 +879,14 @@ const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\baccepted\x18\a \x01(\bR\baccepted\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa0\x02\n" +
-	"\x06Answer\x12\x1d\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa4\x02\n" +
+	"\bResponse\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12*\n" +
 	"\x05error\x18\x02 \x01(\v2\x12.google.rpc.StatusH\x00R\x05error\x12\x14\n" +
 	"\x04body\x18\x03 \x01(\fH\x00R\x04body\x121\n" +
-	"\apending\x18\x04 \x01(\v2\x15.rkcy.edge.v1.PendingH\x00R\apending\x12;\n" +
-	"\aheaders\x18\x05 \x03(\v2!.rkcy.edge.v1.Answer.HeadersEntryR\aheaders\x1a:\n" +
+	"\apending\x18\x04 \x01(\v2\x15.rkcy.edge.v1.PendingH\x00R\apending\x12=\n" +
+	"\aheaders\x18\x05 \x03(\v2#.rkcy.edge.v1.Response.HeadersEntryR\aheaders\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\t\n" +
@@ -905,11 +905,11 @@ const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\x10MODE_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARALLEL\x10\x01\x12\v\n" +
 	"\aORDERED\x10\x02\x12\x19\n" +
-	"\x15ORDERED_STOP_ON_ERROR\x10\x03\"^\n" +
+	"\x15ORDERED_STOP_ON_ERROR\x10\x03\"`\n" +
 	"\rBatchResponse\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\x12.\n" +
-	"\aresults\x18\x02 \x03(\v2\x14.rkcy.edge.v1.AnswerR\aresults\"\xad\x01\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\x120\n" +
+	"\aresults\x18\x02 \x03(\v2\x16.rkcy.edge.v1.ResponseR\aresults\"\xad\x01\n" +
 	"\vClientFrame\x122\n" +
 	"\arequest\x18\x01 \x01(\v2\x16.rkcy.edge.v1.EnvelopeH\x00R\arequest\x122\n" +
 	"\x05batch\x18\x02 \x01(\v2\x1a.rkcy.edge.v1.BatchRequestH\x00R\x05batch\x12.\n" +
@@ -917,9 +917,9 @@ const file_rkcy_edge_v1_envelope_proto_rawDesc = "" +
 	"\x04kind\"'\n" +
 	"\x06Cancel\x12\x1d\n" +
 	"\n" +
-	"request_id\x18\x01 \x01(\tR\trequestId\"\xda\x01\n" +
-	"\vServerFrame\x12.\n" +
-	"\x06answer\x18\x01 \x01(\v2\x14.rkcy.edge.v1.AnswerH\x00R\x06answer\x123\n" +
+	"request_id\x18\x01 \x01(\tR\trequestId\"\xe0\x01\n" +
+	"\vServerFrame\x124\n" +
+	"\bresponse\x18\x01 \x01(\v2\x16.rkcy.edge.v1.ResponseH\x00R\bresponse\x123\n" +
 	"\x05batch\x18\x02 \x01(\v2\x1b.rkcy.edge.v1.BatchResponseH\x00R\x05batch\x12(\n" +
 	"\x04part\x18\x03 \x01(\v2\x12.rkcy.edge.v1.PartH\x00R\x04part\x124\n" +
 	"\baccepted\x18\x04 \x01(\v2\x16.rkcy.edge.v1.AcceptedH\x00R\bacceptedB\x06\n" +
@@ -950,7 +950,7 @@ var file_rkcy_edge_v1_envelope_proto_msgTypes = make([]protoimpl.MessageInfo, 12
 var file_rkcy_edge_v1_envelope_proto_goTypes = []any{
 	(BatchRequest_Mode)(0),      // 0: rkcy.edge.v1.BatchRequest.Mode
 	(*Envelope)(nil),            // 1: rkcy.edge.v1.Envelope
-	(*Answer)(nil),              // 2: rkcy.edge.v1.Answer
+	(*Response)(nil),            // 2: rkcy.edge.v1.Response
 	(*Pending)(nil),             // 3: rkcy.edge.v1.Pending
 	(*BatchRequest)(nil),        // 4: rkcy.edge.v1.BatchRequest
 	(*BatchResponse)(nil),       // 5: rkcy.edge.v1.BatchResponse
@@ -960,24 +960,24 @@ var file_rkcy_edge_v1_envelope_proto_goTypes = []any{
 	(*Part)(nil),                // 9: rkcy.edge.v1.Part
 	(*Accepted)(nil),            // 10: rkcy.edge.v1.Accepted
 	nil,                         // 11: rkcy.edge.v1.Envelope.HeadersEntry
-	nil,                         // 12: rkcy.edge.v1.Answer.HeadersEntry
+	nil,                         // 12: rkcy.edge.v1.Response.HeadersEntry
 	(*durationpb.Duration)(nil), // 13: google.protobuf.Duration
 	(*status.Status)(nil),       // 14: google.rpc.Status
 }
 var file_rkcy_edge_v1_envelope_proto_depIdxs = []int32{
 	11, // 0: rkcy.edge.v1.Envelope.headers:type_name -> rkcy.edge.v1.Envelope.HeadersEntry
 	13, // 1: rkcy.edge.v1.Envelope.timeout:type_name -> google.protobuf.Duration
-	14, // 2: rkcy.edge.v1.Answer.error:type_name -> google.rpc.Status
-	3,  // 3: rkcy.edge.v1.Answer.pending:type_name -> rkcy.edge.v1.Pending
-	12, // 4: rkcy.edge.v1.Answer.headers:type_name -> rkcy.edge.v1.Answer.HeadersEntry
+	14, // 2: rkcy.edge.v1.Response.error:type_name -> google.rpc.Status
+	3,  // 3: rkcy.edge.v1.Response.pending:type_name -> rkcy.edge.v1.Pending
+	12, // 4: rkcy.edge.v1.Response.headers:type_name -> rkcy.edge.v1.Response.HeadersEntry
 	1,  // 5: rkcy.edge.v1.BatchRequest.items:type_name -> rkcy.edge.v1.Envelope
 	0,  // 6: rkcy.edge.v1.BatchRequest.mode:type_name -> rkcy.edge.v1.BatchRequest.Mode
 	13, // 7: rkcy.edge.v1.BatchRequest.timeout:type_name -> google.protobuf.Duration
-	2,  // 8: rkcy.edge.v1.BatchResponse.results:type_name -> rkcy.edge.v1.Answer
+	2,  // 8: rkcy.edge.v1.BatchResponse.results:type_name -> rkcy.edge.v1.Response
 	1,  // 9: rkcy.edge.v1.ClientFrame.request:type_name -> rkcy.edge.v1.Envelope
 	4,  // 10: rkcy.edge.v1.ClientFrame.batch:type_name -> rkcy.edge.v1.BatchRequest
 	7,  // 11: rkcy.edge.v1.ClientFrame.cancel:type_name -> rkcy.edge.v1.Cancel
-	2,  // 12: rkcy.edge.v1.ServerFrame.answer:type_name -> rkcy.edge.v1.Answer
+	2,  // 12: rkcy.edge.v1.ServerFrame.response:type_name -> rkcy.edge.v1.Response
 	5,  // 13: rkcy.edge.v1.ServerFrame.batch:type_name -> rkcy.edge.v1.BatchResponse
 	9,  // 14: rkcy.edge.v1.ServerFrame.part:type_name -> rkcy.edge.v1.Part
 	10, // 15: rkcy.edge.v1.ServerFrame.accepted:type_name -> rkcy.edge.v1.Accepted
@@ -994,9 +994,9 @@ func file_rkcy_edge_v1_envelope_proto_init() {
 		return
 	}
 	file_rkcy_edge_v1_envelope_proto_msgTypes[1].OneofWrappers = []any{
-		(*Answer_Error)(nil),
-		(*Answer_Body)(nil),
-		(*Answer_Pending)(nil),
+		(*Response_Error)(nil),
+		(*Response_Body)(nil),
+		(*Response_Pending)(nil),
 	}
 	file_rkcy_edge_v1_envelope_proto_msgTypes[5].OneofWrappers = []any{
 		(*ClientFrame_Request)(nil),
@@ -1004,7 +1004,7 @@ func file_rkcy_edge_v1_envelope_proto_init() {
 		(*ClientFrame_Cancel)(nil),
 	}
 	file_rkcy_edge_v1_envelope_proto_msgTypes[7].OneofWrappers = []any{
-		(*ServerFrame_Answer)(nil),
+		(*ServerFrame_Response)(nil),
 		(*ServerFrame_Batch)(nil),
 		(*ServerFrame_Part)(nil),
 		(*ServerFrame_Accepted)(nil),

@@ -171,7 +171,7 @@ func (x *ReadRequest) GetRedirect() bool {
 
 type ReadResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answers       []*ReadAnswer          `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	Results       []*ReadResult          `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -206,14 +206,14 @@ func (*ReadResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_read_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *ReadResponse) GetAnswers() []*ReadAnswer {
+func (x *ReadResponse) GetResults() []*ReadResult {
 	if x != nil {
-		return x.Answers
+		return x.Results
 	}
 	return nil
 }
 
-type ReadAnswer struct {
+type ReadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// 0 if the instance does not exist.
@@ -230,20 +230,20 @@ type ReadAnswer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *ReadAnswer) Reset() {
-	*x = ReadAnswer{}
+func (x *ReadResult) Reset() {
+	*x = ReadResult{}
 	mi := &file_rkcy_edge_v1_read_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *ReadAnswer) String() string {
+func (x *ReadResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*ReadAnswer) ProtoMessage() {}
+func (*ReadResult) ProtoMessage() {}
 
-func (x *ReadAnswer) ProtoReflect() protoreflect.Message {
+func (x *ReadResult) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_edge_v1_read_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -255,47 +255,47 @@ func (x *ReadAnswer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use ReadAnswer.ProtoReflect.Descriptor instead.
-func (*ReadAnswer) Descriptor() ([]byte, []int) {
+// Deprecated: Use ReadResult.ProtoReflect.Descriptor instead.
+func (*ReadResult) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_read_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *ReadAnswer) GetKey() string {
+func (x *ReadResult) GetKey() string {
 	if x != nil {
 		return x.Key
 	}
 	return ""
 }
 
-func (x *ReadAnswer) GetVersion() uint64 {
+func (x *ReadResult) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
 	}
 	return 0
 }
 
-func (x *ReadAnswer) GetInstance() *anypb.Any {
+func (x *ReadResult) GetInstance() *anypb.Any {
 	if x != nil {
 		return x.Instance
 	}
 	return nil
 }
 
-func (x *ReadAnswer) GetError() *v1.Error {
+func (x *ReadResult) GetError() *v1.Error {
 	if x != nil {
 		return x.Error
 	}
 	return nil
 }
 
-func (x *ReadAnswer) GetThroughLog() bool {
+func (x *ReadResult) GetThroughLog() bool {
 	if x != nil {
 		return x.ThroughLog
 	}
 	return false
 }
 
-func (x *ReadAnswer) GetNode() string {
+func (x *ReadResult) GetNode() string {
 	if x != nil {
 		return x.Node
 	}
@@ -408,7 +408,7 @@ func (x *ListRequest) GetAfter() []string {
 type ListResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The fields error, through_log and node are never set.
-	Instances []*ReadAnswer `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
+	Instances []*ReadResult `protobuf:"bytes,1,rep,name=instances,proto3" json:"instances,omitempty"`
 	// Token for the next page; empty on the last page.
 	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	// SQL for an index that this query needs to stay fast on a large table, if it is missing.
@@ -447,7 +447,7 @@ func (*ListResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_read_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *ListResponse) GetInstances() []*ReadAnswer {
+func (x *ListResponse) GetInstances() []*ReadResult {
 	if x != nil {
 		return x.Instances
 	}
@@ -480,9 +480,9 @@ const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\x05after\x18\x04 \x03(\tR\x05after\x12\x1a\n" +
 	"\bredirect\x18\x05 \x01(\bR\bredirect\"B\n" +
 	"\fReadResponse\x122\n" +
-	"\aanswers\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadAnswerR\aanswers\"\xc5\x01\n" +
+	"\aresults\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadResultR\aresults\"\xc5\x01\n" +
 	"\n" +
-	"ReadAnswer\x12\x10\n" +
+	"ReadResult\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x120\n" +
 	"\binstance\x18\x03 \x01(\v2\x14.google.protobuf.AnyR\binstance\x12$\n" +
@@ -500,7 +500,7 @@ const file_rkcy_edge_v1_read_proto_rawDesc = "" +
 	"\vconsistency\x18\x06 \x01(\x0e2\x19.rkcy.edge.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05after\x18\a \x03(\tR\x05after\"\x93\x01\n" +
 	"\fListResponse\x126\n" +
-	"\tinstances\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadAnswerR\tinstances\x12&\n" +
+	"\tinstances\x18\x01 \x03(\v2\x18.rkcy.edge.v1.ReadResultR\tinstances\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\x12#\n" +
 	"\rmissing_index\x18\x03 \x01(\tR\fmissingIndex*{\n" +
 	"\vConsistency\x12\x1b\n" +
@@ -530,7 +530,7 @@ var file_rkcy_edge_v1_read_proto_goTypes = []any{
 	(Consistency)(0),     // 0: rkcy.edge.v1.Consistency
 	(*ReadRequest)(nil),  // 1: rkcy.edge.v1.ReadRequest
 	(*ReadResponse)(nil), // 2: rkcy.edge.v1.ReadResponse
-	(*ReadAnswer)(nil),   // 3: rkcy.edge.v1.ReadAnswer
+	(*ReadResult)(nil),   // 3: rkcy.edge.v1.ReadResult
 	(*ListRequest)(nil),  // 4: rkcy.edge.v1.ListRequest
 	(*ListResponse)(nil), // 5: rkcy.edge.v1.ListResponse
 	(*anypb.Any)(nil),    // 6: google.protobuf.Any
@@ -538,11 +538,11 @@ var file_rkcy_edge_v1_read_proto_goTypes = []any{
 }
 var file_rkcy_edge_v1_read_proto_depIdxs = []int32{
 	0, // 0: rkcy.edge.v1.ReadRequest.consistency:type_name -> rkcy.edge.v1.Consistency
-	3, // 1: rkcy.edge.v1.ReadResponse.answers:type_name -> rkcy.edge.v1.ReadAnswer
-	6, // 2: rkcy.edge.v1.ReadAnswer.instance:type_name -> google.protobuf.Any
-	7, // 3: rkcy.edge.v1.ReadAnswer.error:type_name -> rkcy.v1.Error
+	3, // 1: rkcy.edge.v1.ReadResponse.results:type_name -> rkcy.edge.v1.ReadResult
+	6, // 2: rkcy.edge.v1.ReadResult.instance:type_name -> google.protobuf.Any
+	7, // 3: rkcy.edge.v1.ReadResult.error:type_name -> rkcy.v1.Error
 	0, // 4: rkcy.edge.v1.ListRequest.consistency:type_name -> rkcy.edge.v1.Consistency
-	3, // 5: rkcy.edge.v1.ListResponse.instances:type_name -> rkcy.edge.v1.ReadAnswer
+	3, // 5: rkcy.edge.v1.ListResponse.instances:type_name -> rkcy.edge.v1.ReadResult
 	1, // 6: rkcy.edge.v1.ReadService.Read:input_type -> rkcy.edge.v1.ReadRequest
 	4, // 7: rkcy.edge.v1.ReadService.List:input_type -> rkcy.edge.v1.ListRequest
 	2, // 8: rkcy.edge.v1.ReadService.Read:output_type -> rkcy.edge.v1.ReadResponse

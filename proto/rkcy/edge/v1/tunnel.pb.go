@@ -89,7 +89,7 @@ type TunnelRecord struct {
 	// ID of the record's producer.
 	Writer uint64 `protobuf:"fixed64,6,opt,name=writer,proto3" json:"writer,omitempty"`
 	// Sequence number of the record, per writer and partition.
-	Number        uint64 `protobuf:"varint,7,opt,name=number,proto3" json:"number,omitempty"`
+	Sequence      uint64 `protobuf:"varint,7,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,9 +166,9 @@ func (x *TunnelRecord) GetWriter() uint64 {
 	return 0
 }
 
-func (x *TunnelRecord) GetNumber() uint64 {
+func (x *TunnelRecord) GetSequence() uint64 {
 	if x != nil {
-		return x.Number
+		return x.Sequence
 	}
 	return 0
 }
@@ -177,9 +177,9 @@ type TunnelSubmitResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Set in the first message, one per record. True if the record was rejected and will never be
 	// processed, so the edge must write it to the process topic.
-	Refused []bool `protobuf:"varint,1,rep,packed,name=refused,proto3" json:"refused,omitempty"`
+	Rejected []bool `protobuf:"varint,1,rep,packed,name=rejected,proto3" json:"rejected,omitempty"`
 	// Serialized responses for the edge.
-	Answers       [][]byte `protobuf:"bytes,2,rep,name=answers,proto3" json:"answers,omitempty"`
+	Responses     [][]byte `protobuf:"bytes,2,rep,name=responses,proto3" json:"responses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -214,16 +214,16 @@ func (*TunnelSubmitResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{2}
 }
 
-func (x *TunnelSubmitResponse) GetRefused() []bool {
+func (x *TunnelSubmitResponse) GetRejected() []bool {
 	if x != nil {
-		return x.Refused
+		return x.Rejected
 	}
 	return nil
 }
 
-func (x *TunnelSubmitResponse) GetAnswers() [][]byte {
+func (x *TunnelSubmitResponse) GetResponses() [][]byte {
 	if x != nil {
-		return x.Answers
+		return x.Responses
 	}
 	return nil
 }
@@ -300,7 +300,7 @@ func (x *TunnelReadRequest) GetAfter() [][]byte {
 
 type TunnelReadResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Answers       []*TunnelReadAnswer    `protobuf:"bytes,1,rep,name=answers,proto3" json:"answers,omitempty"`
+	Results       []*TunnelReadResult    `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -335,14 +335,14 @@ func (*TunnelReadResponse) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *TunnelReadResponse) GetAnswers() []*TunnelReadAnswer {
+func (x *TunnelReadResponse) GetResults() []*TunnelReadResult {
 	if x != nil {
-		return x.Answers
+		return x.Results
 	}
 	return nil
 }
 
-type TunnelReadAnswer struct {
+type TunnelReadResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Index into TunnelReadRequest.keys.
 	Index uint32 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
@@ -353,20 +353,20 @@ type TunnelReadAnswer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *TunnelReadAnswer) Reset() {
-	*x = TunnelReadAnswer{}
+func (x *TunnelReadResult) Reset() {
+	*x = TunnelReadResult{}
 	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *TunnelReadAnswer) String() string {
+func (x *TunnelReadResult) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*TunnelReadAnswer) ProtoMessage() {}
+func (*TunnelReadResult) ProtoMessage() {}
 
-func (x *TunnelReadAnswer) ProtoReflect() protoreflect.Message {
+func (x *TunnelReadResult) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_edge_v1_tunnel_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -378,26 +378,26 @@ func (x *TunnelReadAnswer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use TunnelReadAnswer.ProtoReflect.Descriptor instead.
-func (*TunnelReadAnswer) Descriptor() ([]byte, []int) {
+// Deprecated: Use TunnelReadResult.ProtoReflect.Descriptor instead.
+func (*TunnelReadResult) Descriptor() ([]byte, []int) {
 	return file_rkcy_edge_v1_tunnel_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *TunnelReadAnswer) GetIndex() uint32 {
+func (x *TunnelReadResult) GetIndex() uint32 {
 	if x != nil {
 		return x.Index
 	}
 	return 0
 }
 
-func (x *TunnelReadAnswer) GetInstance() *v1.Instance {
+func (x *TunnelReadResult) GetInstance() *v1.Instance {
 	if x != nil {
 		return x.Instance
 	}
 	return nil
 }
 
-func (x *TunnelReadAnswer) GetError() *v1.Error {
+func (x *TunnelReadResult) GetError() *v1.Error {
 	if x != nil {
 		return x.Error
 	}
@@ -508,26 +508,26 @@ const file_rkcy_edge_v1_tunnel_proto_rawDesc = "" +
 	"\x19rkcy/edge/v1/tunnel.proto\x12\frkcy.edge.v1\x1a\x1arkcy/edge/v1/options.proto\x1a\x11rkcy/v1/txn.proto\"_\n" +
 	"\x13TunnelSubmitRequest\x124\n" +
 	"\arecords\x18\x01 \x03(\v2\x1a.rkcy.edge.v1.TunnelRecordR\arecords\x12\x12\n" +
-	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xcb\x01\n" +
+	"\x04edge\x18\x02 \x01(\x06R\x04edge\"\xcf\x01\n" +
 	"\fTunnelRecord\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12/\n" +
 	"\aheaders\x18\x05 \x03(\v2\x15.rkcy.v1.RecordHeaderR\aheaders\x12\x16\n" +
-	"\x06writer\x18\x06 \x01(\x06R\x06writer\x12\x16\n" +
-	"\x06number\x18\a \x01(\x04R\x06number\"J\n" +
-	"\x14TunnelSubmitResponse\x12\x18\n" +
-	"\arefused\x18\x01 \x03(\bR\arefused\x12\x18\n" +
-	"\aanswers\x18\x02 \x03(\fR\aanswers\"q\n" +
+	"\x06writer\x18\x06 \x01(\x06R\x06writer\x12\x1a\n" +
+	"\bsequence\x18\a \x01(\x04R\bsequence\"P\n" +
+	"\x14TunnelSubmitResponse\x12\x1a\n" +
+	"\brejected\x18\x01 \x03(\bR\brejected\x12\x1c\n" +
+	"\tresponses\x18\x02 \x03(\fR\tresponses\"q\n" +
 	"\x11TunnelReadRequest\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x12\n" +
 	"\x04keys\x18\x02 \x03(\tR\x04keys\x12\x18\n" +
 	"\asession\x18\x03 \x01(\bR\asession\x12\x14\n" +
 	"\x05after\x18\x04 \x03(\fR\x05after\"N\n" +
 	"\x12TunnelReadResponse\x128\n" +
-	"\aanswers\x18\x01 \x03(\v2\x1e.rkcy.edge.v1.TunnelReadAnswerR\aanswers\"}\n" +
-	"\x10TunnelReadAnswer\x12\x14\n" +
+	"\aresults\x18\x01 \x03(\v2\x1e.rkcy.edge.v1.TunnelReadResultR\aresults\"}\n" +
+	"\x10TunnelReadResult\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12-\n" +
 	"\binstance\x18\x02 \x01(\v2\x11.rkcy.v1.InstanceR\binstance\x12$\n" +
 	"\x05error\x18\x03 \x01(\v2\x0e.rkcy.v1.ErrorR\x05error\"@\n" +
@@ -560,7 +560,7 @@ var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 	(*TunnelSubmitResponse)(nil), // 2: rkcy.edge.v1.TunnelSubmitResponse
 	(*TunnelReadRequest)(nil),    // 3: rkcy.edge.v1.TunnelReadRequest
 	(*TunnelReadResponse)(nil),   // 4: rkcy.edge.v1.TunnelReadResponse
-	(*TunnelReadAnswer)(nil),     // 5: rkcy.edge.v1.TunnelReadAnswer
+	(*TunnelReadResult)(nil),     // 5: rkcy.edge.v1.TunnelReadResult
 	(*TunnelResultRequest)(nil),  // 6: rkcy.edge.v1.TunnelResultRequest
 	(*TunnelResultResponse)(nil), // 7: rkcy.edge.v1.TunnelResultResponse
 	(*v1.RecordHeader)(nil),      // 8: rkcy.v1.RecordHeader
@@ -571,9 +571,9 @@ var file_rkcy_edge_v1_tunnel_proto_goTypes = []any{
 var file_rkcy_edge_v1_tunnel_proto_depIdxs = []int32{
 	1,  // 0: rkcy.edge.v1.TunnelSubmitRequest.records:type_name -> rkcy.edge.v1.TunnelRecord
 	8,  // 1: rkcy.edge.v1.TunnelRecord.headers:type_name -> rkcy.v1.RecordHeader
-	5,  // 2: rkcy.edge.v1.TunnelReadResponse.answers:type_name -> rkcy.edge.v1.TunnelReadAnswer
-	9,  // 3: rkcy.edge.v1.TunnelReadAnswer.instance:type_name -> rkcy.v1.Instance
-	10, // 4: rkcy.edge.v1.TunnelReadAnswer.error:type_name -> rkcy.v1.Error
+	5,  // 2: rkcy.edge.v1.TunnelReadResponse.results:type_name -> rkcy.edge.v1.TunnelReadResult
+	9,  // 3: rkcy.edge.v1.TunnelReadResult.instance:type_name -> rkcy.v1.Instance
+	10, // 4: rkcy.edge.v1.TunnelReadResult.error:type_name -> rkcy.v1.Error
 	11, // 5: rkcy.edge.v1.TunnelResultResponse.response:type_name -> rkcy.v1.Response
 	3,  // 6: rkcy.edge.v1.TunnelService.Read:input_type -> rkcy.edge.v1.TunnelReadRequest
 	6,  // 7: rkcy.edge.v1.TunnelService.Result:input_type -> rkcy.edge.v1.TunnelResultRequest

@@ -457,9 +457,9 @@ type Concern struct {
 	Partitions *int32     `protobuf:"varint,2,opt,name=partitions,def=4" json:"partitions,omitempty"`
 	Retention  *Retention `protobuf:"bytes,3,opt,name=retention" json:"retention,omitempty"`
 	// Consumers of its changes, for which these are kept. An application adds its own.
-	Consumers     []*Consumer `protobuf:"bytes,4,rep,name=consumers" json:"consumers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ChangeHandlers []*ChangeHandler `protobuf:"bytes,4,rep,name=change_handlers,json=changeHandlers" json:"change_handlers,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 // Default values for Concern fields.
@@ -518,15 +518,15 @@ func (x *Concern) GetRetention() *Retention {
 	return nil
 }
 
-func (x *Concern) GetConsumers() []*Consumer {
+func (x *Concern) GetChangeHandlers() []*ChangeHandler {
 	if x != nil {
-		return x.Consumers
+		return x.ChangeHandlers
 	}
 	return nil
 }
 
 // Consumer is a program, or a part of one, that deals with every change of a Concern.
-type Consumer struct {
+type ChangeHandler struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// What it gets when it is new: the changes from then on, or all that the log still has.
@@ -535,25 +535,25 @@ type Consumer struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-// Default values for Consumer fields.
+// Default values for ChangeHandler fields.
 const (
-	Default_Consumer_From = string("now")
+	Default_ChangeHandler_From = string("now")
 )
 
-func (x *Consumer) Reset() {
-	*x = Consumer{}
+func (x *ChangeHandler) Reset() {
+	*x = ChangeHandler{}
 	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *Consumer) String() string {
+func (x *ChangeHandler) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*Consumer) ProtoMessage() {}
+func (*ChangeHandler) ProtoMessage() {}
 
-func (x *Consumer) ProtoReflect() protoreflect.Message {
+func (x *ChangeHandler) ProtoReflect() protoreflect.Message {
 	mi := &file_rkcy_platform_v1_file_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -565,23 +565,23 @@ func (x *Consumer) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use Consumer.ProtoReflect.Descriptor instead.
-func (*Consumer) Descriptor() ([]byte, []int) {
+// Deprecated: Use ChangeHandler.ProtoReflect.Descriptor instead.
+func (*ChangeHandler) Descriptor() ([]byte, []int) {
 	return file_rkcy_platform_v1_file_proto_rawDescGZIP(), []int{5}
 }
 
-func (x *Consumer) GetName() string {
+func (x *ChangeHandler) GetName() string {
 	if x != nil && x.Name != nil {
 		return *x.Name
 	}
 	return ""
 }
 
-func (x *Consumer) GetFrom() string {
+func (x *ChangeHandler) GetFrom() string {
 	if x != nil && x.From != nil {
 		return *x.From
 	}
-	return Default_Consumer_From
+	return Default_ChangeHandler_From
 }
 
 // Retention is how long records are kept.
@@ -593,16 +593,16 @@ type Retention struct {
 	// the 10,000 records before that.
 	Storage *string `protobuf:"bytes,2,opt,name=storage,def=forever" json:"storage,omitempty"`
 	// Of quarantined records.
-	Error         *string `protobuf:"bytes,3,opt,name=error,def=30d" json:"error,omitempty"`
+	DeadLetter    *string `protobuf:"bytes,3,opt,name=dead_letter,json=deadLetter,def=30d" json:"dead_letter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 // Default values for Retention fields.
 const (
-	Default_Retention_Process = string("7d")
-	Default_Retention_Storage = string("forever")
-	Default_Retention_Error   = string("30d")
+	Default_Retention_Process    = string("7d")
+	Default_Retention_Storage    = string("forever")
+	Default_Retention_DeadLetter = string("30d")
 )
 
 func (x *Retention) Reset() {
@@ -649,11 +649,11 @@ func (x *Retention) GetStorage() string {
 	return Default_Retention_Storage
 }
 
-func (x *Retention) GetError() string {
-	if x != nil && x.Error != nil {
-		return *x.Error
+func (x *Retention) GetDeadLetter() string {
+	if x != nil && x.DeadLetter != nil {
+		return *x.DeadLetter
 	}
-	return Default_Retention_Error
+	return Default_Retention_DeadLetter
 }
 
 // Storage lists the databases that committed changes flow into.
@@ -824,9 +824,9 @@ type Edge struct {
 	Tls *Tls `protobuf:"bytes,11,opt,name=tls" json:"tls,omitempty"`
 	// Who may call the edge and the portal. Without `keys` and `jwks` everybody may do everything.
 	Auth *Auth `protobuf:"bytes,12,opt,name=auth" json:"auth,omitempty"`
-	// What becomes of a list that would read most of a table with 100,000 rows or more: "refuse", or
+	// What becomes of a list that would read most of a table with 100,000 rows or more: "reject", or
 	// "report" the index that it lacks, in the log and in the answer.
-	SlowLists *string `protobuf:"bytes,13,opt,name=slow_lists,json=slowLists,def=refuse" json:"slow_lists,omitempty"`
+	SlowLists *string `protobuf:"bytes,13,opt,name=slow_lists,json=slowLists,def=reject" json:"slow_lists,omitempty"`
 	// What each caller may use of an edge. All edges go by what is published.
 	Callers       []*CallerLimit `protobuf:"bytes,14,rep,name=callers" json:"callers,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -841,7 +841,7 @@ const (
 	Default_Edge_MaxRequestBytes = string("1MiB")
 	Default_Edge_MaxInFlight     = int32(4096)
 	Default_Edge_DefaultTimeout  = string("30s")
-	Default_Edge_SlowLists       = string("refuse")
+	Default_Edge_SlowLists       = string("reject")
 )
 
 func (x *Edge) Reset() {
@@ -1852,21 +1852,22 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
 	"\busername\x18\x04 \x01(\tR\busername\x12#\n" +
 	"\rpassword_file\x18\x05 \x01(\tR\fpasswordFile\x12\x1c\n" +
-	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\xa8\x02\n" +
+	"\tmechanism\x18\x06 \x01(\tR\tmechanism\"\xb8\x02\n" +
 	"\aConcern\x12t\n" +
 	"\x04name\x18\x01 \x01(\tB`\xf2\x86\x19\\\b\x012\x14[a-z][a-z0-9_]{0,62}:B1 to 63 lower-case letters, digits and underscores, a letter firstR\x04name\x122\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\x05:\x014B\x0f\xf2\x86\x19\v\x12\t1 to 4096R\n" +
 	"partitions\x129\n" +
-	"\tretention\x18\x03 \x01(\v2\x1b.rkcy.platform.v1.RetentionR\tretention\x128\n" +
-	"\tconsumers\x18\x04 \x03(\v2\x1a.rkcy.platform.v1.ConsumerR\tconsumers\"\xab\x01\n" +
-	"\bConsumer\x12p\n" +
+	"\tretention\x18\x03 \x01(\v2\x1b.rkcy.platform.v1.RetentionR\tretention\x12H\n" +
+	"\x0fchange_handlers\x18\x04 \x03(\v2\x1f.rkcy.platform.v1.ChangeHandlerR\x0echangeHandlers\"\xb0\x01\n" +
+	"\rChangeHandler\x12p\n" +
 	"\x04name\x18\x01 \x01(\tB\\\xf2\x86\x19X\b\x012\x14[a-z][a-z0-9-]{0,29}:>1 to 30 lower-case letters, digits and hyphens, a letter firstR\x04name\x12-\n" +
-	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xa6\x01\n" +
+	"\x04from\x18\x02 \x01(\t:\x03nowB\x14\xf2\x86\x19\x10*\x03now*\tbeginningR\x04from\"\xb1\x01\n" +
 	"\tRetention\x121\n" +
 	"\aprocess\x18\x01 \x01(\t:\x027dB\x13\xf2\x86\x19\x0f\x1a\r1h to foreverR\aprocess\x126\n" +
-	"\astorage\x18\x02 \x01(\t:\aforeverB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x12.\n" +
-	"\x05error\x18\x03 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\x05error\"q\n" +
+	"\astorage\x18\x02 \x01(\t:\aforeverB\x13\xf2\x86\x19\x0f\x1a\r1d to foreverR\astorage\x129\n" +
+	"\vdead_letter\x18\x03 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r1m to foreverR\n" +
+	"deadLetter\"q\n" +
 	"\aStorage\x122\n" +
 	"\atargets\x18\x01 \x03(\v2\x18.rkcy.platform.v1.TargetR\atargets\x122\n" +
 	"\ahistory\x18\x02 \x01(\t:\x0330dB\x13\xf2\x86\x19\x0f\x1a\r0s to foreverR\ahistory\"\xf1\x01\n" +
@@ -1893,7 +1894,7 @@ const file_rkcy_platform_v1_file_proto_rawDesc = "" +
 	"\x03tls\x18\v \x01(\v2\x15.rkcy.platform.v1.TlsR\x03tls\x12*\n" +
 	"\x04auth\x18\f \x01(\v2\x16.rkcy.platform.v1.AuthR\x04auth\x12;\n" +
 	"\n" +
-	"slow_lists\x18\r \x01(\t:\x06refuseB\x14\xf2\x86\x19\x10*\x06refuse*\x06reportR\tslowLists\x127\n" +
+	"slow_lists\x18\r \x01(\t:\x06rejectB\x14\xf2\x86\x19\x10*\x06reject*\x06reportR\tslowLists\x127\n" +
 	"\acallers\x18\x0e \x03(\v2\x1d.rkcy.platform.v1.CallerLimitR\acallers\"\xd6\x02\n" +
 	"\vCallerLimit\x12\xc9\x01\n" +
 	"\x06caller\x18\x01 \x01(\tB\xb0\x01\xf2\x86\x19\xab\x01\b\x012A\\*|(tenant|jwt|key|certificate|address|schedule|source):\\S(.*\\S)?:d\"*\", or a tenant, jwt, key, certificate, address, schedule or source, as in \"tenant:acme\" or \"key:*\"R\x06caller\x12&\n" +
@@ -1985,7 +1986,7 @@ var file_rkcy_platform_v1_file_proto_goTypes = []any{
 	(*Kafka)(nil),                     // 2: rkcy.platform.v1.Kafka
 	(*Security)(nil),                  // 3: rkcy.platform.v1.Security
 	(*Concern)(nil),                   // 4: rkcy.platform.v1.Concern
-	(*Consumer)(nil),                  // 5: rkcy.platform.v1.Consumer
+	(*ChangeHandler)(nil),             // 5: rkcy.platform.v1.ChangeHandler
 	(*Retention)(nil),                 // 6: rkcy.platform.v1.Retention
 	(*Storage)(nil),                   // 7: rkcy.platform.v1.Storage
 	(*Target)(nil),                    // 8: rkcy.platform.v1.Target
@@ -2017,7 +2018,7 @@ var file_rkcy_platform_v1_file_proto_depIdxs = []int32{
 	3,  // 8: rkcy.platform.v1.Kafka.security:type_name -> rkcy.platform.v1.Security
 	20, // 9: rkcy.platform.v1.Kafka.extra:type_name -> rkcy.platform.v1.Kafka.ExtraEntry
 	6,  // 10: rkcy.platform.v1.Concern.retention:type_name -> rkcy.platform.v1.Retention
-	5,  // 11: rkcy.platform.v1.Concern.consumers:type_name -> rkcy.platform.v1.Consumer
+	5,  // 11: rkcy.platform.v1.Concern.change_handlers:type_name -> rkcy.platform.v1.ChangeHandler
 	8,  // 12: rkcy.platform.v1.Storage.targets:type_name -> rkcy.platform.v1.Target
 	11, // 13: rkcy.platform.v1.Edge.keepalive:type_name -> rkcy.platform.v1.Keepalive
 	12, // 14: rkcy.platform.v1.Edge.tls:type_name -> rkcy.platform.v1.Tls

@@ -55,7 +55,7 @@ export function concerns(root) {
     put(sub, `${plural(s.concerns.length, 'Concern')} · ${plural(s.workers.length, 'worker')} · ${plural(s.brokers, 'broker')}`);
     put(body, problems(s.problems), pauses(s.pauses),
       h('div', { class: 'tiles' },
-        tile('Committed', spark(t.committed, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'good' })), tile('Refused', spark(t.refused, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'bad' })),
+        tile('Committed', spark(t.committed, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'good' })), tile('Aborted', spark(t.aborted, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'bad' })),
         tile('To do', h('b', { class: 'big' }, num(sum(s.concerns.flatMap((c) => c.partitions.map((p) => p.lag)))))),
         tile('Hold or wait', waiting.length ? waiting.map(([k, n]) => h('span', { class: 'count-line' }, badge(k), num(n))) : h('b', { class: 'big' }, '0')),
         tile('Oldest open', s.oldest_open ? h('a', { href: `#/transactions/${s.oldest_open.txn_id}` }, when(s.oldest_open.submitted_ms)) : h('span', { class: 'muted' }, 'none'))),
@@ -74,8 +74,8 @@ export function concerns(root) {
                 h('td', { class: 'end' }, p.paused && !own && !whole ? badge('paused') : null, own ? badge('paused') : null, pauser({ concern: c.name, partition: p.partition }, own, () => turn.now())));
             })) : empty('concerns', 'Its topics are not as they were published'));
       }),
-      card(['Callers', h('span', { class: 'muted small' }, 'who uses the edges, in about the last minute')], { flush: true }, callers.length ? table('Callers', ['Caller', { text: 'Requests', class: 'num' }, { text: 'Refused', class: 'num' }, { text: 'In flight', class: 'num' }, 'Limit', 'Edge'],
-        callers.map((c) => h('tr', null, h('td', { class: 'mono' }, c.caller), h('td', { class: 'num mono' }, num(c.requests)), h('td', { class: 'num mono' }, c.refused ? badge(num(c.refused), 'warn') : '0'), h('td', { class: 'num mono' }, num(c.in_flight)),
+      card(['Callers', h('span', { class: 'muted small' }, 'who uses the edges, in about the last minute')], { flush: true }, callers.length ? table('Callers', ['Caller', { text: 'Requests', class: 'num' }, { text: 'Rejected', class: 'num' }, { text: 'In flight', class: 'num' }, 'Limit', 'Edge'],
+        callers.map((c) => h('tr', null, h('td', { class: 'mono' }, c.caller), h('td', { class: 'num mono' }, num(c.requests)), h('td', { class: 'num mono' }, c.rejected ? badge(num(c.rejected), 'warn') : '0'), h('td', { class: 'num mono' }, num(c.in_flight)),
           h('td', null, c.limit ? chip(c.limit, 'Its entry of edge.callers in the platform file') : h('span', { class: 'muted' }, 'none')), h('td', { class: 'mono muted small' }, c.edge)))) : empty('concerns', 'Nobody has called an edge lately')),
       card('Members', { flush: true }, table('Members', ['Roles', 'Process', 'Host', { text: 'Version', class: 'num' }, { text: 'Started', class: 'num' }, ''],
         s.members.map((m) => h('tr', null, h('td', null, m.roles.map((r) => chip(r))), h('td', { class: 'mono' }, m.client, h('div', { class: 'muted small' }, m.id)), h('td', { class: 'mono' }, m.host), h('td', { class: 'num mono' }, m.version, Number(m.version) < Number(s.version) ? badge('old', 'warn') : null), h('td', { class: 'num muted' }, when(m.started_ms)), h('td', { class: 'end' }, badge(m.alive ? 'alive' : 'gone', m.alive ? 'good' : '')))))));

@@ -25,7 +25,7 @@ export function flows(root) {
   }), { small: true, icon: icon('play', 14), why: s.state === 'running' ? 'It runs.' : null });
   const sources = (list) => list.map((s) => card([icon('messages', 18), s.name, s.paused ? badge('paused') : s.members.length ? badge('in use', 'good') : badge('nobody', 'bad'), h('span', { class: 'muted small' }, `records of ${s.topic}`)],
     { actions: [h('span', { class: 'muted small' }, `${s.exact ? '' : 'up to '}${plural(s.lag, 'record')} to use`), pauser({ source: s.name }, s.paused, () => turn.now())] },
-    h('p', { class: 'muted small' }, 'Records that cannot be used are among the ', h('a', { href: '#/errors' }, 'errors'), '.')));
+    h('p', { class: 'muted small' }, 'Records that cannot be used are among the ', h('a', { href: '#/dead-letters' }, 'dead letters'), '.')));
   function draw(list, others) {
     put(body, sources(others), list.length ? list.map((s) => card([icon('clock', 18), s.name, badge(s.state, tones[s.state]), h('span', { class: 'muted small' }, `${s.cron} in ${s.time_zone} · ${s.method}`)],
       { flush: true, actions: [Number(s.next_ms) ? h('span', { class: 'muted small' }, 'next ', when(s.next_ms)) : null, run(s), pauser({ schedule: s.name }, Number(s.next_ms) === 0, () => turn.now())] },

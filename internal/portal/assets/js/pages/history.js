@@ -5,7 +5,7 @@ import { code, duration, full, plural, stamp } from '../format.js';
 import { badge, empty, failure, field, instanceLink, loading, pageHead, select, table } from '../ui.js';
 import { portal } from '../session.js';
 
-const states = [['', 'Any outcome'], ['committed', 'Committed'], ['refused', 'Refused'], ['stuck', 'Stuck']];
+const states = [['', 'Any outcome'], ['committed', 'Committed'], ['aborted', 'Aborted'], ['stuck', 'Stuck']];
 const ages = [['', 'Any time'], ['1', 'Last hour'], ['24', 'Last 24 hours'], ['48', 'Since yesterday'], ['168', 'Last 7 days']];
 const names = ['key', 'text', 'concern', 'request', 'command', 'state', 'error', 'caller', 'longer', 'hours', 'until'];
 

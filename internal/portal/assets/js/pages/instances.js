@@ -126,13 +126,13 @@ function one(root, concern, key, tab) {
 const value = (v) => (v && typeof v === 'object' && 'value' in v ? v.value : v);
 
 function state(v) {
-  const held = v.holders.find((w) => w.pending);
+  const held = v.holders.find((w) => w.intent);
   return h('div', null,
     facts(['Version', v.version], ['Partition', String(v.partition)], ['Last change', v.txn_id ? ident(v.txn_id, { short: true, href: `#/transactions/${v.txn_id}` }) : h('a', { href: `${instanceHref(v.concern, v.key)}/history` }, 'see the history')],
       Number(v.offset) >= 0 ? ['Offset', h('span', { class: 'mono' }, v.offset)] : null, ['Read from', v.source === 'feed' ? 'change feed' : v.source || 'nowhere']),
     h('div', { class: 'cols' },
       card('Committed', {}, v.committed ? tree(value(v.committed)) : h('p', { class: 'muted' }, 'It does not exist.')),
-      card('Pending', {}, held ? h('div', null, h('p', { class: 'small' }, badge('holds'), ' ', h('a', { class: 'mono', href: `#/transactions/${held.txn_id}` }, held.txn_id.slice(-12)), ` since `, when(held.submitted_ms)), diff(value(v.committed), value(held.pending), { labels: ['committed', 'pending'] }))
+      card('Write intent', {}, held ? h('div', null, h('p', { class: 'small' }, badge('prepared'), ' ', h('a', { class: 'mono', href: `#/transactions/${held.txn_id}` }, held.txn_id.slice(-12)), ` since `, when(held.submitted_ms)), diff(value(v.committed), value(held.intent), { labels: ['committed', 'intent'] }))
         : h('p', { class: 'muted' }, 'Nobody has prepared a change.'))),
     card('Holders and queue', { flush: v.holders.length + v.queue.length > 0 }, v.holders.length + v.queue.length ? table('Holders and queue', ['State', 'Transaction', 'Access', 'Commands', { text: 'Attempt', class: 'num' }, { text: 'Since', class: 'num' }],
       [...v.holders, ...v.queue].map((w) => h('tr', null, h('td', null, badge(w.state)), h('td', null, h('a', { class: 'mono', href: `#/transactions/${w.txn_id}` }, w.txn_id)), h('td', null, w.access), h('td', null, w.commands.join(', ') || '—'), h('td', { class: 'num' }, w.attempt), h('td', { class: 'num muted' }, when(w.submitted_ms)))))

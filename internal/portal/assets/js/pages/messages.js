@@ -7,7 +7,7 @@ import { portal } from '../session.js';
 import { VirtualList } from '../vlist.js';
 import { tones } from './transaction.js';
 
-const kinds = ['process', 'state', 'storage', 'error', 'response'];
+const kinds = ['process', 'state', 'storage', 'dead-letter', 'response'];
 const since = [['', 'From now on'], ['60000', 'The last minute'], ['600000', 'The last 10 min'], ['3600000', 'The last hour'], ['all', 'All there is']];
 const most = 5000;
 

@@ -23,19 +23,19 @@ async function configuration(body) {
   const v = await get('/v1/platform');
   const c = v.config;
   put(body, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Edge slots', num(c.edge_slots)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
-    card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', { text: 'Partitions', class: 'num' }, { text: 'Generation', class: 'num' }, 'Process records are kept', 'Changes', 'Quarantined records'],
-      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_home ? [' ', chip('idempotency keys', 'Its partitions remember idempotency keys')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.error_retention_ms)))))),
+    card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', { text: 'Partitions', class: 'num' }, { text: 'Generation', class: 'num' }, 'Process records are kept', 'Changes', 'Dead letters'],
+      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions remember idempotency keys')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
     card('As published', { actions: copyButton(JSON.stringify(v, null, 2), 'Copy as JSON') }, tree(c)));
 }
 
-const older = [['0', 'what is published'], ['604800000', 'a week, quarantined records'], ['86400000', 'a day, quarantined records'], ['3600000', 'an hour, quarantined records']];
+const older = [['0', 'what is published'], ['604800000', 'a week, dead letters'], ['86400000', 'a day, dead letters'], ['3600000', 'an hour, dead letters']];
 
 // purge deletes what is older than it has to be, and shows before what that is.
 function purge() {
   const plan = h('div');
   let age = '0', asked = 0;
   // Quarantined records alone may go before their time.
-  const what = () => ({ older_than_ms: age, kinds: age === '0' ? [] : ['error'] });
+  const what = () => ({ older_than_ms: age, kinds: age === '0' ? [] : ['dead-letter'] });
   const records = (p) => Number(p.to) - Number(p.from);
   const look = async () => {
     const own = ++asked;

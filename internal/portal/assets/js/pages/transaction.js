@@ -7,7 +7,7 @@ import { confirm } from '../dialog.js';
 import { act, portal } from '../session.js';
 import { poll } from '../poll.js';
 
-const over = ['committed', 'refused', 'unknown'];
+const over = ['committed', 'aborted', 'unknown'];
 
 export function transaction(root, r) {
   const id = r.parts[0];
@@ -100,7 +100,7 @@ const isEmpty = (v) => v === null || v === '' || typeof v === 'object' && !Objec
 const io = (label, v) => h('div', null, h('span', { class: 'io-label' }, label), isEmpty(v) ? h('span', { class: 'j-null' }, 'nothing') : tree(v));
 
 const outcomes = { done: 'good', failed: 'bad', kept: 'warn', 'to be undone': 'bad' };
-export const tones = { process: 'accent', state: 'warn', storage: 'good', error: 'bad', response: 'violet' };
+export const tones = { process: 'accent', state: 'warn', storage: 'good', 'dead-letter': 'bad', response: 'violet' };
 
 function timeline(t, open) {
   const begin = Number(t.submitted_ms);
@@ -109,7 +109,7 @@ function timeline(t, open) {
   return card('Timeline', { actions: h('span', { class: 'muted small' }, `${plural(t.records.length, 'record')} over ${duration(end - begin)}`) },
     h('ol', { class: 'timeline' }, t.records.map((r) => {
       const key = `${r.topic}/${r.partition}/${r.offset}/${r.key}`;
-      const own = Number(r.record?.visit?.attempt ?? r.record?.parked?.visit?.attempt ?? 0);
+      const own = Number(r.record?.visit?.attempt ?? r.record?.suspended_visit?.visit?.attempt ?? 0);
       const again = own > attempt && attempt > 0;
       attempt = Math.max(attempt, own);
       return h('li', { class: tones[r.kind] ?? '' },

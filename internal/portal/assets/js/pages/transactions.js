@@ -9,7 +9,7 @@ import { poll } from '../poll.js';
 import { VirtualList } from '../vlist.js';
 
 const pageSize = 100;
-const titles = { running: 'Running', parked: 'Parked', timed: 'Timed', stuck: 'Stuck', committed: 'Committed', refused: 'Refused' };
+const titles = { running: 'Running', waiting: 'Waiting', delayed: 'Delayed', stuck: 'Stuck', committed: 'Committed', aborted: 'Aborted' };
 const ages = [['', 'Any age'], ['o1000', 'Older than 1 s'], ['o10000', 'Older than 10 s'], ['o60000', 'Older than 1 min'], ['o600000', 'Older than 10 min'], ['n60000', 'In the last minute'], ['n600000', 'In the last 10 min']];
 const live = { on: true, selected: '' }; // kept while one looks at a transaction
 
@@ -40,11 +40,11 @@ export function transactions(root, r) {
   const toggle = h('button', { type: 'button', onclick: flip, title: 'Space' });
   const stuck = act('Try stuck ones again…', 'operator', retryMany, { icon: icon('retry') });
   stuck.hidden = true;
-  const committed = h('div', { class: 'stat' }), refused = h('div', { class: 'stat' });
+  const committed = h('div', { class: 'stat' }), aborted = h('div', { class: 'stat' });
   const search = h('input', { type: 'search', 'data-search': true, placeholder: 'Key or id', 'aria-label': 'Key of an instance, or beginning of an id', value: filter.key, oninput: debounce((e) => change('key', e.target.value.trim())), onkeydown: (e) => { if (e.key === 'Enter') past(); } });
   const errorBox = h('input', { type: 'search', placeholder: 'Error contains', 'aria-label': 'Part of the error', value: filter.error, oninput: debounce((e) => change('error', e.target.value.trim())) });
 
-  put(root, pageHead('Transactions', status, committed, refused, toggle, stuck, act('Cancel many…', 'operator', cancelMany)),
+  put(root, pageHead('Transactions', status, committed, aborted, toggle, stuck, act('Cancel many…', 'operator', cancelMany)),
     h('div', { class: 'filters' }, tabs), h('div', { class: 'filters' },
       h('div', { class: 'searchbox' }, icon('search', 15), search),
       select('Concern', [['', 'Any Concern'], ...portal.concerns.map((c) => [c, c])], filter.concern, (v) => change('concern', v)),
@@ -147,7 +147,7 @@ export function transactions(root, r) {
     try {
       const t = await get('/v1/activity/throughput', {}, { signal });
       put(committed, h('small', null, 'committed'), spark(t.committed, { bucketMs: t.bucket_ms, tone: 'good', label: 'committed per second' }));
-      put(refused, h('small', null, 'refused'), spark(t.refused, { bucketMs: t.bucket_ms, tone: 'bad', label: 'refused per second' }));
+      put(aborted, h('small', null, 'aborted'), spark(t.aborted, { bucketMs: t.bucket_ms, tone: 'bad', label: 'aborted per second' }));
     } catch { /* the list says what is wrong */ }
   }
 
@@ -164,7 +164,7 @@ export function transactions(root, r) {
       run: async (reason) => {
         const res = await post(path, { filter: what, all: true, reason });
         turn.now();
-        const n = res.items.filter((i) => i.state === 'STATE_REFUSED').length;
+        const n = res.items.filter((i) => i.state === 'STATE_ABORTED').length;
         return `${plural(n, 'transaction')} ${said}${res.more ? '; there are more' : ''}`;
       },
     });
@@ -176,7 +176,7 @@ export function transactions(root, r) {
   }
   function cancelMany() {
     many({
-      path: '/v1/platform/transactions:cancel', states: { running: ['holds'], parked: ['parked', 'restarts'], timed: ['timed'] },
+      path: '/v1/platform/transactions:cancel', states: { running: ['prepared'], waiting: ['waiting', 'restarting'], delayed: ['delayed'] },
       title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Every transaction that holds or waits${which}. One that commits first stays committed.`,
       never: 'What has ended, or is stuck, cannot be cancelled. Choose running, parked or timed ones, or all.', done: 'cancelled',
     });

@@ -1,6 +1,6 @@
 -- +goose Up
 -- The last change of each instance whose row was rejected. It supersedes the row.
-CREATE TABLE rkcy_parked (
+CREATE TABLE rkcy_rejected (
     concern    text        NOT NULL,
     key        text        NOT NULL,
     generation bigint      NOT NULL,
@@ -12,4 +12,4 @@ CREATE TABLE rkcy_parked (
 );
 
 -- +goose Down
-DROP TABLE rkcy_parked;
+DROP TABLE rkcy_rejected;

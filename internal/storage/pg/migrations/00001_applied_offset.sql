@@ -1,7 +1,7 @@
 -- +goose Up
 -- The applied offset of each storage partition, written in the same transaction
 -- as the rows. last_number is the sequence number of the last applied change.
-CREATE TABLE rkcy_watermark (
+CREATE TABLE rkcy_applied_offset (
     concern     text        NOT NULL,
     generation  bigint      NOT NULL,
     partition   integer     NOT NULL,
@@ -12,4 +12,4 @@ CREATE TABLE rkcy_watermark (
 );
 
 -- +goose Down
-DROP TABLE rkcy_watermark;
+DROP TABLE rkcy_applied_offset;
