@@ -29,7 +29,7 @@ const (
 	targetName   = "main"
 )
 
-// application is the rpg example.
+// application returns the rpg example.
 func application() node.Application {
 	return node.Application{
 		Name: "rpg",
@@ -43,7 +43,7 @@ func application() node.Application {
 	}
 }
 
-// nodeConfig is what a child needs to know to take part in a platform.
+// nodeConfig configures a child process of a platform.
 type nodeConfig struct {
 	Bootstrap   string     `json:"bootstrap"`
 	DSN         string     `json:"dsn"`
@@ -52,17 +52,18 @@ type nodeConfig struct {
 	Workers     int        `json:"workers"`
 	CacheBytes  int64      `json:"cache_bytes"`
 	Roles       node.Roles `json:"roles"`
-	// Session is the session time-out; 0 is the default.
+	// Session is the session timeout; 0 is the default.
 	Session time.Duration `json:"session_ns,omitempty"`
 
-	// Telemetry, where set, is served and sent.
+	// Telemetry, if set, enables metrics and traces.
 	Telemetry *provider.Config `json:"telemetry,omitempty"`
 
-	// History is how long ended transactions are kept; "" is the default.
+	// History is the retention period of ended transactions, or empty for the default.
 	History string `json:"history,omitempty"`
 
 	Settings map[string]string `json:"settings,omitempty"`
-	// Tunnel is where the node takes first visits without the log; "" if nobody sends any.
+	// Tunnel is the address at which the node accepts direct first visits. It is empty if all
+	// requests go through the log.
 	Tunnel string `json:"tunnel,omitempty"`
 }
 
@@ -81,7 +82,7 @@ func (c nodeConfig) platform() platformfile.Config {
 	}})
 }
 
-// prepare makes the topics and tables of a platform.
+// prepare creates the topics and tables of a platform.
 func (c nodeConfig) prepare(ctx context.Context, logger *slog.Logger) error {
 	p := c.platform()
 	update, err := rollout.PrepareUpdate(ctx, node.Stream(p, "bench", logger), p)

@@ -12,8 +12,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// floor is the client of the floor's worker: the same producer and reader as
-// the platform's edge has, and nothing else.
+// floor is the client for the bare commit baseline. It uses the same producer and reader as an
+// edge, and nothing else.
 type floor struct {
 	child      *child
 	partitions int
@@ -63,7 +63,7 @@ func newFloor(ctx context.Context, bootstrap string, partitions int) (*floor, er
 	case <-started:
 		return f, nil
 	case <-ended:
-		return nil, errors.Join(errors.New("the answers of the floor cannot be followed"), f.fault)
+		return nil, errors.Join(errors.New("cannot read the floor's responses"), f.fault)
 	}
 }
 

@@ -11,11 +11,11 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// baseline is the same game written by hand on PostgreSQL, with a column per
-// kind of money and the rules as checks of the table.
+// baseline is the game implemented directly on PostgreSQL, with a column per currency and CHECK
+// constraints for the rules.
 type baseline struct {
 	pool    *pgxpool.Pool
-	retries func() // called for every try that did not serialize
+	retries func() // called for each serialization failure or deadlock
 }
 
 const baselineTable = `CREATE TABLE IF NOT EXISTS bench_character (
@@ -69,8 +69,8 @@ const (
 
 var errShort = errors.New("not enough money")
 
-// trade reads both rows, checks, and writes both, in one transaction: lock is
-// "" or " FOR UPDATE".
+// trade reads both rows, checks the balances, and writes both rows in one transaction. lock is
+// either empty or " FOR UPDATE".
 func (b *baseline) trade(ctx context.Context, level pgx.TxIsoLevel, lock string, lhs, rhs string, gold, faction int64) error {
 	return pgx.BeginTxFunc(ctx, b.pool, pgx.TxOptions{IsoLevel: level}, func(tx pgx.Tx) error {
 		money := map[string]*[2]int64{lhs: {}, rhs: {}}
@@ -98,7 +98,8 @@ func (b *baseline) trade(ctx context.Context, level pgx.TxIsoLevel, lock string,
 	})
 }
 
-// retried repeats what did not serialize, as the manual of PostgreSQL asks for.
+// retried calls f, and retries it after a serialization failure or deadlock, as the PostgreSQL
+// manual recommends.
 func (b *baseline) retried(ctx context.Context, f func() error) error {
 	for {
 		err := f()
@@ -130,9 +131,8 @@ func (b *baseline) tradeRowLocked(characters int) operation {
 	}
 }
 
-// tradeTuned is the trade in one round trip: two updates in key order, which
-// lock their rows, in one pipeline, which PostgreSQL runs as one transaction;
-// the table's checks refuse what the handlers would.
+// tradeTuned runs a trade in one round trip: two pipelined updates in key order, which PostgreSQL
+// runs as one transaction. The table's constraints reject overdrafts.
 func (b *baseline) tradeTuned(characters int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		x, y := pair(rnd, characters)
@@ -157,8 +157,8 @@ func (b *baseline) tradeTuned(characters int) operation {
 	}
 }
 
-// fundTransaction is how most people write it: read, change, write,
-// SERIALIZABLE.
+// fundTransaction funds a character in the usual way, with a SERIALIZABLE read-modify-write
+// transaction.
 func (b *baseline) fundTransaction(characters int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		id := characterID(rnd.IntN(characters))
@@ -175,7 +175,7 @@ func (b *baseline) fundTransaction(characters int) operation {
 	}
 }
 
-// fundStatement is one statement.
+// fundStatement funds a character with a single UPDATE.
 func (b *baseline) fundStatement(characters int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		var have int64
@@ -196,7 +196,7 @@ func (b *baseline) read(characters int) operation {
 	}
 }
 
-// readMany reads by so many primary keys in one query.
+// readMany reads the given number of primary keys in one query.
 func (b *baseline) readMany(characters, keys int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		ids := make([]string, keys)
@@ -221,7 +221,7 @@ func (b *baseline) readMany(characters, keys int) operation {
 	}
 }
 
-// checkSums is that of the game.
+// checkSums checks that the baseline conserved money.
 func (b *baseline) checkSums(ctx context.Context, n int) error {
 	var gold, faction int64
 	err := b.pool.QueryRow(ctx, "SELECT sum(gold)::bigint, sum(faction_0)::bigint FROM bench_character").Scan(&gold, &faction)

@@ -15,8 +15,8 @@ type brokerReady struct {
 	Bootstrap string `json:"bootstrap"`
 }
 
-// runBroker is a child that runs an embedded broker, so that what the broker
-// allocates does not count as the node's.
+// runBroker runs an embedded broker in a child process, so that its allocations are not attributed
+// to the node.
 func runBroker(ctx context.Context, cfg brokerConfig) error {
 	b, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{DataDir: cfg.DataDir})
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// The floor is the bare commit: a request goes through the log to a worker, which appends one
-// record for all that have come together to its journal, and answers through the log. No state,
-// no holds, no storage, no protobuf. One visit of a transaction cannot be faster.
+// The floor is the bare commit, the lower bound for one visit through the log. Requests go through
+// the log to a worker, which appends one journal record per batch and responds through the log.
+// There is no state, locking, storage or protobuf encoding.
 
 const (
 	floorTopic     = "bench.floor.process"
@@ -28,7 +28,7 @@ type floorConfig struct {
 	Partitions int    `json:"partitions"`
 }
 
-// runFloor is a child that runs the worker of the floor.
+// runFloor runs the floor's worker in a child process.
 func runFloor(ctx context.Context, cfg floorConfig) error {
 	heap.Tune(0)
 	ctx, stop := context.WithCancel(ctx)

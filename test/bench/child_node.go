@@ -17,16 +17,16 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// nodeReady is what a node says when it serves.
+// nodeReady is the message that a node prints once it is serving.
 type nodeReady struct {
 	GRPC string `json:"grpc"`
 	HTTP string `json:"http"`
-	// Settled is the time from the last assignment of partitions until all of
-	// them are served, SinceFirst that from the first one: the workers of a node
-	// join the group one after the other, each with a rebalance.
+	// Settled is the time from the last partition assignment until all partitions are served.
+	// SinceFirst is measured from the first assignment instead. They differ because a node's
+	// workers join the group one at a time, each causing a rebalance.
 	Settled    time.Duration `json:"settled_ns"`
 	SinceFirst time.Duration `json:"since_first_ns"`
-	// Restores lists how long each partition took, as the node logs it.
+	// Restores lists the restore time of each partition, from the node's log.
 	Restores []restored `json:"restores"`
 }
 
@@ -37,7 +37,7 @@ type restored struct {
 	Took      time.Duration `json:"took_ns"`
 }
 
-// runNode is a child that runs a node, in full or some roles of it.
+// runNode runs a node with the configured roles in a child process.
 func runNode(ctx context.Context, cfg nodeConfig) error {
 	heap.Tune(choose(cfg.Roles.Processor, cfg.CacheBytes, 0))
 	watch := &restoreWatch{Handler: slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})}
@@ -66,7 +66,7 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 	go func() { done <- n.Run(ctx) }()
 	select {
 	case err := <-done:
-		return errors.Join(err, errors.New("the node ended by itself"))
+		return errors.Join(err, errors.New("the node exited before it was ready"))
 	case <-n.Ready():
 	}
 	err = serveChild(os.Stdin, os.Stdout, watch.ready(n), childHooks{
@@ -77,7 +77,7 @@ func runNode(ctx context.Context, cfg nodeConfig) error {
 	return errors.Join(err, <-done)
 }
 
-// restoreWatch passes warnings on, and notes what the log says of restores.
+// restoreWatch is a log handler that forwards warnings and records restore times.
 type restoreWatch struct {
 	slog.Handler
 	mu          sync.Mutex

@@ -16,18 +16,18 @@ import (
 
 type storageConfig struct {
 	Node nodeConfig `json:"node"`
-	// Changes is how many there are in the storage topic.
+	// Changes is the number of changes in the storage topic.
 	Changes uint64 `json:"changes"`
 }
 
 type storageReady struct {
-	// Took is the time from the first batch being written to the last.
+	// Took is the time from the start of the first batch to the end of the last.
 	Took    time.Duration `json:"took_ns"`
 	Batches uint64        `json:"batches"`
 }
 
-// runStorage is a child that runs one storage writer until it has applied all
-// that is in its topic, and then says how long that took.
+// runStorage runs one storage worker in a child process until it has applied its whole topic, and
+// then reports the duration.
 func runStorage(ctx context.Context, cfg storageConfig) error {
 	heap.Tune(0)
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -56,7 +56,7 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 		select {
 		case <-tick.C:
 		case err := <-done:
-			return errors.Join(err, errors.New("the writer ended before it was done"))
+			return errors.Join(err, errors.New("the storage worker exited before it had applied all changes"))
 		}
 	}
 	err = serveChild(os.Stdin, os.Stdout, storageReady{Took: timed.last.Sub(timed.first), Batches: w.Status().Batches}, childHooks{})
@@ -64,9 +64,9 @@ func runStorage(ctx context.Context, cfg storageConfig) error {
 	return errors.Join(err, <-done)
 }
 
-// timedTarget notes when the first batch came and the last one was written. The
-// time to join the group is not in it, that of reading and decoding is, but for
-// the first batch. Its times may be read once all changes are applied.
+// timedTarget records when the first batch arrived and when the last was written. This excludes
+// joining the group and reading the first batch. The times may be read once all changes are
+// applied.
 type timedTarget struct {
 	storage.Target
 	first, last time.Time

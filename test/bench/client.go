@@ -26,9 +26,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// client submits transactions from this process, as an edge does: the
-// services of the example make them, a txnclient.Client sends them through a producer
-// and gets the answers from the response topic.
+// client submits transactions from this process, as an edge does. The example's services build
+// them, and a txnclient.Client sends them and receives the responses.
 type client struct {
 	game     rpgv1.RpgServiceServer
 	attempts atomic.Uint64
@@ -36,19 +35,20 @@ type client struct {
 
 	edge     uint64
 	client   *txnclient.Client
-	tunnel   *tunnel.Client // nil: everything goes through the log
+	tunnel   *tunnel.Client // nil if all requests go through the log
 	producer *kafka.Packer
 	reader   *kafka.Reader
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
-	fault    error // of the reader; read after wg
+	fault    error // the reader's error; read only after wg.Wait
 
 	mu     sync.Mutex
-	nodes  []string // addresses of their tunnels
+	nodes  []string // the nodes' tunnel addresses
 	owners map[record.TopicPartition]int
 }
 
-// ownerOf returns the node to ask for a partition; with wrong, the next one from now on. An edge learns that by gossip.
+// ownerOf returns the presumed owner of a partition. If wrong is true, it first advances to the
+// next node. A real edge learns the owners by gossip.
 func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -58,7 +58,7 @@ func (c *client) ownerOf(tp record.TopicPartition, wrong bool) string {
 	return c.nodes[c.owners[tp]%len(c.nodes)]
 }
 
-// meet returns the configuration of one more node, which the client asks, too.
+// meet returns the configuration for an additional node, and adds that node to the client's list.
 func (c *client) meet(cfg nodeConfig) (_ nodeConfig, err error) {
 	if c.tunnel != nil {
 		c.mu.Lock()
@@ -79,8 +79,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	router := topology.NewRouter(version.GetConfig())
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
-	// The node's edge, if there is one, follows a slot of its own choice. It
-	// drops what is not for it, should that be the same.
+	// The node's edge may read the same response partition. Each ignores the other's responses.
 	slot := record.TopicPartition{Topic: p.Names().ResponseTopic(), Partition: 0}
 
 	c := &client{edge: binary.BigEndian.Uint64(id[:]), owners: map[record.TopicPartition]int{}}
@@ -136,11 +135,11 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 	case <-started:
 		return c, nil
 	case <-ended:
-		return nil, errors.Join(errors.New("the answers cannot be followed"), c.fault)
+		return nil, errors.Join(errors.New("cannot read the responses"), c.fault)
 	}
 }
 
-// freeAddr returns an address of this machine at which nobody listens.
+// freeAddr returns an unused loopback address.
 func freeAddr() (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // at once
 	if err != nil {
@@ -171,8 +170,7 @@ func (c *client) close() error {
 	return c.fault
 }
 
-// serviceCatcher takes the place of a gRPC server, to call a service without
-// one.
+// serviceCatcher captures a registered gRPC service, so that it can be called without a server.
 type serviceCatcher struct{ service any }
 
 // RegisterService implements grpc.ServiceRegistrar.

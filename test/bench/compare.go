@@ -10,13 +10,13 @@ import (
 	"text/tabwriter"
 )
 
-// compare sets the ratios of a run against those that were recorded, and
-// returns an error if one has become worse by more than the tolerance.
+// compare compares the ratios of a run with a recorded run. It returns an error if any has
+// regressed by more than the tolerance.
 func compare(args []string, out io.Writer) error {
 	f := flag.NewFlagSet("bench compare", flag.ContinueOnError)
-	tolerance := f.Float64("tolerance", 0.15, "by which share a ratio may be worse")
+	tolerance := f.Float64("tolerance", 0.15, "fraction by which a ratio may regress")
 	before := f.String("recorded", "", "recorded run (default: the last in docs/bench)")
-	after := f.String("run", "", "run to look at (default: the last in build/bench)")
+	after := f.String("run", "", "run to check (default: the last in build/bench)")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -29,7 +29,7 @@ func compare(args []string, out io.Writer) error {
 		return err
 	}
 	if recorded.Options.Quick != run.Options.Quick {
-		return errors.New("one of the runs is a quick one, the other is not")
+		return errors.New("cannot compare a -quick run with a full run")
 	}
 	return compareResults(recorded, run, *tolerance, out)
 }
@@ -38,7 +38,7 @@ func resultOr(file, dir string) (*result, error) {
 	if file == "" {
 		files, err := filepath.Glob(filepath.Join(dir, "*.json"))
 		if err != nil || len(files) == 0 {
-			return nil, fmt.Errorf("there is no run in %s; make bench makes one", dir)
+			return nil, fmt.Errorf("no run found in %s; run make bench first", dir)
 		}
 		slices.Sort(files)
 		file = files[len(files)-1]
@@ -76,10 +76,10 @@ func compareResults(recorded, run *result, tolerance float64, out io.Writer) err
 	return nil
 }
 
-// better returns by which share a ratio has become better; negative: worse.
+// better returns the relative improvement of a ratio, which is negative for a regression.
 func better(old, now ratio) float64 {
 	if old.Less {
-		if old.Value <= 0 || now.Value <= 0 { // memory below the cache: good
+		if old.Value <= 0 || now.Value <= 0 { // the process used less memory than its cache size
 			return 0
 		}
 		return old.Value/now.Value - 1

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// aRun is a run with one of everything that is judged.
+// aRun returns a result with one measurement of each kind that has a target.
 func aRun(rate float64, p50 time.Duration) *result {
 	r := &result{Options: options{Brokers: []string{brokerKafka}, InFlight: []int{1, 512}, CacheBytes: 256 << 20}}
 	add := func(broker, system, workload string, inFlight int, rate float64, p50 time.Duration, n *nodeCell) {
@@ -16,7 +16,7 @@ func aRun(rate float64, p50 time.Duration) *result {
 		})
 	}
 	add(brokerNone, sysSerializable, wlTrade, 512, 4000, 0, nil)
-	// Three turns; the machine is slow while the rivals have their first, and fast in their last.
+	// Three rounds. The machine is slow during the rivals' first round, and fast during their last.
 	for _, speed := range []float64{0.5, 1, 2} {
 		add(brokerKafka, sysRocketcycle, wlTrade, 1, 200, p50, &nodeCell{RSS: 200 << 20})
 		r.Cells[len(r.Cells)-1].Rivals = map[string]measured{sysFloor: {P50: time.Duration(2500/speed) * time.Microsecond}}
@@ -38,7 +38,7 @@ func (r *result) ratio(t *testing.T, name string) ratio {
 	return ratio{}
 }
 
-func TestJudge(t *testing.T) {
+func TestJudgeComparesRatiosWithTargets(t *testing.T) {
 	r := aRun(9000, 3*time.Millisecond)
 	for _, c := range []struct {
 		name  string
@@ -60,7 +60,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-func TestCompare(t *testing.T) {
+func TestCompareReportsRegressions(t *testing.T) {
 	recorded := aRun(9000, 6*time.Millisecond)
 	for name, c := range map[string]struct {
 		run   *result
@@ -70,7 +70,7 @@ func TestCompare(t *testing.T) {
 		"better":        {aRun(12_000, 4*time.Millisecond), ""},
 		"within":        {aRun(8500, 6*time.Millisecond), ""},
 		"lower rate":    {aRun(6000, 6*time.Millisecond), "trade, 512 in flight: rate / " + sysTuned},
-		"longer answer": {aRun(9000, 9*time.Millisecond), "p50 / bare commit"},
+		"higher latency": {aRun(9000, 9*time.Millisecond), "p50 / bare commit"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
@@ -91,7 +91,7 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-func TestResultSurvivesItsFile(t *testing.T) {
+func TestResultRoundTrip(t *testing.T) {
 	r := aRun(9000, 6*time.Millisecond)
 	r.Time = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	file, err := r.write(t.TempDir())

@@ -16,52 +16,52 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 )
 
-// A child does its work in a process of its own, so that its memory and
-// allocations are its own, and is driven by lines of JSON: one request on its
-// standard input, one reply on its standard output. It ends when its standard
-// input does, so none outlives the benchmark.
+// Each measured component runs in a child process, so that its memory and allocations can be
+// measured separately. The parent sends requests as JSON lines on the child's standard input, and
+// reads the replies from its standard output. A child exits when its standard input is closed, so
+// none outlives the benchmark.
 
-// request is a line to a child.
+// request is a command to a child.
 type request struct {
 	Op   string `json:"op"`
 	File string `json:"file,omitempty"`
 	SQL  string `json:"sql,omitempty"`
 }
 
-// Operations of every child.
+// The operations of a request.
 const (
 	opUsage    = "usage"     // reply with a usage
 	opCPUStart = "cpu-start" // write a CPU profile to File until opCPUStop
 	opCPUStop  = "cpu-stop"
 	opMemory   = "memory"   // write the profile of allocations so far to File
-	opSnapshot = "snapshot" // nodes only: SQL must be true of a snapshot
+	opSnapshot = "snapshot" // nodes only: check that SQL returns true in a snapshot
 )
 
-// reply is a line from a child. The first comes unasked, once it is ready.
+// reply is a child's response. A child sends the first one, without a request, when it is ready.
 type reply struct {
 	Error string          `json:"error,omitempty"`
 	Usage *usage          `json:"usage,omitempty"`
 	Ready json.RawMessage `json:"ready,omitempty"`
 }
 
-// usage is what a child has used since it started.
+// usage is a child's resource use since it started.
 type usage struct {
 	AllocBytes   uint64        `json:"alloc_bytes"`
 	AllocObjects uint64        `json:"alloc_objects"`
 	RSSBytes     uint64        `json:"rss_bytes"`
 	PeakRSSBytes uint64        `json:"peak_rss_bytes"`
 	CPU          time.Duration `json:"cpu_ns"`
-	// Processor is there for nodes only.
+	// Processor is set only for nodes.
 	Processor processor.Status `json:"processor"`
 }
 
-// childHooks are what only a node can do.
+// childHooks implements the operations that only nodes support.
 type childHooks struct {
-	usage    func(*usage) // completes it
+	usage    func(*usage) // adds the processor's status
 	snapshot func(sql string) error
 }
 
-// serveChild answers requests until in ends.
+// serveChild handles requests until in is closed.
 func serveChild(in io.Reader, out io.Writer, ready any, hooks childHooks) error {
 	enc := json.NewEncoder(out)
 	raw, err := json.Marshal(ready)
@@ -109,12 +109,12 @@ func answer(q request, r *reply, hooks childHooks) error {
 		if err != nil {
 			return err
 		}
-		return pprof.StartCPUProfile(f) // the file is closed with the process
+		return pprof.StartCPUProfile(f) // the file stays open until the process exits
 	case opCPUStop:
 		pprof.StopCPUProfile()
 		return nil
 	case opMemory:
-		runtime.GC() // the profile has what was allocated up to the last collection
+		runtime.GC() // the profile covers allocations up to the last collection
 		f, err := os.Create(q.File)
 		if err != nil {
 			return err
@@ -125,7 +125,7 @@ func answer(q request, r *reply, hooks childHooks) error {
 	}
 }
 
-// child is a running child, as its parent sees it.
+// child is the parent's handle to a child process.
 type child struct {
 	name string
 	cmd  *exec.Cmd
@@ -135,8 +135,8 @@ type child struct {
 	out *json.Decoder
 }
 
-// startChild runs this program again as a child of a kind, with a
-// configuration, and decodes into ready what it says when it is.
+// startChild runs this program as a child of the given kind. It waits for the child's first reply
+// and decodes it into ready.
 func startChild(kind string, cfg, ready any) (*child, error) {
 	exe, err := os.Executable()
 	if err != nil {
@@ -199,14 +199,14 @@ func (c *child) usage() (usage, error) {
 	return *r.Usage, nil
 }
 
-// kill ends the child as a crash does.
+// kill sends SIGKILL to the child and waits for it to exit.
 func (c *child) kill() error {
 	err := c.cmd.Process.Kill()
-	_ = c.cmd.Wait() // says that it was killed
+	_ = c.cmd.Wait() // the error only reports the kill
 	return err
 }
 
-// stop lets the child end in order.
+// stop shuts the child down gracefully, and kills it after 30 s.
 func (c *child) stop() error {
 	err := c.in.Close()
 	late := time.AfterFunc(30*time.Second, func() { _ = c.cmd.Process.Kill() })

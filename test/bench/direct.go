@@ -13,15 +13,14 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// directKeys is how many characters a batched direct read asks for.
+// directKeys is the number of characters in a batched direct read.
 const directKeys = 100
 
-// directInFlight is how many callers read directly at a time, besides one alone.
+// directInFlight is the number of callers for concurrent direct reads.
 const directInFlight = 64
 
-// directOp reads so many characters with session consistency in one call through
-// gRPC, and decodes them. A read that was not answered by the owner's cache is a
-// fault: it is not what is measured.
+// directOp returns an operation that reads and decodes keys characters in one gRPC call, with
+// session consistency. It fails if a read goes through the log instead of the owner's cache.
 func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 	reads := edgev1.NewReadServiceClient(conn)
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
@@ -39,14 +38,14 @@ func directOp(conn *grpc.ClientConn, characters, keys int) operation {
 			case a.GetError() != nil || a.GetThroughLog():
 				return fmt.Errorf("direct read of %s: %v, through the log: %t", a.GetKey(), a.GetError(), a.GetThroughLog())
 			case a.GetInstance().UnmarshalTo(&c) != nil || c.GetId() != in.GetKeys()[i] || c.GetCurrency() == nil:
-				return fmt.Errorf("direct read of %s: %v is not it", in.GetKeys()[i], &c)
+				return fmt.Errorf("direct read of %s returned the wrong instance: %v", in.GetKeys()[i], &c)
 			}
 		}
 		return nil
 	}
 }
 
-// direct measures direct reads, one call a read and batched.
+// direct measures single and batched direct reads.
 func (g *gameRun) direct(ctx context.Context) error {
 	remote, err := dial(g.ready.GRPC)
 	if err != nil {
@@ -70,8 +69,7 @@ func (g *gameRun) direct(ctx context.Context) error {
 	return nil
 }
 
-// settled waits until an owner serves direct reads: the lease of one that has just
-// started may not be there yet.
+// settled waits until op succeeds. A newly started owner may not have its read lease yet.
 func settled(ctx context.Context, op operation) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -84,8 +82,7 @@ func settled(ctx context.Context, op operation) error {
 	}
 }
 
-// each turns a measurement of calls into one of what they did, so many each.
-// Response times stay those of the call.
+// each converts a cell from calls to items, with n items per call. Response times remain per call.
 func (c *cell) each(n int) {
 	c.Ops *= n
 	c.Rate *= float64(n)
@@ -94,8 +91,8 @@ func (c *cell) each(n int) {
 	c.DatabaseCPUPer /= float64(n)
 }
 
-// judgeDirect compares direct reads with those by primary key, and batched ones
-// also with a query for as many keys.
+// judgeDirect compares direct reads with PostgreSQL reads by primary key. It also compares batched
+// reads with a query for the same number of keys.
 func (r *result) judgeDirect(broker string, add func(ratio)) {
 	for _, n := range []int{1, directInFlight} {
 		one, batched := r.find(broker, sysGRPC, wlDirect, n), r.find(broker, sysGRPC, wlDirectBatch, n)

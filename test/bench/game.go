@@ -11,14 +11,14 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// startGold and startFaction are what a character has at the start, so much
-// that no trade is refused.
+// startGold and startFaction are a character's opening balances, which are large enough that no
+// trade fails.
 const (
 	startGold    = 1_000_000_000
 	startFaction = 1_000_000_000
 )
 
-// characterID returns the id of character i, as long as a generated one.
+// characterID returns the id of character i. It has the same length as a generated id.
 func characterID(i int) string {
 	id := []byte("00000000-0000-7000-8000-000000000000") // Sprintf would take 4 % of the callers' time
 	for at := len(id) - 1; i > 0; at, i = at-1, i/10 {
@@ -27,11 +27,10 @@ func characterID(i int) string {
 	return string(id)
 }
 
-// playerID returns the id of the player of character i, where players are not
-// created.
+// playerID returns the id of character i's player, for workloads that do not create players.
 func playerID(i int) string { return fmt.Sprintf("00000000-0000-7000-9000-%012d", i/perPlayer) }
 
-// game is what both the service in this process and the gRPC client can do.
+// game is implemented by both the in-process service and the gRPC client.
 type game interface {
 	trade(context.Context, *rpgv1.TradeRequest) (*rpgv1.TradeResponse, error)
 	fund(context.Context, *rpgv1.FundCharacterRequest) (*rpgv1.Character, error)
@@ -50,7 +49,7 @@ func (c *client) read(ctx context.Context, in *rpgv1.ReadCharacterRequest) (*rpg
 	return c.game.ReadCharacter(ctx, in)
 }
 
-// remote is the game through gRPC.
+// remote implements game over gRPC.
 type remote struct {
 	conn *grpc.ClientConn
 	rpc  rpgv1.RpgServiceClient
@@ -76,7 +75,7 @@ func (r *remote) read(ctx context.Context, in *rpgv1.ReadCharacterRequest) (*rpg
 	return r.rpc.ReadCharacter(ctx, in)
 }
 
-// amounts draws what a trade moves.
+// amounts returns random amounts for a trade.
 func amounts(rnd *rand.Rand) (gold, faction int64) { return 1 + rnd.Int64N(5), 1 + rnd.Int64N(3) }
 
 func tradeOp(g game, characters int) operation {
@@ -119,10 +118,10 @@ func readOp(g game, characters int) operation {
 	}
 }
 
-// perPlayer is how many characters a player has, its limit where none is set.
+// perPlayer is the number of characters per player, which is the game's default limit.
 const perPlayer = 10
 
-// createCharacters makes the characters of the workloads, and their players.
+// createCharacters creates n characters and their players.
 func createCharacters(ctx context.Context, c *client, n int) error {
 	players := make([]string, (n+perPlayer-1)/perPlayer)
 	err := all(ctx, len(players), 64, func(ctx context.Context, i int) error {
@@ -146,8 +145,8 @@ func newCharacter(i int, player string) *rpgv1.Character {
 	}
 }
 
-// checkSums reads every character: trades conserve gold and faction_0, funds
-// add faction_2. A benchmark of a system that loses money has no result.
+// checkSums reads every character and checks that trades conserved gold and faction_0. Funding
+// changes only faction_2. A run that loses money is invalid.
 func checkSums(ctx context.Context, c *client, n int) error {
 	got := make([]*rpgv1.Character, n)
 	err := all(ctx, n, 64, func(ctx context.Context, i int) (err error) {

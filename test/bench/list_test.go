@@ -16,7 +16,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// BenchmarkList reads a page of 50 players, and does the same by hand. docs/performance.md has the ratio.
+// BenchmarkList compares a list of 50 players with the equivalent handwritten query.
+// docs/performance.md has the ratio.
 func BenchmarkList(b *testing.B) {
 	dsn := platformtest.Database(b)
 	if _, err := pg.Migrate(b.Context(), dsn, db.Migrations(), nil); err != nil {

@@ -9,12 +9,11 @@ import (
 	"time"
 )
 
-// operation is one unit of work. Callers are numbered from 0; rnd is the
-// caller's own. It reports whether the operation did what it was asked, or was
-// refused by the rules of the game, which counts as done, too.
+// operation performs one unit of work. Callers are numbered from 0, and each has its own rnd. An
+// error ends the load.
 type operation func(ctx context.Context, caller int, rnd *rand.Rand) error
 
-// measured is what a load saw.
+// measured holds the throughput and latency of a load.
 type measured struct {
 	Ops     int           `json:"ops"`
 	Seconds float64       `json:"seconds"`
@@ -23,16 +22,15 @@ type measured struct {
 	P99     time.Duration `json:"p99_ns"`
 	Max     time.Duration `json:"max_ns"`
 
-	all int // operations, with those of the warm-up
+	all int // number of operations, including the warm-up
 }
 
-// errNothingDone says that the time was not enough for a single operation.
-var errNothingDone = errors.New("not one operation was done")
+// errNothingDone reports that no operation completed during the measurement.
+var errNothingDone = errors.New("no operation completed")
 
-// load keeps inFlight callers busy with op for a duration (closed loop), after a
-// warm-up whose operations do not count. between is called when the warm-up
-// ends and when the time is up, while the callers go on. The first error ends
-// it: a benchmark in which something fails has no result.
+// load runs op in a closed loop in inFlight callers. It discards the first warm period, and
+// measures for d. between is called at the start and the end of the measurement, while the callers
+// keep running. The first error stops the load and is returned.
 func load(ctx context.Context, inFlight int, seed uint64, warm, d time.Duration, between func(last bool) error, op operation) (measured, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -109,8 +107,8 @@ func summary(took []time.Duration, d time.Duration) (measured, error) {
 	return m, nil
 }
 
-// loadUntil does the same without a warm-up until stop is closed. It is no error
-// if nothing was done until then.
+// loadUntil is like load, but has no warm-up and runs until stop is closed. It succeeds even if no
+// operation completes.
 func loadUntil(ctx context.Context, inFlight int, stop <-chan struct{}, op operation) (measured, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -155,7 +153,7 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// all calls op for 0 to n-1, inFlight at a time.
+// all calls op for 0 to n-1, with up to inFlight concurrent calls.
 func all(ctx context.Context, n, inFlight int, op func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -181,7 +179,7 @@ func all(ctx context.Context, n, inFlight int, op func(ctx context.Context, i in
 	return context.Cause(ctx)
 }
 
-// pair draws two different numbers below n.
+// pair returns two distinct random numbers below n.
 func pair(rnd *rand.Rand, n int) (int, int) {
 	a, b := rnd.IntN(n), rnd.IntN(n-1)
 	if b >= a {

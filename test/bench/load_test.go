@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestLoadCountsBetweenWarmUpAndEnd(t *testing.T) {
+func TestLoadExcludesWarmUp(t *testing.T) {
 	var done, first, last atomic.Int64
 	m, err := load(t.Context(), 3, 1, 5*time.Millisecond, 20*time.Millisecond, func(end bool) error {
 		choose(end, &last, &first).Store(done.Load())
@@ -30,7 +30,7 @@ func TestLoadCountsBetweenWarmUpAndEnd(t *testing.T) {
 	}
 }
 
-func TestLoadEndsWithTheFirstError(t *testing.T) {
+func TestLoadStopsAtFirstError(t *testing.T) {
 	broken := errors.New("broken")
 	var calls atomic.Int64
 	_, err := load(t.Context(), 4, 1, time.Hour, time.Hour, nil, func(ctx context.Context, caller int, _ *rand.Rand) error {
@@ -44,7 +44,7 @@ func TestLoadEndsWithTheFirstError(t *testing.T) {
 	}
 }
 
-func TestLoadWithoutAnOperationIsNoResult(t *testing.T) {
+func TestLoadFailsIfNoOperationCompletes(t *testing.T) {
 	over := make(chan struct{})
 	_, err := load(t.Context(), 1, 1, 0, time.Millisecond, func(last bool) error {
 		if last {
@@ -93,7 +93,7 @@ func TestAllReportsAnError(t *testing.T) {
 	}
 }
 
-func TestOptionsReportEveryFault(t *testing.T) {
+func TestOptionsReportEveryError(t *testing.T) {
 	_, err := parseOptions([]string{"-workloads", "trade,nope", "-brokers", "rabbit", "-in-flight", "1,x", "-out", t.TempDir()})
 	for _, want := range []string{`"nope"`, `"rabbit"`, `"x"`} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -1,8 +1,8 @@
-// Command bench measures the platform on the rpg example beside what people
-// would write by hand, in one run on one machine, and prints the ratios.
+// Command bench benchmarks the rpg example against handwritten baselines in a single run on one
+// machine, and prints the ratios.
 //
 //	make bench                       everything, about 30 minutes
-//	make bench BENCHFLAGS=-quick     everything, small: under 2 minutes
+//	make bench BENCHFLAGS=-quick     a smoke test, under 2 minutes
 //	make bench-compare               the last run against the recorded one
 //
 // docs/performance.md explains what is measured and how.
@@ -56,12 +56,12 @@ func command(ctx context.Context, args []string) error {
 	return run(ctx, o)
 }
 
-// runChild decodes the configuration of a child. An interrupt at the terminal
-// reaches children, too; they end when their parent lets them.
+// runChild decodes a child's configuration and runs it. Children ignore an interrupt from the
+// terminal, and exit when their parent stops them.
 func runChild[C any](ctx context.Context, args []string, run func(context.Context, C) error) error {
 	var cfg C
 	if len(args) != 1 {
-		return errors.New("a child of a benchmark takes its configuration")
+		return errors.New("a benchmark child takes one argument, its configuration as JSON")
 	}
 	if err := json.Unmarshal([]byte(args[0]), &cfg); err != nil {
 		return err

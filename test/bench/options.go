@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// options say what a run measures. They are part of its result.
+// options configures a run. It is stored with the result.
 type options struct {
 	Workloads     []string      `json:"workloads"`
 	Brokers       []string      `json:"brokers"`
@@ -32,20 +32,20 @@ type options struct {
 	KeyedRequests int           `json:"keyed_requests"`
 	OpaqueKeys    bool          `json:"opaque_keys,omitempty"`
 	Quick         bool          `json:"quick"`
-	// Instances and PartitionCounts are what the scaling workloads go through.
+	// Instances, PartitionCounts and Steps list the sizes for the scaling workloads.
 	Instances       []int `json:"instances"`
 	PartitionCounts []int `json:"partition_counts"`
 	Steps           []int `json:"steps"`
-	// Phase is how long the database is healthy, slow, and away.
+	// Phase is the duration of each phase of the database workload.
 	Phase time.Duration `json:"phase_ns"`
-	// Kafka are librdkafka settings of the node and of the load.
+	// Kafka holds librdkafka settings for the node and the load generator.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
 	out, dataDir, plot     string
 	cpuProfile, memProfile string
 }
 
-// Workloads that a run can choose from.
+// The available workloads.
 const (
 	wlPgx   = "pgx"
 	wlFloor = "bare commit"
@@ -56,10 +56,10 @@ const (
 	wlGRPC  = "grpc"
 	wlSaga  = "saga"
 	wlSteps = "steps"
-	// wlDirect includes wlDirectBatch, which is the name of its second part.
+	// wlDirect includes the batched variant, which is reported as wlDirectBatch.
 	wlDirect      = "direct"
 	wlDirectBatch = "direct batched"
-	// These have platforms of their own.
+	// Each of these runs on a separate platform.
 	wlPartitions = "partitions"
 	wlInstances  = "instances"
 	wlDatabase   = "database"
@@ -84,8 +84,7 @@ func knownWorkloads() []string {
 	return []string{wlPgx, wlFloor, wlTrade, wlHot, wlFund, wlRead, wlDirect, wlGRPC, wlSaga, wlSteps, wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlStorage, wlTakeover, wlProcesses, wlTunnel, wlPush}
 }
 
-// hotCharacters is how many characters the hot workload has, hotInFlight how
-// many callers.
+// The numbers of characters and callers in the hot workload.
 const (
 	hotCharacters = 10
 	hotInFlight   = 64
@@ -95,34 +94,34 @@ func parseOptions(args []string) (options, error) {
 	var o options
 	var workloads, brokers, inFlight, settings, instances, partitionCounts, steps string
 	f := flag.NewFlagSet("bench", flag.ContinueOnError)
-	f.BoolVar(&o.Quick, "quick", false, "small counts, under two minutes: shows that all works, not how fast it is")
-	f.StringVar(&workloads, "workloads", strings.Join(knownWorkloads(), ","), "what to measure")
+	f.BoolVar(&o.Quick, "quick", false, "run a two-minute smoke test with small counts")
+	f.StringVar(&workloads, "workloads", strings.Join(knownWorkloads(), ","), "comma-separated workloads to run")
 	f.StringVar(&brokers, "brokers", "both", "kafka, embedded or both")
 	f.StringVar(&inFlight, "in-flight", "1,64,512", "numbers of callers, each with one request at a time")
-	f.DurationVar(&o.Duration, "duration", 0, "how long each cell is measured (default 6s, quick 1s)")
-	f.DurationVar(&o.Warm, "warm", 0, "how long each cell runs before (default 2s, quick 0.5s)")
-	f.DurationVar(&o.BrokerWarm, "broker-warm", 0, "how long Apache Kafka is kept busy before anything is measured (default 1m, quick 8s)")
-	f.Uint64Var(&o.Seed, "seed", 1, "of the random choices")
-	f.IntVar(&o.Characters, "characters", 1000, "characters that trade")
-	f.IntVar(&o.Partitions, "partitions", 4, "of each topic")
-	f.IntVar(&o.Workers, "workers", 1, "of the processor")
-	f.BoolVar(&o.LogOnly, "log-only", false, "every first visit goes through the log")
-	f.IntVar(&o.Conns, "pgx-connections", 32, "of the pgx baselines' pool, at most")
-	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "bytes of the processor's cache")
-	f.IntVar(&o.Changes, "changes", 0, "that the storage worker alone has to write, two per instance (default 400000, quick 60000)")
+	f.DurationVar(&o.Duration, "duration", 0, "duration of each measurement (default 6s, quick 1s)")
+	f.DurationVar(&o.Warm, "warm", 0, "warm-up before each measurement (default 2s, quick 0.5s)")
+	f.DurationVar(&o.BrokerWarm, "broker-warm", 0, "warm-up of Apache Kafka before the first measurement (default 1m, quick 8s)")
+	f.Uint64Var(&o.Seed, "seed", 1, "random seed")
+	f.IntVar(&o.Characters, "characters", 1000, "number of characters")
+	f.IntVar(&o.Partitions, "partitions", 4, "partitions per topic")
+	f.IntVar(&o.Workers, "workers", 1, "workers per processor")
+	f.BoolVar(&o.LogOnly, "log-only", false, "send every first visit through the log")
+	f.IntVar(&o.Conns, "pgx-connections", 32, "maximum pool size of the pgx baselines")
+	f.Int64Var(&o.CacheBytes, "cache", 256<<20, "size of the processor's cache in bytes")
+	f.IntVar(&o.Changes, "changes", 0, "changes that the storage workload writes, two per instance (default 400000, quick 60000)")
 	f.IntVar(&o.Takeover, "takeover", 0, "unpersisted instances to restore (default 1000000, quick 100000)")
-	f.IntVar(&o.KeyedRequests, "keyed-requests", 0, "requests that the workload key-volume sends (default 2000000, quick 50000)")
+	f.IntVar(&o.KeyedRequests, "keyed-requests", 0, "requests that the key-volume workload sends (default 2000000, quick 50000)")
 	f.BoolVar(&o.OpaqueKeys, "opaque-keys", false, "send UUIDv4 instead of UUIDv7 as idempotency keys")
 	f.StringVar(&instances, "instances", "", "numbers of instances in the database, with a cache of 1 MiB (default 1000,100000,1000000,5000000, quick 1000,20000)")
 	f.StringVar(&partitionCounts, "partition-counts", "4,64", "numbers of partitions to compare")
 	f.StringVar(&steps, "steps", "1,2,4,8,16", "numbers of steps of a transaction to compare")
-	f.DurationVar(&o.Phase, "phase", 0, "how long the database is healthy, slow, away, and healthy again, each (default 8s, quick 3s)")
-	f.StringVar(&o.plot, "plot", "", "file for the plot of response times while the database fails (default: database.svg beside the result)")
-	f.StringVar(&settings, "kafka-settings", "", "librdkafka settings to try, name=value,…, of node and load (not of the bare commit)")
-	f.StringVar(&o.out, "out", "build/bench", "folder for the result")
-	f.StringVar(&o.dataDir, "data-dir", "", "folder for brokers and databases (default: a temporary one)")
-	f.StringVar(&o.cpuProfile, "cpuprofile", "", "folder for CPU profiles, two per cell: of the node, and of the load")
-	f.StringVar(&o.memProfile, "memprofile", "", "folder for profiles of its allocations, two per cell: before and after (go tool pprof -base)")
+	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the database workload (default 8s, quick 3s)")
+	f.StringVar(&o.plot, "plot", "", "file for the plot of response times while the database fails (default: database.svg next to the result)")
+	f.StringVar(&settings, "kafka-settings", "", "librdkafka settings for the node and the load generator, as name=value,… (not applied to the bare commit)")
+	f.StringVar(&o.out, "out", "build/bench", "directory for the result")
+	f.StringVar(&o.dataDir, "data-dir", "", "directory for brokers and databases (default: a temporary one)")
+	f.StringVar(&o.cpuProfile, "cpuprofile", "", "directory for CPU profiles of the node and the load generator")
+	f.StringVar(&o.memProfile, "memprofile", "", "directory for the node's allocation profiles, before and after each measurement (go tool pprof -base)")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -152,7 +151,7 @@ func parseOptions(args []string) (options, error) {
 	}
 	for w := range strings.SplitSeq(workloads, ",") {
 		if !slices.Contains(knownWorkloads(), w) {
-			faults = append(faults, fmt.Errorf("unknown workload %q; there are %s", w, strings.Join(knownWorkloads(), ", ")))
+			faults = append(faults, fmt.Errorf("unknown workload %q; choose from %s", w, strings.Join(knownWorkloads(), ", ")))
 		}
 		o.Workloads = append(o.Workloads, w)
 	}
@@ -162,7 +161,7 @@ func parseOptions(args []string) (options, error) {
 	case brokerKafka, brokerEmbedded:
 		o.Brokers = []string{brokers}
 	default:
-		faults = append(faults, fmt.Errorf("brokers are kafka, embedded or both, not %q", brokers))
+		faults = append(faults, fmt.Errorf("-brokers is %q; use kafka, embedded or both", brokers))
 	}
 	setDefault(&o.Phase, 8*time.Second, 3*time.Second)
 	if instances == "" {
@@ -187,7 +186,7 @@ func parseOptions(args []string) (options, error) {
 		faults = append(faults, fmt.Errorf("%d characters are too few for %d transactions of %d steps at a time", o.Characters, stepsInFlight, slices.Max(o.Steps)))
 	}
 	if !slices.IsSorted(o.Instances) || slices.Min(o.Instances) < hotInstances {
-		faults = append(faults, fmt.Errorf("instances must grow, and be at least %d", hotInstances))
+		faults = append(faults, fmt.Errorf("-instances must be in ascending order and at least %d", hotInstances))
 	}
 	for text := range strings.SplitSeq(settings, ",") {
 		name, value, ok := strings.Cut(text, "=")

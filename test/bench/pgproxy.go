@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// pgProxy stands between clients and PostgreSQL, and can hold each statement
-// back or cut everybody off. It understands as much of the protocol as is needed
-// to see statements.
+// pgProxy is a PostgreSQL proxy that can delay each statement or disconnect all clients. It parses
+// only enough of the protocol to recognize statements.
 type pgProxy struct {
 	target   string
 	listener net.Listener
@@ -44,10 +43,10 @@ func newPgProxy(target string) (*pgProxy, error) {
 
 func (p *pgProxy) addr() string { return p.listener.Addr().String() }
 
-// slow holds each statement back from now on.
+// slow delays each subsequent statement by d.
 func (p *pgProxy) slow(d time.Duration) { p.delay.Store(int64(d)) }
 
-// cut ends all connections and refuses others, or lets them in again.
+// cut controls whether connections are refused. Turning it on also closes existing ones.
 func (p *pgProxy) cut(down bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -66,7 +65,8 @@ func (p *pgProxy) close() error {
 	return err
 }
 
-// keep notes a connection, so that it can be cut. false: it is cut already.
+// keep registers a connection, so that cut can close it. If the proxy is down, it closes the
+// connection and returns false.
 func (p *pgProxy) keep(c net.Conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,9 +106,9 @@ func (p *pgProxy) serve(client net.Conn) {
 	<-answers
 }
 
-var errOversized = errors.New("a message of more than 1 GiB")
+var errOversized = errors.New("message exceeds 1 GiB")
 
-// forward copies what a client says, message by message.
+// forward copies the client's messages to the server one at a time.
 func (p *pgProxy) forward(server io.Writer, client io.Reader) error {
 	var head [5]byte
 	for started := false; ; {
@@ -123,7 +123,7 @@ func (p *pgProxy) forward(server io.Writer, client io.Reader) error {
 		if size < 0 || size > 1<<30 {
 			return errOversized
 		}
-		// E executes a statement that was prepared, Q is one in text.
+		// E executes a prepared statement, and Q is a simple query.
 		if d := time.Duration(p.delay.Load()); started && d > 0 && (head[0] == 'E' || head[0] == 'Q') {
 			time.Sleep(d)
 		}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Sizes of the plot, in its own units, and what it shows.
+// The plot's dimensions in SVG units, its ranges and its colors.
 const (
 	plotWidth, plotHeight       = 960, 460
 	plotLeft, plotRight         = 70, 20
@@ -19,8 +19,8 @@ const (
 	colourTheirs                = "#b5431f"
 )
 
-// point is one window of a line: the middle of its time, and a response time in
-// ms; NaN if nothing came to its end in it.
+// point is one time window of a line: its midpoint in seconds, and a response time in ms. The value
+// is NaN if no operation succeeded in the window.
 type point struct{ at, value float64 }
 
 // line returns a quantile of the response times in each window.
@@ -103,8 +103,8 @@ func databasePlot(ours, theirs []timed, bounds []time.Duration) []byte {
 	return b.Bytes()
 }
 
-// tradesPlot draws trades per second by the number of callers, with the response time
-// that half of them see. It returns nil if the run has not measured them on Apache Kafka.
+// tradesPlot draws trades per second and the median response time for each number of callers. It
+// returns nil if the run lacks these measurements on Apache Kafka.
 func tradesPlot(r *result) []byte {
 	const height, floor, top, bar = 330, 270, 60, 62
 	systems := []struct{ broker, system, name, colour string }{

@@ -8,18 +8,18 @@ import (
 	"time"
 )
 
-// ratio compares two cells of one run, or one cell with a fixed bound. Ratios
-// are what can be compared between runs and machines.
+// ratio compares two cells of one run, or one cell with a fixed bound. Unlike absolute figures,
+// ratios are comparable across runs and machines.
 type ratio struct {
 	Broker string  `json:"broker"`
 	Name   string  `json:"name"`
 	Value  float64 `json:"value"`
-	// Target is what the platform aims at on Apache Kafka; 0: none.
+	// Target is the goal on Apache Kafka, or 0 if there is none.
 	Target float64 `json:"target,omitempty"`
-	// Less: smaller is better, Target is the most that is allowed.
+	// Less means that smaller values are better, and that Target is an upper bound.
 	Less bool `json:"less,omitempty"`
 	Met  bool `json:"met"`
-	// Absolute values depend on the machine, so runs are not compared by them.
+	// Absolute marks a value that depends on the machine, and is excluded when runs are compared.
 	Absolute bool   `json:"absolute,omitempty"`
 	Note     string `json:"note,omitempty"`
 }
@@ -29,13 +29,13 @@ func (r ratio) judged() ratio {
 	return r
 }
 
-// slowSync is from when on a disk counts as one that commits have to wait for.
+// slowSync is the sync time of a slow disk.
 const slowSync = 500 * time.Microsecond
 
-// onSlowDisk ends the name of a baseline whose syncs are delayed until they take slowSync.
+// onSlowDisk is the name suffix of a baseline whose syncs are delayed to take slowSync.
 const onSlowDisk = ", slow disk"
 
-// cacheSlack is what a processor may use besides its cache.
+// cacheSlack is the memory that a processor may use in addition to its cache.
 const cacheSlack = 300 << 20
 
 // judge fills in the ratios of a run.
@@ -67,7 +67,8 @@ func (r *result) judge() {
 	}
 }
 
-// judgeRivals adds the median ratio of what was measured in turns: of response times for one caller, else of rates.
+// judgeRivals adds the median ratio for each workload that was measured alternately with a rival.
+// It compares response times for a single caller, and rates otherwise.
 func (r *result) judgeRivals(broker string, add func(ratio)) {
 	for _, t := range []struct {
 		name, workload string
@@ -98,8 +99,7 @@ func (r *result) judgeRivals(broker string, add func(ratio)) {
 	}
 }
 
-// judgeSaga compares trades as sagas on hot characters with isolated ones by
-// hand.
+// judgeSaga compares saga trades on hot characters with the tuned PostgreSQL baseline.
 func (r *result) judgeSaga(broker string, add func(ratio)) {
 	ours := r.find(broker, sysRocketcycle, wlSaga, hotInFlight)
 	if theirs := r.find(brokerNone, sysTuned, wlHot, hotInFlight); ours != nil && theirs != nil {
@@ -107,7 +107,7 @@ func (r *result) judgeSaga(broker string, add func(ratio)) {
 	}
 }
 
-// judgeScale adds how cost grows.
+// judgeScale adds the ratios of the scaling workloads and the database workload.
 func (r *result) judgeScale(broker string, add func(ratio)) {
 	if cells := r.sizes(broker, wlInstances); len(cells) > 1 {
 		for _, c := range cells[1:] {
@@ -125,7 +125,7 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 			})
 		}
 	}
-	// The last against what the first and the one in the middle let expect.
+	// Compare the largest size with a linear extrapolation from the smallest and the middle one.
 	if cells := r.sizes(broker, wlSteps); len(cells) > 2 {
 		first, middle, last := cells[0], cells[len(cells)/2], cells[len(cells)-1]
 		per := (1/middle.Rate - 1/first.Rate) / float64(middle.Size-first.Size)
@@ -158,7 +158,7 @@ func (r *result) judgeScale(broker string, add func(ratio)) {
 	}
 }
 
-// judgeBounds adds what is measured against a number.
+// judgeBounds adds the measurements that have an absolute target.
 func (r *result) judgeBounds(broker string, add func(ratio)) {
 	for _, s := range r.Storage {
 		if s.Broker == broker {
@@ -178,7 +178,7 @@ func (r *result) judgeBounds(broker string, add func(ratio)) {
 		}
 	}
 	if c := r.find(broker, sysRocketcycle, wlTrade, 512); c != nil {
-		// What the worker is behind, in seconds: a trade makes two changes.
+		// Express the storage lag as the time to drain it.
 		add(ratio{
 			Broker: broker, Name: "storage worker: s until drained after trade, 512 in flight", Value: c.Node.DrainSeconds,
 			Target: 1, Less: true, Absolute: true, Note: fmt.Sprintf("%d offsets behind", c.Node.StorageLag),

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// result is what a run leaves behind.
+// result holds all measurements of a run.
 type result struct {
 	Time      time.Time      `json:"time"`
 	Go        string         `json:"go"`
@@ -30,9 +30,9 @@ type result struct {
 	Push      []pushCell     `json:"push,omitempty"`
 	Database  []phaseCell    `json:"database,omitempty"`
 	Kills     []killCell     `json:"kills,omitempty"`
-	// Sync is how long the disk takes to have a few KiB safe (fsync, median).
+	// Sync is the median time to write and fsync one page.
 	Sync time.Duration `json:"sync_ns"`
-	// Load is the load average of the machine before and after.
+	// Load is the machine's load average before and after the run.
 	Load   [2]float64 `json:"load_average"`
 	Ratios []ratio    `json:"ratios"`
 }
@@ -52,35 +52,36 @@ const (
 	sysStatement    = "pgx statement"
 )
 
-// brokerNone is where no broker takes part.
+// brokerNone marks a cell that uses no broker.
 const brokerNone = "-"
 
-// cell is one workload on one system.
+// cell is the measurement of one workload on one system.
 type cell struct {
 	Broker   string `json:"broker"`
 	System   string `json:"system"`
 	Workload string `json:"workload"`
 	InFlight int    `json:"in_flight"`
-	// Size is what a scaling workload varies: steps, partitions, instances.
+	// Size is the parameter of a scaling workload: the number of steps, partitions or instances.
 	Size int `json:"size,omitempty"`
 	measured
-	// Rivals were measured right before, by system.
+	// Rivals holds the baselines that were measured directly before this cell, by system.
 	Rivals map[string]measured `json:"rivals,omitempty"`
-	// CPU time per operation of this process, which makes the load, of the broker
-	// and of PostgreSQL; in µs, warm-up included.
+	// CPU time per operation in µs, including the warm-up, for the load generator (this process),
+	// the broker and PostgreSQL.
 	LoadCPUPer     float64 `json:"load_cpu_us_per_op"`
 	BrokerCPUPer   float64 `json:"broker_cpu_us_per_op,omitempty"`
 	DatabaseCPUPer float64 `json:"database_cpu_us_per_op,omitempty"`
-	// LoadAverage of the machine at the end: about 4 is what the benchmark makes
-	// itself on two cores, more is the work of others.
+	// LoadAverage is the machine's load average at the end. On two cores the benchmark alone causes
+	// about 4, so a higher value indicates other work.
 	LoadAverage float64 `json:"load_average"`
-	// Of the node, during the measurement.
+	// Node holds the node's measurements, if the cell has a node.
 	Node *nodeCell `json:"node,omitempty"`
-	// Retries per operation, of a baseline.
+	// Retries is a baseline's number of retries per operation.
 	Retries float64 `json:"retries,omitempty"`
 }
 
-// nodeCell is what the node's process did meanwhile; Per is per operation.
+// nodeCell holds the node's measurements for a cell. The suffix Per means per operation, except in
+// RecordsPer.
 type nodeCell struct {
 	CommitsPerSecond float64 `json:"commits_per_second"`
 	RecordsPer       float64 `json:"records_per_commit"`
@@ -93,13 +94,13 @@ type nodeCell struct {
 	HopsPer          float64 `json:"hops_per_op"`
 	LoadedPer        float64 `json:"loaded_per_op"`
 	Lost             uint64  `json:"commits_lost"`
-	// StorageLag is how many offsets the storage worker was behind at the end,
-	// DrainSeconds how long it took to make up for it.
+	// StorageLag is the storage worker's lag in offsets at the end. DrainSeconds is the time that
+	// it took to catch up.
 	StorageLag   int64   `json:"storage_lag"`
 	DrainSeconds float64 `json:"drain_seconds"`
 }
 
-// storageCell is the storage worker alone.
+// storageCell measures the storage worker alone.
 type storageCell struct {
 	Broker  string  `json:"broker"`
 	Changes int     `json:"changes"`
@@ -111,19 +112,19 @@ type storageCell struct {
 	CPUPer  float64 `json:"cpu_us_per_row"`
 }
 
-// takeoverCell is the restore of all partitions.
+// takeoverCell measures the restore of all partitions.
 type takeoverCell struct {
 	Broker    string `json:"broker"`
 	Instances int    `json:"instances"`
-	// Seconds from the last assignment of partitions until all were served;
-	// SinceFirst from the first one, with the rebalances in between.
+	// Seconds is the time from the last partition assignment until all partitions were served.
+	// SinceFirst is measured from the first assignment, and so includes the rebalances.
 	Seconds    float64    `json:"seconds"`
 	SinceFirst float64    `json:"seconds_since_first"`
 	Restores   []restored `json:"restores"`
 	RSS        uint64     `json:"rss_bytes"`
 	CacheBytes int64      `json:"cache_bytes"`
 	CPUSeconds float64    `json:"cpu_seconds"`
-	// Other partitions of the worker, served meanwhile.
+	// Others measures reads from the worker's other partitions during the restore.
 	Others measured `json:"others"`
 }
 
@@ -143,8 +144,8 @@ func (r *result) repeats(broker, system, workload string, inFlight int) []cell {
 	})
 }
 
-// sizes returns the cells of a scaling workload, one of each size, in order of size:
-// that with the median rate, where a size was measured several times.
+// sizes returns one cell for each size of a scaling workload, in ascending order. If a size was
+// measured several times, it picks the cell with the median rate.
 func (r *result) sizes(broker, workload string) (cells []cell) {
 	all := map[int][]cell{}
 	for _, c := range r.Cells {
@@ -160,7 +161,7 @@ func (r *result) sizes(broker, workload string) (cells []cell) {
 	return cells
 }
 
-// name is the workload and its size.
+// name returns the workload and its size.
 func (c cell) name() string {
 	if c.Size == 0 {
 		return c.Workload
@@ -168,7 +169,7 @@ func (c cell) name() string {
 	return fmt.Sprintf("%s %d", c.Workload, c.Size)
 }
 
-// cpu is what an operation costs all processes together, µs.
+// cpu returns the CPU time per operation of all processes together, in µs.
 func (c cell) cpu() float64 {
 	cost := c.LoadCPUPer + c.BrokerCPUPer + c.DatabaseCPUPer
 	if c.Node != nil {
@@ -197,7 +198,7 @@ func (r *result) print(out io.Writer) error {
 		return err
 	}
 	for _, s := range r.Storage {
-		_, _ = fmt.Fprintf(out, "storage worker alone, %s: %d changes, %d rows in %.2f s: %.0f rows/s, %d database transactions, %.0f µs CPU a row, RSS %d MiB\n",
+		_, _ = fmt.Fprintf(out, "storage worker alone, %s: %d changes, %d rows in %.2f s: %.0f rows/s, %d database transactions, %.0f µs CPU per row, RSS %d MiB\n",
 			s.Broker, s.Changes, s.Rows, s.Seconds, s.RowRate, s.Batches, s.CPUPer, s.RSS>>20)
 	}
 	for _, p := range r.Push {
@@ -205,7 +206,7 @@ func (r *result) print(out io.Writer) error {
 	}
 	for _, t := range r.Takeovers {
 		_, _ = fmt.Fprintf(out, "takeover, %s: %d unpersisted instances restored in %.2f s (%.2f s with the rebalances of the start), CPU %.2f s, RSS %d MiB with a cache of %d MiB; "+
-			"others meanwhile: %d reads, p50 %.1f ms, p99 %.1f ms, at most %.0f ms\n",
+			"other partitions: %d reads, p50 %.1f ms, p99 %.1f ms, at most %.0f ms\n",
 			t.Broker, t.Instances, t.Seconds, t.SinceFirst, t.CPUSeconds, t.RSS>>20, t.CacheBytes>>20, t.Others.Ops, ms(t.Others.P50), ms(t.Others.P99), ms(t.Others.Max))
 	}
 	for _, p := range r.Database {
@@ -213,7 +214,7 @@ func (r *result) print(out io.Writer) error {
 			p.Phase, p.Broker, p.System, p.Ops, ms(p.P50), ms(p.P99), p.Failed)
 	}
 	for _, k := range r.Kills {
-		_, _ = fmt.Fprintf(out, "kill -9 of one of %d processes, %s: %d callers see a gap of at most %.2f s; the session time-out is %.1f s\n",
+		_, _ = fmt.Fprintf(out, "kill -9 of one of %d processes, %s: %d callers see a gap of at most %.2f s; the session timeout is %.1f s\n",
 			killProcesses, k.Broker, k.InFlight, k.Gap.Seconds(), k.Session.Seconds())
 	}
 	_, _ = fmt.Fprintf(out, "the disk takes %.3f ms to sync\n", ms(r.Sync))
@@ -250,7 +251,7 @@ func readResult(file string) (*result, error) {
 		return nil, fmt.Errorf("%s: %w", file, err)
 	}
 	if len(r.Cells) == 0 {
-		return nil, errors.New(file + " has no measurement in it")
+		return nil, errors.New(file + " contains no measurements")
 	}
 	return &r, nil
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// runner makes one run.
+// runner executes one run.
 type runner struct {
 	o      options
 	dir    string
@@ -30,13 +30,14 @@ type runner struct {
 	pg     *devpostgres.Server
 	pgPID  int
 	result *result
-	at     *broker // that takes part, nil for baselines without
-	// What the platform is measured in turns with; nil where the workload is not wanted.
+	at     *broker // the current broker; nil while the PostgreSQL baselines run
+	// The baselines that are measured alternately with the platform. Each is nil unless its
+	// workload is selected.
 	pgx, slowPgx *baseline
 	bare         *floor
 }
 
-// measure runs a load and notes what CPU time went into it.
+// measure runs a load and records the CPU time that it used.
 func (r *runner) measure(ctx context.Context, kind, system, workload string, inFlight int, between func(last bool) error, op operation) (cell, error) {
 	spent := func() (own, broker, database time.Duration) {
 		if r.at != nil {
@@ -65,8 +66,8 @@ func (r *runner) measure(ctx context.Context, kind, system, workload string, inF
 	}, err
 }
 
-// profileLoad writes the CPU profile of this process, which makes the load, if
-// that is wanted. stop ends it.
+// profileLoad starts a CPU profile of this process, the load generator, if one was requested. stop
+// ends it.
 func (r *runner) profileLoad(name string) (stop func(), err error) {
 	if r.o.cpuProfile == "" {
 		return func() {}, nil
@@ -140,7 +141,8 @@ func run(ctx context.Context, o options) (err error) {
 	return nil
 }
 
-// syncTime returns the median time to overwrite a page in a folder and sync it, as PostgreSQL does with its log.
+// syncTime returns the median time to overwrite and sync a page in dir, as PostgreSQL does for its
+// log.
 func syncTime(dir string) (_ time.Duration, err error) {
 	file, err := os.CreateTemp(dir, "sync")
 	if err != nil {
@@ -160,7 +162,7 @@ func syncTime(dir string) (_ time.Duration, err error) {
 	return took[len(took)/2], nil
 }
 
-// progress says on standard error what is done.
+// progress adds a cell to the result and prints it to standard error.
 func (r *runner) progress(c cell) {
 	r.result.Cells = append(r.result.Cells, c)
 	_, _ = fmt.Fprintf(os.Stderr, "%-10s %-17s %-16s %4d in flight  %8.0f/s  p50 %7.2f ms\n", c.Broker, c.System, c.name(), c.InFlight, c.Rate, ms(c.P50))
@@ -174,7 +176,7 @@ func (r *runner) database(ctx context.Context, name string) (string, error) {
 	return r.pg.DSNFor(name), nil
 }
 
-// newBaseline returns a baseline on a new database, whose commits wait longer for the disk by delay.
+// newBaseline returns a baseline on a new database, whose log flushes are delayed by delay.
 func (r *runner) newBaseline(ctx context.Context, name string, delay time.Duration) (*baseline, error) {
 	dsn, err := r.database(ctx, name)
 	if err != nil {
@@ -183,7 +185,7 @@ func (r *runner) newBaseline(ctx context.Context, name string, delay time.Durati
 	return newBaseline(ctx, fmt.Sprintf("%s&commit_siblings=0&commit_delay=%d", dsn, delay.Microseconds()), r.o.Conns, r.o.Characters)
 }
 
-// baselines runs the workloads written by hand on PostgreSQL, while no broker runs.
+// baselines runs the PostgreSQL baselines while no broker is running.
 func (r *runner) baselines(ctx context.Context) error {
 	b := r.pgx
 	cell := func(system, workload string, inFlight int, op operation) error {
@@ -194,8 +196,8 @@ func (r *runner) baselines(ctx context.Context) error {
 			*choose(last, &to, &from) = retries.Load()
 			return nil
 		}, op)
-		// SERIALIZABLE on hot rows may come to that: all callers make each other
-		// start again.
+		// With SERIALIZABLE on hot rows, the callers can keep aborting each other, so that none
+		// completes.
 		if err != nil && !errors.Is(err, errNothingDone) {
 			return err
 		}
@@ -246,7 +248,7 @@ func (r *runner) baselines(ctx context.Context) error {
 	return b.checkSums(ctx, n)
 }
 
-// broker runs everything that needs a broker of a kind.
+// broker runs all selected workloads on the given kind of broker.
 func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	if r.at, err = startBroker(ctx, kind, r.dir, r.logger); err != nil {
 		return err
@@ -283,7 +285,7 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 		{"push", []string{wlPush}, r.push},
 	}
 	for _, part := range parts {
-		// What shows how work grows is measured once, on the first broker.
+		// These workloads run only on the first broker.
 		once := slices.Contains([]string{wlPartitions, wlInstances, wlDatabase, wlTelemetry, wlHistory, wlKeys, wlKeyVolume, wlSnapshot, wlProcesses, wlTunnel, wlPush}, part.workloads[0])
 		if !slices.ContainsFunc(part.workloads, r.o.has) || once && kind != r.o.Brokers[0] {
 			continue
@@ -295,10 +297,10 @@ func (r *runner) broker(ctx context.Context, kind string) (err error) {
 	return nil
 }
 
-// floor warms the broker up, and measures the floor if that is wanted.
+// floor warms up the broker, and measures the bare commit if it is selected.
 func (r *runner) floor(ctx context.Context, kind string) error {
-	// In its first minute a Java broker is busy compiling itself: on two cores
-	// it takes a whole one for that, whatever the load.
+	// During its first minute, Apache Kafka's JVM uses a full core for JIT compilation, regardless
+	// of the load.
 	warm := r.o.Warm
 	if kind == brokerKafka {
 		warm = r.o.BrokerWarm
@@ -335,7 +337,7 @@ func (r *runner) nodeConfigOf(ctx context.Context, environment, kind, bootstrap 
 	return cfg, err
 }
 
-// with starts a node and a client of it, for f.
+// with starts a node and a client, calls f, and stops them.
 func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g *gameRun) error) (err error) {
 	g := &gameRun{runner: r, kind: kind}
 	if !r.o.LogOnly {
@@ -358,11 +360,11 @@ func (r *runner) with(ctx context.Context, cfg nodeConfig, kind string, f func(g
 	return f(g)
 }
 
-// rounds is how often each of several nodes is measured, in turns: what the machine does
-// besides then falls on all of them.
+// rounds is the number of times that compared systems are measured. They alternate, so that
+// background noise affects them equally.
 const rounds = 3
 
-// beside starts a node for each configuration, and calls f when all run.
+// beside starts a node for each configuration, and calls f once all are running.
 func (r *runner) beside(ctx context.Context, cfgs []nodeConfig, kind string, f func([]*gameRun) error, runs ...*gameRun) error {
 	if len(cfgs) == 0 {
 		return f(runs)
@@ -372,7 +374,7 @@ func (r *runner) beside(ctx context.Context, cfgs []nodeConfig, kind string, f f
 	})
 }
 
-// inTurns measures several nodes, rounds times each.
+// inTurns measures the nodes alternately, rounds times each.
 func inTurns(runs []*gameRun, measure func(i int, g *gameRun) error) error {
 	for range rounds {
 		for i, g := range runs {
@@ -447,8 +449,8 @@ func (g *gameRun) play(ctx context.Context) (err error) {
 	return checkSums(ctx, c, n)
 }
 
-// warm trades for a while. A platform uses other code of Apache Kafka than the bare commit does, and
-// the JVM takes half a core while it compiles that.
+// warm runs trades to warm up Apache Kafka. The platform exercises different broker code from the
+// bare commit, and the JVM uses half a core while compiling it.
 func (g *gameRun) warm(ctx context.Context) error {
 	if g.kind != brokerKafka {
 		return nil
@@ -465,7 +467,7 @@ type gameRun struct {
 	ready  nodeReady
 	client *client
 	lag    *storageLag
-	size   int // of the cell of a scaling workload
+	size   int // the current size in a scaling workload
 }
 
 type snapshot struct {
@@ -477,7 +479,7 @@ func (g *gameRun) cell(ctx context.Context, system, workload string, inFlight in
 	return g.cellOf(ctx, system, workload, inFlight, 1, op)
 }
 
-// rivals returns what the targets compare a workload with, by system.
+// rivals returns the baselines with which a workload's targets compare it, by system.
 func (r *runner) rivals(workload string, inFlight int) map[string]operation {
 	n := r.o.Characters
 	switch {
@@ -494,11 +496,12 @@ func (r *runner) rivals(workload string, inFlight int) map[string]operation {
 	return nil
 }
 
-// versus measures a workload in turns with its rivals, since the speed of a machine changes from minute to minute.
+// versus measures a workload alternately with its rivals, because a machine's speed varies from
+// minute to minute.
 func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op operation) (err error) {
 	rivals := g.rivals(workload, inFlight)
 	for range choose(rivals == nil, 1, rounds) {
-		syscall.Sync() // else PostgreSQL would wait for the disk behind what the broker has written
+		syscall.Sync() // otherwise PostgreSQL's syncs would queue after the broker's dirty pages
 		theirs := map[string]measured{}
 		for system, op := range rivals {
 			if theirs[system], err = load(ctx, inFlight, g.o.Seed, g.o.Warm, g.o.Duration, nil, op); err != nil {
@@ -513,7 +516,7 @@ func (g *gameRun) versus(ctx context.Context, workload string, inFlight int, op 
 	return nil
 }
 
-// cellOf measures an operation that does so many of what is counted.
+// cellOf measures an operation that handles several items per call, as given by each.
 func (g *gameRun) cellOf(ctx context.Context, system, workload string, inFlight, each int, op operation) error {
 	name := fmt.Sprintf("%s-%s-%d", g.kind, strings.ReplaceAll(system, " ", "-")+"-"+workload, inFlight)
 	if g.size > 0 {
@@ -545,7 +548,7 @@ func (g *gameRun) cellOf(ctx context.Context, system, workload string, inFlight,
 	return nil
 }
 
-// profile writes what was asked for.
+// profile starts or finishes the node's requested profiles.
 func (g *gameRun) profile(name string, last bool) error {
 	if g.o.memProfile != "" {
 		if err := g.profileTo(opMemory, g.o.memProfile, name+choose(last, ".after", ".before")+".pprof"); err != nil {
@@ -597,7 +600,7 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 	return n
 }
 
-// storageLag tells how far the storage worker of the characters is behind.
+// storageLag measures the lag of the character storage worker.
 type storageLag struct {
 	admin   *kafka.Admin
 	group   string
@@ -634,8 +637,7 @@ func (l *storageLag) now(ctx context.Context) (int64, error) {
 	return behind, nil
 }
 
-// drain waits until the worker has written everything, and returns how far it
-// was behind.
+// drain waits until the worker has caught up, and returns its initial lag.
 func (l *storageLag) drain(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -653,12 +655,12 @@ func (l *storageLag) drain(ctx context.Context) (int64, error) {
 		}
 		sleep(ctx, 10*time.Millisecond)
 		if ctx.Err() != nil {
-			return 0, fmt.Errorf("the storage worker is %d offsets behind and does not come nearer: %w", behind, ctx.Err())
+			return 0, fmt.Errorf("the storage worker is %d offsets behind and has not caught up: %w", behind, ctx.Err())
 		}
 	}
 }
 
-// rnd returns a source that differs by use and is the same in every run.
+// rnd returns a random number generator determined by the seed and use.
 func (r *runner) rnd(use uint64) *rand.Rand {
 	return rand.New(rand.NewPCG(r.o.Seed, use)) //nolint:gosec // repeatable on purpose
 }

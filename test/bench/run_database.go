@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// failingInFlight is how many callers each system has while the database
-	// fails, slowDelay what is added to each statement.
+	// failingInFlight is the number of callers per system in the database workload. slowDelay is
+	// added to each statement in its slow phase.
 	failingInFlight = 8
 	slowDelay       = 100 * time.Millisecond
-	// attemptTimeout bounds a trade. By hand, one hangs while there is no database.
+	// attemptTimeout bounds a trade, because baseline trades can hang while the database is down.
 	attemptTimeout = 10 * time.Second
 )
 
-// phaseCell is how trades fared on one system in one phase.
+// phaseCell measures trades on one system in one phase.
 type phaseCell struct {
 	Broker string        `json:"broker"`
 	System string        `json:"system"`
@@ -34,18 +34,17 @@ type phaseCell struct {
 	P99    time.Duration `json:"p99_ns"`
 }
 
-// timed is one operation: when it ended, how long it took, whether it did what it
-// was asked.
+// timed records an operation's end time, duration and success.
 type timed struct {
 	at, took time.Duration
 	failed   bool
 }
 
-// Phases of the workload, in order. In the first the load warms up.
+// phases returns the phases of the workload, in order. The first includes the warm-up.
 func phases() []string { return []string{"healthy", "slow", "down", "healthy again"} }
 
-// failing measures trades on the platform, and written by hand, while the
-// database that both use becomes slow, goes away, and comes back.
+// failing measures trades on the platform and on the baseline while their shared database server
+// becomes slow, goes down, and recovers.
 func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error) {
 	cfg, err := r.nodeConfig(ctx, wlDatabase, kind, bootstrap, node.AllRoles())
 	if err != nil {
@@ -57,7 +56,7 @@ func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error
 	}
 	dsn, err := url.Parse(cfg.DSN)
 	if err != nil {
-		return fmt.Errorf("the database's address is no URL: %w", err)
+		return fmt.Errorf("the database address is not a URL: %w", err)
 	}
 	proxy, err := newPgProxy(dsn.Host)
 	if err != nil {
@@ -93,8 +92,8 @@ func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error
 	})
 }
 
-// failingLoad runs both loads through the phases, and returns what they saw and
-// when each phase ended.
+// failingLoad runs both loads through all phases. It returns their samples and the end time of each
+// phase.
 func (r *runner) failingLoad(ctx context.Context, proxy *pgProxy, ours, theirs operation) (a, b []timed, bounds []time.Duration) {
 	began := time.Now()
 	stop := make(chan struct{})

@@ -7,7 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// history measures trades on a node that records ended transactions, and on one that does not.
+// history measures trades on one node with the history enabled and one without.
 func (r *runner) history(ctx context.Context, kind, bootstrap string) error {
 	var cfgs []nodeConfig
 	for i, kept := range []string{"0s", ""} {
@@ -27,7 +27,7 @@ func (r *runner) history(ctx context.Context, kind, bootstrap string) error {
 
 func historyWorkload(on bool) string { return wlHistory + choose(on, " on", " off") }
 
-// judgeHistory compares them, by the median of the rounds.
+// judgeHistory compares trades with and without the history, by the median of the rounds.
 func (r *result) judgeHistory(broker string, add func(ratio)) {
 	compare := func(of func(cell) float64) float64 {
 		return r.median(broker, historyWorkload(true), of) / r.median(broker, historyWorkload(false), of)

@@ -64,7 +64,7 @@ func (r *runner) onNewPlatform(ctx context.Context, environment, kind, bootstrap
 	})
 }
 
-// keys measures trades with and without idempotency keys, in turns on one node.
+// keys measures trades with and without idempotency keys, alternately on one node.
 func (r *runner) keys(ctx context.Context, kind, bootstrap string) error {
 	return r.onNewPlatform(ctx, "keys", kind, bootstrap, func(g *gameRun) error {
 		if err := g.warm(ctx); err != nil {
@@ -79,7 +79,7 @@ func (r *runner) keys(ctx context.Context, kind, bootstrap string) error {
 
 func keysWorkload(on bool) string { return wlKeys + choose(on, " on", " off") }
 
-// volumeSteps is the number of parts of the workload key-volume. Memory is sampled after each.
+// volumeSteps is the number of stages in the key-volume workload. Memory is sampled after each.
 const volumeSteps = 20
 
 // keyVolume sends many trades with idempotency keys. It fails if a trade is

@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	// killProcesses share the partitions, and one of them is killed.
+	// killProcesses is the number of processes that share the partitions when one is killed.
 	killProcesses = 3
 	killInFlight  = 64
-	// killSession is their session time-out: brokers that allow less than 6 s say so
-	// (group.min.session.timeout.ms).
+	// killSession is their session timeout. The broker's group.min.session.timeout.ms must allow
+	// it.
 	killSession = 2 * time.Second
 )
 
-// killCell is what callers see of the end of a process.
+// killCell measures how a killed process affects callers.
 type killCell struct {
 	Broker   string        `json:"broker"`
 	InFlight int           `json:"in_flight"`
 	Session  time.Duration `json:"session_ns"`
-	// Gap is the longest that a trade took.
+	// Gap is the duration of the slowest trade.
 	Gap time.Duration `json:"gap_ns"`
 }
 
-// processes measures trades between characters that live in two processes, and then what callers
-// see when one of three is killed.
+// processes measures trades between characters owned by different processes, and then the delay
+// that callers see when one of three processes is killed.
 func (r *runner) processes(ctx context.Context, kind, bootstrap string) (err error) {
 	cfg, err := r.nodeConfig(ctx, "processes", kind, bootstrap, node.Roles{Processor: true, Storage: true})
 	if err != nil {
@@ -69,7 +69,7 @@ func (r *runner) processes(ctx context.Context, kind, bootstrap string) (err err
 		if err != nil {
 			return err
 		}
-		if err := checkSums(ctx, g.client, r.o.Characters); err != nil { // which reads all into the caches
+		if err := checkSums(ctx, g.client, r.o.Characters); err != nil { // this also warms the caches
 			return err
 		}
 		if err := g.versus(ctx, wlProcesses, 1, apartOp(g.client, shares)); err != nil {
@@ -95,7 +95,7 @@ func (r *runner) processes(ctx context.Context, kind, bootstrap string) (err err
 	})
 }
 
-// gap does harm while callers trade, and returns how long the slowest trade took.
+// gap injects a fault while callers trade, and returns the duration of the slowest trade.
 func (g *gameRun) gap(ctx context.Context, harm func() error) (time.Duration, error) {
 	var longest [killInFlight]time.Duration
 	trade := tradeOp(g.client, g.o.Characters)
@@ -113,8 +113,8 @@ func (g *gameRun) gap(ctx context.Context, harm func() error) (time.Duration, er
 	return slices.Max(longest[:]), err
 }
 
-// shares waits until a number of processes share the partitions of the characters, and returns
-// the characters that each has.
+// shares waits until the given number of processes share the character partitions, and returns the
+// characters that each one owns.
 func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][]int, error) {
 	p := cfg.platform()
 	admin, err := kafka.NewAdmin(node.Stream(p, "bench", r.logger))
@@ -153,7 +153,7 @@ func (r *runner) shares(ctx context.Context, cfg nodeConfig, processes int) ([][
 	}
 }
 
-// apartOp trades between characters of two processes.
+// apartOp trades between characters owned by different processes.
 func apartOp(g game, shares [][]int) operation {
 	return func(ctx context.Context, _ int, rnd *rand.Rand) error {
 		first := rnd.IntN(2)

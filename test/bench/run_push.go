@@ -19,31 +19,31 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// pushInFlight is how many callers change the instance that is subscribed to.
+// pushInFlight is the number of callers that change the subscribed instance.
 const pushInFlight = 16
 
 // Targets of the workload.
 const (
 	socketsTarget  = 200 << 20 // bytes
-	slowdownTarget = 10        // per cent
+	slowdownTarget = 10        // percent
 )
 
-// pushCell is an edge of its own with clients that mostly wait.
+// pushCell measures a dedicated edge with mostly idle clients.
 type pushCell struct {
 	Broker string `json:"broker"`
-	// Sockets are open and idle. RSS is that of the edge's process, with them and
-	// before.
+	// Sockets is the number of idle WebSockets. RSS is the edge's memory with them open, and
+	// RSSBefore without.
 	Sockets   int    `json:"sockets"`
 	RSS       uint64 `json:"rss_bytes"`
 	RSSBefore uint64 `json:"rss_before_bytes"`
-	// Subscribers of one instance. Alone are the changes of it without them, measured
-	// before and after.
+	// Subscribers is the number of subscribers to one instance. Alone measures changes to that
+	// instance before and after the subscriptions, and Subscribed during them.
 	Subscribers int        `json:"subscribers"`
 	Alone       []measured `json:"alone"`
 	Subscribed  measured   `json:"subscribed"`
-	// Slowdown of the changes, %.
+	// Slowdown is the drop in the rate of changes, in percent.
 	Slowdown float64 `json:"slowdown_percent"`
-	// Messages that the subscribers got, per second.
+	// Messages is the number of messages per second that the subscribers received.
 	Messages float64 `json:"messages_per_second"`
 }
 
@@ -54,7 +54,7 @@ func (p pushCell) print(out io.Writer) {
 		p.Subscribers, p.Messages, p.alone(), p.Subscribed.Rate, p.Slowdown, slowdownTarget, choose(p.Slowdown <= slowdownTarget, "met", "missed"))
 }
 
-// alone is the rate without subscribers.
+// alone returns the mean rate without subscribers.
 func (p pushCell) alone() (rate float64) {
 	for _, m := range p.Alone {
 		rate += m.Rate / float64(len(p.Alone))
@@ -62,7 +62,7 @@ func (p pushCell) alone() (rate float64) {
 	return rate
 }
 
-// push measures what clients cost that wait for something to happen.
+// push measures the cost of idle and subscribed clients.
 func (r *runner) push(ctx context.Context, kind, bootstrap string) (err error) {
 	cfg, err := r.nodeConfig(ctx, "push", kind, bootstrap, node.Roles{Processor: true, Storage: true})
 	if err != nil {
@@ -93,7 +93,7 @@ func (r *runner) push(ctx context.Context, kind, bootstrap string) (err error) {
 	})
 }
 
-// idle opens WebSockets and looks at the memory of the edge.
+// idle opens WebSockets and measures the edge's memory.
 func (p *pushCell) idle(ctx context.Context, at *child, addr string) error {
 	before, err := at.usage()
 	if err != nil {
@@ -104,7 +104,7 @@ func (p *pushCell) idle(ctx context.Context, at *child, addr string) error {
 	if err != nil {
 		return err
 	}
-	sleep(ctx, 2*time.Second) // what opening them took is given back
+	sleep(ctx, 2*time.Second) // let the edge release the memory used while opening them
 	with, err := at.usage()
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (g *gameRun) subscribed(ctx context.Context, p *pushCell, addr string) erro
 	}
 	p.Messages = float64(sockets.messages.Load()-got) / time.Since(began).Seconds()
 	if p.Messages < float64(p.Subscribers)/10 {
-		return fmt.Errorf("the subscribers got %.1f messages a second only", p.Messages)
+		return fmt.Errorf("the subscribers received only %.1f messages per second", p.Messages)
 	}
 	sockets.close()
 	after, err := change()
@@ -149,7 +149,7 @@ func (g *gameRun) subscribed(ctx context.Context, p *pushCell, addr string) erro
 	return nil
 }
 
-// sockets are many WebSockets to one edge.
+// sockets is a set of WebSockets to one edge.
 type sockets struct {
 	open     []*websocket.Conn
 	readers  sync.WaitGroup
@@ -169,7 +169,7 @@ func openSockets(ctx context.Context, addr string, n int) (*sockets, error) {
 	return s, nil
 }
 
-// subscribe subscribes on each, and counts what comes.
+// subscribe subscribes to key on each socket, and counts the incoming messages.
 func (s *sockets) subscribe(ctx context.Context, key string) error {
 	body, err := proto.Marshal(&edgev1.SubscribeRequest{Concern: concernName, Key: key})
 	if err != nil {

@@ -16,19 +16,19 @@ import (
 )
 
 const (
-	// stepsInFlight is how many callers the steps workload has.
+	// stepsInFlight is the number of callers in the steps workload.
 	stepsInFlight = 32
-	// scaleInFlight is the same of the other workloads that scale.
+	// scaleInFlight is the number of callers in the other scaling workloads.
 	scaleInFlight = 512
-	// hotInstances get 99 of 100 funds, the others share the rest. All are
-	// outside of the cache but for those, hence the misses.
+	// The first hotInstances instances receive 99% of the requests and stay cached. The rest,
+	// coldShare, go to other instances and miss the cache.
 	hotInstances  = 1000
 	coldShare     = 0.01
 	instanceCache = 1 << 20
 )
 
-// stepsOp funds a number of characters in one transaction, each a visit. Callers
-// have characters of their own, so that conflicts do not count.
+// stepsOp funds several characters in one transaction, with one visit each. Each caller has its own
+// characters, so there are no conflicts.
 func stepsOp(c *client, steps int) operation {
 	return func(ctx context.Context, caller int, _ *rand.Rand) error {
 		b := txn.New()
@@ -40,7 +40,7 @@ func stepsOp(c *client, steps int) operation {
 	}
 }
 
-// steps measures transactions that grow.
+// steps measures transactions of increasing size.
 func (g *gameRun) steps(ctx context.Context) error {
 	for _, n := range g.o.Steps {
 		if err := g.sized(ctx, wlSteps, n, stepsInFlight, stepsOp(g.client, n)); err != nil {
@@ -60,7 +60,7 @@ func (g *gameRun) sized(ctx context.Context, workload string, size, inFlight int
 	return nil
 }
 
-// trading measures trades on several nodes in turns, and checks what came of them.
+// trading measures trades on several nodes alternately, and then checks their sums.
 func (r *runner) trading(ctx context.Context, runs []*gameRun, measure func(i int, g *gameRun) error) error {
 	for _, g := range runs {
 		if err := createCharacters(ctx, g.client, r.o.Characters); err != nil {
@@ -74,8 +74,7 @@ func (r *runner) trading(ctx context.Context, runs []*gameRun, measure func(i in
 	return err
 }
 
-// partitions measures trades on topics of more and more partitions, each on a
-// platform of its own.
+// partitions measures trades with each number of partitions, on separate platforms.
 func (r *runner) partitions(ctx context.Context, kind, bootstrap string) error {
 	var cfgs []nodeConfig
 	for _, n := range r.o.PartitionCounts {
@@ -92,8 +91,7 @@ func (r *runner) partitions(ctx context.Context, kind, bootstrap string) error {
 	})
 }
 
-// instances measures funds on databases with more and more characters, while the
-// cache is small.
+// instances measures funding with a small cache and each number of characters in the database.
 func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 	var cfgs []nodeConfig
 	for _, n := range r.o.Instances {
@@ -107,7 +105,7 @@ func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 		cfg.CacheBytes = instanceCache
 		cfgs = append(cfgs, cfg)
 	}
-	// Callers choose alike in each round; those outside of the cache must be others.
+	// Callers repeat their random choices in each round, but the cold instances must differ.
 	var cold atomic.Uint64
 	return r.beside(ctx, cfgs, kind, func(runs []*gameRun) error {
 		return inTurns(runs, func(i int, g *gameRun) error {
@@ -124,7 +122,7 @@ func (r *runner) instances(ctx context.Context, kind, bootstrap string) error {
 	})
 }
 
-// insertCharacters makes as many as $1.
+// insertCharacters inserts $1 characters.
 const insertCharacters = `INSERT INTO character (id, player_id, fullname, active, currency, rkcy_version, rkcy_time)
 SELECT '00000000-0000-7000-8000-' || lpad(i::text, 12, '0'), '00000000-0000-7000-9000-' || lpad((i / 10)::text, 12, '0'),
 	'Character ' || i, true, '{"gold":"1000000000","faction_0":"1000000000"}', 1, now()

@@ -32,7 +32,7 @@ func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 		return err
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	if _, err := conn.Exec(ctx, "VACUUM ANALYZE character"); err != nil { // or autovacuum does it meanwhile
+	if _, err := conn.Exec(ctx, "VACUUM ANALYZE character"); err != nil { // otherwise autovacuum would run during the measurement
 		return err
 	}
 	return r.with(ctx, cfg, kind, func(g *gameRun) error {
@@ -56,7 +56,7 @@ func (r *runner) snapshots(ctx context.Context, kind, bootstrap string) error {
 			)
 		})
 		if errors.Is(err, errors.ErrUnsupported) {
-			r.logger.Warn("snapshots are measured on shared cores only: PostgreSQL cannot have its own here")
+			r.logger.Warn("snapshots are measured on shared cores only: this machine cannot dedicate cores to PostgreSQL")
 			return nil
 		}
 		return err
@@ -68,8 +68,8 @@ func (g *gameRun) querySnapshot(sql string) error {
 	return err
 }
 
-// tradeBeside compares the rate of trades during a query with that in the second after it. Many short
-// pairs cancel out the changing speed of the machine.
+// tradeBeside compares the rate of trades during a query with the rate in the following second.
+// Using many short pairs cancels out variations in the machine's speed.
 func (g *gameRun) tradeBeside(ctx context.Context, what string, pairs int, target float64, query func() error) error {
 	var trades atomic.Int64
 	var trading errgroup.Group
@@ -114,7 +114,7 @@ func checkSnapshot(ctx context.Context, database postgres.Reader, sql string) er
 		if err := tx.QueryRow(ctx, sql).Scan(&ok); err != nil || ok {
 			return err
 		}
-		return fmt.Errorf("not true of a snapshot: %s", sql)
+		return fmt.Errorf("snapshot query returned false: %s", sql)
 	})
 }
 

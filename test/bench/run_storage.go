@@ -15,8 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// writeChanges fills the storage topic of the characters as processors do: numbered by
-// partition, count changes of each instance, one after the other.
+// writeChanges writes count consecutive changes for each instance to the character storage topic,
+// with sequence numbers as a processor would assign them.
 func (r *runner) writeChanges(ctx context.Context, cfg nodeConfig, instances, count int) error {
 	p := cfg.platform()
 	topic := p.Names().StorageTopic(concernName)

@@ -16,13 +16,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// takeoverCache is the cache of the node that takes over: all that is not
-// persisted has to stay in it.
+// takeoverCache is the new owner's cache size. It must hold all unflushed changes.
 const takeoverCache = 640 << 20
 
-// takeover measures how soon a node serves partitions whose instances are not
-// persisted, and how it serves the others meanwhile: players, of which there
-// are none, are read from the moment at which their partitions are taken over.
+// takeover measures the time to restore partitions whose instances are not in the database. It also
+// measures reads from the empty player partitions during the restore.
 func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err error) {
 	cfg, err := r.nodeConfig(ctx, "takeover", kind, bootstrap, node.Roles{Processor: true})
 	if err != nil {
@@ -32,7 +30,7 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 	if err := errors.Join(r.writeChanges(ctx, cfg, r.o.Takeover, 1), writeCheckpoints(ctx, cfg)); err != nil {
 		return err
 	}
-	// A former owner leaves the checkpoints that a real takeover begins with.
+	// Run a first owner, to leave the checkpoints from which a real takeover starts.
 	former, err := startChild("node", cfg, nil)
 	if err != nil {
 		return err
@@ -67,13 +65,12 @@ func (r *runner) takeover(ctx context.Context, kind, bootstrap string) (err erro
 		Broker: kind, Instances: r.o.Takeover, Seconds: ready.Settled.Seconds(), SinceFirst: ready.SinceFirst.Seconds(), Restores: ready.Restores,
 		RSS: u.PeakRSSBytes, CPUSeconds: u.CPU.Seconds(), CacheBytes: cfg.CacheBytes, Others: served,
 	})
-	_, _ = fmt.Fprintf(os.Stderr, "%-10s takeover of %d instances  %.2f s, CPU %.2f s; others meanwhile %d reads, p99 %.1f ms, at most %.0f ms\n",
+	_, _ = fmt.Fprintf(os.Stderr, "%-10s takeover of %d instances  %.2f s, CPU %.2f s; other partitions: %d reads, p99 %.1f ms, at most %.0f ms\n",
 		kind, r.o.Takeover, ready.Settled.Seconds(), u.CPU.Seconds(), served.Ops, ms(served.P99), ms(served.Max))
 	return nil
 }
 
-// others reads players from the moment at which all their partitions answer
-// until it is told to end.
+// others reads players, from the time when all player partitions respond until end is called.
 type others struct {
 	stop chan struct{}
 	done chan struct{}
@@ -89,7 +86,7 @@ func startOthers(ctx context.Context, c *client) *others {
 		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == errcode.NotFound {
 			return nil
 		}
-		return errors.Join(err, errors.New("a player that does not exist was not told so"))
+		return errors.Join(err, errors.New("reading a missing player did not return NOT_FOUND"))
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() {
@@ -103,7 +100,7 @@ func startOthers(ctx context.Context, c *client) *others {
 	}()
 	go func() {
 		<-o.stop
-		t := time.AfterFunc(10*time.Second, func() { cancel(errors.New("reads of players do not end")) })
+		t := time.AfterFunc(10*time.Second, func() { cancel(errors.New("reads of players did not finish")) })
 		<-o.done
 		t.Stop()
 		cancel(nil)
@@ -117,7 +114,8 @@ func (o *others) end() (measured, error) {
 	return o.m, o.err
 }
 
-// writeCheckpoints writes the first checkpoints. Processors refuse a partition that has changes but no checkpoint.
+// writeCheckpoints writes the initial checkpoints, because processors reject a partition that has
+// changes but no checkpoint.
 func writeCheckpoints(ctx context.Context, cfg nodeConfig) error {
 	p := cfg.platform()
 	producer, err := kafka.NewProducer(node.Stream(p, "bench", nil))

@@ -16,23 +16,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 )
 
-// variant is a way to run a node.
+// variant is a telemetry configuration.
 type variant struct {
 	name string
 	on   bool
-	// traced is the share of trades that are.
+	// traced is the fraction of trades that are traced.
 	traced float64
 }
 
-// variants begin with the one that the others are compared with.
+// variants returns the configurations to measure. The first is the baseline.
 func variants() []variant {
 	return []variant{{"off", false, 0}, {"on, 1 % traced", true, 0.01}, {"on, all traced", true, 1}}
 }
 
 func (v variant) workload() string { return wlTelemetry + " " + v.name }
 
-// telemetry measures trades on nodes that tell nothing, and on such that serve
-// metrics and send traces, each with a platform of its own.
+// telemetry measures trades with and without metrics and traces, on a separate platform for each
+// variant.
 func (r *runner) telemetry(ctx context.Context, kind, bootstrap string) error {
 	endpoint, stop, err := startCollector(ctx)
 	if err != nil {
@@ -58,7 +58,7 @@ func (r *runner) telemetry(ctx context.Context, kind, bootstrap string) error {
 	})
 }
 
-// tracedOp makes a share of an operation part of a trace.
+// tracedOp starts a sampled trace for the given fraction of op's calls.
 func tracedOp(share float64, op operation) operation {
 	return func(ctx context.Context, caller int, rnd *mrand.Rand) error {
 		if rnd.Float64() < share {
@@ -71,7 +71,7 @@ func tracedOp(share float64, op operation) operation {
 	}
 }
 
-// startCollector takes traces and drops them.
+// startCollector starts a collector that discards all traces.
 func startCollector(ctx context.Context) (endpoint string, stop func(), err error) {
 	var listen net.ListenConfig
 	listener, err := listen.Listen(ctx, "tcp", "127.0.0.1:0")
@@ -93,7 +93,7 @@ func (collector) Export(context.Context, *collectorv1.ExportTraceServiceRequest)
 	return &collectorv1.ExportTraceServiceResponse{}, nil
 }
 
-// median returns that of the rounds of a workload, 0 if there are none.
+// median returns the median of a measurement over the rounds of a workload, or 0 if there are none.
 func (r *result) median(broker, workload string, of func(cell) float64) float64 {
 	var all []float64
 	for _, c := range r.Cells {
@@ -108,7 +108,7 @@ func (r *result) median(broker, workload string, of func(cell) float64) float64 
 	return all[len(all)/2]
 }
 
-// judgeTelemetry compares what a trade costs with and without, by the median of the
+// judgeTelemetry compares the cost of a trade with and without telemetry, by the median of the
 // rounds.
 func (r *result) judgeTelemetry(broker string, add func(ratio)) {
 	cost := func(v variant, of func(cell) float64) float64 { return r.median(broker, v.workload(), of) }

@@ -9,9 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// tunnel measures direct reads at an edge that owns nothing, beside those at the
-// owner's own: what the way to another process costs. Both are processes of their
-// own, and the same calls go to each.
+// tunnel measures the cost of the tunnel, by sending the same direct reads to the owner's edge and
+// to an edge in another process.
 func (r *runner) tunnel(ctx context.Context, kind, bootstrap string) error {
 	cfg, err := r.nodeConfig(ctx, "tunnel", kind, bootstrap, node.AllRoles())
 	if err != nil {

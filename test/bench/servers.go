@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// startPostgres starts a PostgreSQL with its usual settings for durability.
+// startPostgres starts PostgreSQL with its default durability settings.
 func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpostgres.Server, error) {
 	return devpostgres.Start(ctx, devpostgres.Config{
 		DataDir: filepath.Join(dir, "postgres"), Logger: logger,
@@ -23,7 +23,7 @@ func startPostgres(ctx context.Context, dir string, logger *slog.Logger) (*devpo
 	})
 }
 
-// postgresPID returns the first process of what startPostgres started.
+// postgresPID returns the postmaster's process id.
 func postgresPID(dir string) (int, error) {
 	raw, err := os.ReadFile(filepath.Join(dir, "postgres", "data", "postmaster.pid")) //nolint:gosec // our own folder
 	if err != nil {
@@ -33,7 +33,7 @@ func postgresPID(dir string) (int, error) {
 	return strconv.Atoi(first)
 }
 
-// broker is a broker in a process of its own.
+// broker is a broker in a separate process.
 type broker struct {
 	bootstrap string
 	pid       int

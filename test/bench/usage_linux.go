@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// readProcess fills in what the operating system knows of this process.
+// readProcess fills in this process's memory and CPU use.
 func (u *usage) readProcess() error {
 	f, err := os.Open("/proc/self/status")
 	if err != nil {
@@ -56,12 +56,11 @@ func ownCPU() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// cpuOf returns the CPU time that a process has used, in steps of 10 ms; 0 if
-// that is not known.
+// cpuOf returns the CPU time that a process has used, with a resolution of 10 ms, or 0 if it is
+// unknown.
 func cpuOf(pid int) time.Duration { return statOf(pid).own }
 
-// cpuOfFamily returns that of a process and all its children, those that have
-// ended included.
+// cpuOfFamily returns the CPU time of a process and all its children, including exited ones.
 func cpuOfFamily(pid int) time.Duration {
 	head := statOf(pid)
 	sum := head.own + head.ended
@@ -79,10 +78,10 @@ func cpuOfFamily(pid int) time.Duration {
 	return sum
 }
 
-// processStat is what /proc says of a process.
+// processStat holds fields of /proc/PID/stat.
 type processStat struct {
 	parent     int
-	own, ended time.Duration // CPU, of itself and of children that have ended
+	own, ended time.Duration // CPU time of the process, and of its exited children
 }
 
 func statOf(pid int) (s processStat) {
@@ -90,7 +89,7 @@ func statOf(pid int) (s processStat) {
 	if err != nil {
 		return s
 	}
-	// The second field is a name in parentheses, which may have blanks.
+	// The second field is a name in parentheses, which may contain spaces.
 	_, rest, _ := strings.Cut(string(raw), ") ")
 	fields := strings.Fields(rest)
 	if len(fields) < 15 {
@@ -106,8 +105,7 @@ func statOf(pid int) (s processStat) {
 	return s
 }
 
-// loadAverage returns that of the machine, of the last minute; 0 if that is not
-// known.
+// loadAverage returns the one-minute load average, or 0 if it is unknown.
 func loadAverage() float64 {
 	raw, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

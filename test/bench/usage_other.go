@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// readProcess fills in what is known without /proc: the memory that Go has from
-// the operating system, without that of librdkafka.
+// readProcess approximates the resident memory by Go's own, which excludes librdkafka's.
 func (u *usage) readProcess() error {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -17,7 +16,7 @@ func (u *usage) readProcess() error {
 	return nil
 }
 
-// CPU times are not known here.
+// CPU times are available only on Linux.
 func ownCPU() time.Duration { return 0 }
 
 func cpuOf(int) time.Duration { return 0 }
