@@ -11,7 +11,7 @@ import (
 // written twice to one object, or an object is used as both a list and a register.
 func Check(h History) (*Report, error) {
 	c := &checker{
-		h: h, happened: make([]bool, len(h)), byName: map[Object]int32{}, g: newGraph(len(h)),
+		h: h, committed: make([]bool, len(h)), byName: map[Object]int32{}, g: newGraph(len(h)),
 		report: &Report{history: h, More: map[Kind]int{}, OK: h.Count(OK), Failed: h.Count(Failed), Unknown: h.Count(Unknown)},
 	}
 	if err := c.collect(); err != nil {
@@ -26,7 +26,7 @@ func Check(h History) (*Report, error) {
 		}
 	}
 	for i := range h {
-		if h[i].Outcome == Unknown && c.happened[i] {
+		if h[i].Outcome == Unknown && c.committed[i] {
 			c.report.Observed++
 		}
 	}
@@ -48,11 +48,11 @@ type checker struct {
 	h History
 	// committed[i] is true if operation i is known to have taken effect, because it was
 	// acknowledged or a read saw one of its writes.
-	happened []bool
-	objects  []object
-	byName   map[Object]int32
-	g        *graph
-	report   *Report
+	committed []bool
+	objects   []object
+	byName    map[Object]int32
+	g         *graph
+	report    *Report
 }
 
 // object holds all reads and writes of one instance.
@@ -79,7 +79,7 @@ type read struct {
 	seen []int64
 	base []int64
 	// consistent is true if the read can be used to infer dependencies.
-	agrees bool
+	consistent bool
 }
 
 // collect groups all steps by object.
@@ -87,7 +87,7 @@ func (c *checker) collect() error {
 	var faults []error
 	for i := range c.h {
 		op := &c.h[i]
-		c.happened[i] = op.Outcome == OK
+		c.committed[i] = op.Outcome == OK
 		mine := map[int32][]int64{} // the value that the operation expects in each object, including its own writes
 		wrote := map[int32][]int64{}
 		for _, s := range op.Steps {
@@ -132,7 +132,7 @@ func (c *checker) collect() error {
 					base = base[:len(base)-1]
 				}
 			}
-			o.reads = append(o.reads, read{op: int32(i), seen: s.Seen, base: base, agrees: true})
+			o.reads = append(o.reads, read{op: int32(i), seen: s.Seen, base: base, consistent: true})
 			mine[at] = s.Seen
 		}
 	}
@@ -169,7 +169,7 @@ func (c *checker) witness(o *object, r read, value int64) bool {
 		c.report.add(Anomaly{Kind: G1a, Operations: []int{int(w.op), int(r.op)}, Text: fmt.Sprintf(
 			"T%d saw %d in %v, which T%d wrote, but T%d failed", r.op, value, o.name, w.op, w.op)})
 	}
-	c.happened[w.op] = true
+	c.committed[w.op] = true
 	return true
 }
 
@@ -206,7 +206,7 @@ func (c *checker) lostUpdates(o *object, versions map[int64][]int32) {
 func (c *checker) realtime() {
 	var ended, began []int32
 	for i := range c.h {
-		if !c.happened[i] {
+		if !c.committed[i] {
 			continue
 		}
 		began = append(began, int32(i))

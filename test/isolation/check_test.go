@@ -143,7 +143,7 @@ func TestCheckAcceptsValid(t *testing.T) {
 		"one after another":               {"0-1 a x 1", "2-3 a x 2", "4-5 r x 1 2"},
 		"concurrent either way":           {"0-9 a x 1", "0-9 r x", "0-9 r x 1"},
 		"own appends":                     {"0-9 a x 1; r x 1; a x 2; r x 1 2", "0-9 r x 1 2; a x 3", "0-9 r x 1 2 3"},
-		"own append without a prior read":       {"0-9 a x 1", "0-9 a x 2; r x 1 2"},
+		"own append without a prior read": {"0-9 a x 1", "0-9 a x 2; r x 1 2"},
 		"failed and not seen":             {"0-1! a x 1", "2-3 r x"},
 		"unknown and not seen":            {"0-1? a x 1; a y 1", "2-3 r x; r y"},
 		"unknown and seen late":           {"0-1? a x 1; a y 1", "2-3 r x; r y", "5-6 r x 1; r y 1"},
@@ -211,7 +211,7 @@ func TestReportIsBounded(t *testing.T) {
 		lines = append(lines, fmt.Sprintf("0-9! a k%d 1", i), fmt.Sprintf("0-9 r k%d 1", i))
 	}
 	r := mustCheck(t, history(t, lines...))
-	if len(r.Anomalies) != most || r.More[G1a] != 20-most {
+	if len(r.Anomalies) != maxListed || r.More[G1a] != 20-maxListed {
 		t.Error(r)
 	}
 }

@@ -8,7 +8,7 @@ import (
 // maxTries limits the number of edges from which the search for a short cycle starts in a component
 // of the given size, so that a history with many anomalies is still checked quickly. Beyond the
 // limit, a G-single may be reported as G2-item.
-func tries(component int) int { return min(200, max(8, 4_000_000/component)) }
+func maxTries(component int) int { return min(200, max(8, 4_000_000/component)) }
 
 // level describes a class of cycles: one edge of type with, closed by a path of edges whose types
 // are in rest.
@@ -56,7 +56,7 @@ func (c *checker) cycles() {
 // shortest returns the shortest cycle that it finds in a component, or nil.
 func (c *checker) shortest(f *finder, l level, also edgeType, set, in []int32, comp int32) []edge {
 	var best []edge
-	left := tries(len(set))
+	left := maxTries(len(set))
 	slices.Sort(set)
 	for _, n := range set {
 		for _, e := range c.g.of(n) {
@@ -66,11 +66,11 @@ func (c *checker) shortest(f *finder, l level, also edgeType, set, in []int32, c
 			if left--; left < 0 {
 				return best
 			}
-			way := f.way(e.to, n, l.rest|also, in, comp)
-			if way == nil {
+			path := f.path(e.to, n, l.rest|also, in, comp)
+			if path == nil {
 				continue
 			}
-			cycle := append([]edge{e}, way...)
+			cycle := append([]edge{e}, path...)
 			if best == nil || c.size(cycle) < c.size(best) {
 				best = cycle
 			}

@@ -226,7 +226,7 @@ func newFinder(g *graph) *finder {
 
 // path returns the path with the fewest operations that uses only edges in mask and nodes n with
 // inside[n] == comp. Virtual nodes are not counted. It returns nil if there is no such path.
-func (f *finder) way(from, to int32, mask edgeType, inside []int32, comp int32) []edge {
+func (f *finder) path(from, to int32, mask edgeType, inside []int32, comp int32) []edge {
 	f.round++
 	f.met[from], f.dist[from] = f.round, 0
 	f.queue[0], f.queue[1] = append(f.queue[0][:0], from), f.queue[1][:0]
@@ -263,10 +263,10 @@ func (f *finder) way(from, to int32, mask edgeType, inside []int32, comp int32) 
 }
 
 func (f *finder) trace(from, to int32) []edge {
-	var way []edge
+	var path []edge
 	for n := to; n != from; n = f.via[n].from {
-		way = append(way, f.via[n])
+		path = append(path, f.via[n])
 	}
-	slices.Reverse(way)
-	return way
+	slices.Reverse(path)
+	return path
 }

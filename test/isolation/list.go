@@ -22,13 +22,13 @@ func (c *checker) listOrder(o *object) {
 		r := &o.reads[i]
 		c.final(o, *r)
 		if i == longest {
-			r.agrees = len(o.order) == len(r.seen)
+			r.consistent = len(o.order) == len(r.seen)
 			continue
 		}
 		if len(r.seen) <= len(o.order) && slices.Equal(r.seen, o.order[:len(r.seen)]) {
 			continue
 		}
-		r.agrees = false
+		r.consistent = false
 		c.elements(o, *r)
 		c.report.add(Anomaly{Kind: Incompatible, Operations: []int{int(o.reads[longest].op), int(r.op)}, Text: fmt.Sprintf(
 			"T%d saw %s in %v, and T%d saw %s", o.reads[longest].op, values(o.reads[longest].seen), o.name, r.op, values(r.seen))})
@@ -91,7 +91,7 @@ func (c *checker) listEdges(at int32, o *object) {
 	}
 	var unseen []target
 	for _, v := range o.ordered {
-		if _, ok := position[v]; !ok && c.happened[o.writes[v].op] {
+		if _, ok := position[v]; !ok && c.committed[o.writes[v].op] {
 			unseen = append(unseen, target{o.writes[v].op, v})
 		}
 	}
@@ -105,7 +105,7 @@ func (c *checker) listEdges(at int32, o *object) {
 		writers[w.op] = true
 	}
 	for _, r := range o.reads {
-		if !r.agrees {
+		if !r.consistent {
 			continue
 		}
 		if n := len(r.base); n > 0 {

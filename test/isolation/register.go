@@ -5,7 +5,7 @@ func (c *checker) registerReads(o *object) {
 	for i := range o.reads {
 		r := &o.reads[i]
 		if len(r.seen) > 0 {
-			r.agrees = c.witness(o, *r, r.seen[0])
+			r.consistent = c.witness(o, *r, r.seen[0])
 			c.final(o, *r)
 		}
 	}
@@ -19,7 +19,7 @@ func (c *checker) registerEdges(at int32, o *object) {
 	var first []int32              // operations that read the unset register
 	for _, r := range o.reads {
 		switch {
-		case !r.agrees:
+		case !r.consistent:
 		case len(r.seen) == 0:
 			first = append(first, r.op)
 		default:
@@ -31,7 +31,7 @@ func (c *checker) registerEdges(at int32, o *object) {
 	lastOf := map[int32]int64{} // the last value that an operation wrote
 	for _, v := range o.ordered {
 		w := o.writes[v]
-		if c.happened[w.op] {
+		if c.committed[w.op] {
 			all = append(all, target{w.op, v})
 		}
 		if w.final {
@@ -45,7 +45,7 @@ func (c *checker) registerEdges(at int32, o *object) {
 	looked := map[int32]bool{}
 	for _, r := range o.reads { // in step order, so an operation's first read shows the value that it replaced
 		value, writes := lastOf[r.op]
-		if !r.agrees || looked[r.op] || !writes {
+		if !r.consistent || looked[r.op] || !writes {
 			continue
 		}
 		looked[r.op] = true

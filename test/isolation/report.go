@@ -101,7 +101,7 @@ type Report struct {
 }
 
 // maxListed is the maximum number of anomalies listed per kind.
-const most = 4
+const maxListed = 4
 
 // Valid reports whether no anomaly was found.
 func (r *Report) Valid() bool { return len(r.Anomalies) == 0 }
@@ -122,7 +122,7 @@ func (r *Report) add(a Anomaly) {
 			listed++
 		}
 	}
-	if listed == most {
+	if listed == maxListed {
 		r.More[a.Kind]++
 		return
 	}

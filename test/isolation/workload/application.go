@@ -135,7 +135,7 @@ func (s site) responses() string { return s.Prefix + ".response" }
 func (s site) processor(log kafka.Config) processor.Config {
 	cfg := processor.Config{
 		Stream: log, Group: s.Prefix + ".process", ResponseTopic: s.responses(), Router: s,
-		Loader: nothing{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
+		Loader: emptyDatabase{}, Workers: s.Workers, SessionTimeout: s.Session, Cooperative: s.Cooperative, Logger: log.Logger,
 		// Keep this small, so that state snapshots are frequent.
 		StateRecords: 500,
 	}

@@ -16,7 +16,7 @@ import (
 
 // txnTimeout is the timeout of a transaction. The client waits a little longer, to receive the
 // error for an expired transaction.
-const patience = 3 * time.Second
+const txnTimeout = 3 * time.Second
 
 // client runs one transaction at a time.
 type client struct {

@@ -8,17 +8,17 @@ import (
 )
 
 // emptyDatabase is a database without rows. Instances exist only in memory and in the log.
-type nothing struct{}
+type emptyDatabase struct{}
 
 // Load implements processor.Loader.
-func (nothing) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
+func (emptyDatabase) Load(context.Context, string, []string) (map[string]*rkcyv1.Instance, error) {
 	return nil, nil
 }
 
 // LoadKeys implements processor.KeyLoader.
-func (nothing) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
+func (emptyDatabase) LoadKeys(context.Context, []string, time.Duration) (map[string]*rkcyv1.IdempotencyRecord, time.Time, error) {
 	return nil, time.Time{}, nil
 }
 
 // ScanKeys implements processor.KeyLoader.
-func (nothing) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
+func (emptyDatabase) ScanKeys(context.Context, uint32, int32, func([]int64)) error { return nil }
