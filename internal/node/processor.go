@@ -54,6 +54,7 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 	}
 	limits := r.cfg.Platform.GetProcessor()
 	names := router.Names()
+	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: r.presence.state.Load}
 	cfg := processor.Config{
 		Stream:         r.cfg.log(),
 		Group:          names.ProcessGroup(),
@@ -70,9 +71,9 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 		StateRecords:   r.cfg.StateRecords,
 		Now:            r.cfg.Now,
 		ConfigSet:      r.configs.now.Load,
-		Outdated: func(ctx context.Context) (bool, error) {
-			current, err := registry.Current(ctx, r.cfg.log(), names)
-			return current.GetVersion() > v.GetVersion(), err
+		Outdated: func(ctx context.Context, announcement int64) (bool, error) {
+			s, err := fence.Decide(ctx, announcement)
+			return err == nil && !sameGenerations(v.GetConfig(), s.Current.GetConfig()), err
 		},
 		IdempotencyWindow: func() time.Duration {
 			if s := r.presence.state.Load(); s != nil && s.Current != nil {

@@ -7,10 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/repartition"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -146,4 +150,57 @@ func TestRepartitionTooMuch(t *testing.T) {
 	b.wg.Wait()
 	w.start(t, node.Roles{Storage: true})
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
+}
+
+// A version record that arrives after processors have resumed on the old partitions must not count:
+// the new partitions lack the transactions since.
+func TestRepartitionIgnoresLateVersion(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	n, _ := w.start(t, node.AllRoles())
+	b := newBank(t, client(t, n), 12)
+	before, u := w.version(t), w.prepare(t, t.Context(), 5)
+	// The attempt ends after it has taken over the old partitions, without a version and without an abort.
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	_, err := repartition.Run(ctx, w.stream, w.cfg, u, "test", func(line string) {
+		if strings.Contains(line, "state records") {
+			cancel()
+		}
+	})
+	if err == nil || ctx.Err() == nil {
+		t.Fatalf("got %v, want a cancellation after the first Concern was copied", err)
+	}
+	load, stop := context.WithCancel(t.Context())
+	defer stop()
+	b.run(load, t, 2)
+	b.progress(t, 20)
+
+	late := &rkcyv1.PlatformVersion{Version: before + 1, Config: u.Wanted, Announcement: w.firstAnnouncement(t)}
+	if err := registry.Publish(t.Context(), w.stream, late); txn.CodeOf(err) != errcode.Aborted || w.version(t) != before {
+		t.Errorf("got %v and version %d, want ABORTED and version %d", err, w.version(t), before)
+	}
+	if _, err := w.repartition(t, t.Context(), 5); err != nil {
+		t.Errorf("the abort affects the next attempt: %v", err)
+	}
+	b.progress(t, 20)
+	stop()
+	b.wg.Wait()
+	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
+}
+
+// firstAnnouncement returns the offset of the first announcement of a repartitioning.
+func (w *world) firstAnnouncement(t *testing.T) (offset int64) {
+	t.Helper()
+	err := audit.ReadAll(t.Context(), w.stream, w.cfg.Names().PlatformTopic(), 1, func(r record.Record) error {
+		m := &rkcyv1.PlatformRecord{}
+		if offset == 0 && proto.Unmarshal(r.Value, m) == nil && m.GetOperation().GetAction() == registry.ActionRepartition {
+			offset = r.Offset
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return offset
 }

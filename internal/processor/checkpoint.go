@@ -25,7 +25,7 @@ type checkpoint struct {
 	next            int64
 	changes         uint64
 	storageEnd      int64
-	moving          bool
+	announcement    int64
 	writer          uint64
 	journal         record.TopicPartition
 	from            int64
@@ -47,7 +47,7 @@ func (c checkpoint) record(state record.TopicPartition) record.Record {
 		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Undo: s.undo, Attempts: s.attempts, LastMs: s.lastMs}
 	}
 	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
-		Epoch: c.epoch, Sequence: c.sequence, Next: c.next, Changes: c.changes, StorageEnd: c.storageEnd, Moving: c.moving,
+		Epoch: c.epoch, Sequence: c.sequence, Next: c.next, Changes: c.changes, StorageEnd: c.storageEnd, Announcement: c.announcement,
 		Writer: c.writer, JournalTopic: c.journal.Topic, JournalPartition: c.journal.Partition, JournalOffset: c.from,
 		Crashes: c.crashes, Suspects: suspects,
 	}}}))
@@ -68,9 +68,9 @@ func (c *checkpoint) read(r record.Record) error {
 	}
 	if cmp.Or(cmp.Compare(m.GetEpoch(), c.epoch), cmp.Compare(m.GetSequence(), c.sequence)) > 0 {
 		*c = checkpoint{
-			epoch: m.GetEpoch(), sequence: m.GetSequence(), next: m.GetNext(), changes: m.GetChanges(), storageEnd: m.GetStorageEnd(), moving: m.GetMoving(),
+			epoch: m.GetEpoch(), sequence: m.GetSequence(), next: m.GetNext(), changes: m.GetChanges(), storageEnd: m.GetStorageEnd(),
 			writer: m.GetWriter(), journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, from: m.GetJournalOffset(),
-			crashes: m.GetCrashes(),
+			crashes: m.GetCrashes(), announcement: m.GetAnnouncement(),
 		}
 		for _, s := range m.GetSuspects() {
 			id := suspectID{visit: s.GetVisit(), undo: s.GetUndo()}
@@ -105,7 +105,7 @@ func (c checkpoint) follow(tp, storage record.TopicPartition, t *tail, last map[
 // successor returns the first checkpoint of the next epoch, whose owner commits to the journal at j.
 // The writer of c must be sealed, and c must have followed its tail.
 func (c checkpoint) successor(j journalPosition) checkpoint {
-	c.epoch, c.sequence, c.moving = c.epoch+1, 0, false
+	c.epoch, c.sequence = c.epoch+1, 0
 	c.writer, c.journal, c.from = j.writer, j.journal, j.from
 	return c
 }
@@ -172,6 +172,7 @@ func (p *partition) nextCheckpoint(at batchPart, j journalPosition) checkpoint {
 	p.checkpoint = checkpoint{
 		epoch: p.epoch, sequence: p.checkpoint.sequence + 1, next: at.next, changes: at.number, storageEnd: p.storageEnd,
 		writer: j.writer, journal: j.journal, from: j.from, crashes: p.crashes, suspects: slices.Clone(p.suspects),
+		announcement: p.checkpoint.announcement,
 	}
 	p.state.records++
 	return p.checkpoint

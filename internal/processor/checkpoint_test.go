@@ -59,7 +59,7 @@ func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
 
 func TestLosingCheckpointIsNotCurrent(t *testing.T) {
 	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: record.TopicPartition{Topic: "journal", Partition: 1}, from: 9,
-		crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1, true}, attempts: 2, lastMs: 3}}}
+		announcement: 4, crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1, true}, attempts: 2, lastMs: 3}}}
 	var got checkpoint
 	for _, c := range []checkpoint{{epoch: 4}, winner, {epoch: 5, writer: 2}, {epoch: 4, sequence: 9}} {
 		if err := got.read(c.record(record.TopicPartition{})); err != nil {

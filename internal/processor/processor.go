@@ -103,10 +103,11 @@ type Config struct {
 	// Pauses returns the partitions that are not to be worked on. It is called
 	// before each batch. Default: none.
 	Pauses func() *PauseSet
-	// Outdated reports whether a later version of the platform was published than the one that
-	// the processor goes by. It is called where somebody was about to change the number of
-	// partitions. Default: never.
-	Outdated func(context.Context) (bool, error)
+	// Outdated reports whether a repartitioning has replaced the topics of this processor. It is
+	// called before the takeover of a partition that a repartitioning has taken over, with the
+	// offset of its announcement. Before it returns false, it must ensure that no repartitioning
+	// announced up to that offset can still publish its version. Default: never outdated.
+	Outdated func(ctx context.Context, announcement int64) (bool, error)
 	Logger   *slog.Logger
 	// Now is the clock. Default time.Now.
 	Now func() time.Time
@@ -142,7 +143,7 @@ func (c Config) WithDefaults() Config {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
 	}
 	if c.Outdated == nil {
-		c.Outdated = func(context.Context) (bool, error) { return false, nil }
+		c.Outdated = func(context.Context, int64) (bool, error) { return false, nil }
 	}
 	if c.Pauses == nil {
 		c.Pauses = func() *PauseSet { return nil }

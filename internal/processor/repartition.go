@@ -172,10 +172,11 @@ type Settled struct {
 }
 
 // Settle takes over the process partitions of a group, of which the caller is the only member, and replays the
-// journals of their owners. The new epoch is marked as moving, so a processor that takes over a partition
-// later first checks for a new version of the platform.
+// journals of their owners. announcement is the offset at which the caller announced its repartitioning. The
+// checkpoints record it, so no processor serves these partitions again until that repartitioning is decided.
 func Settle(
 	ctx context.Context, log kafka.Config, admin *kafka.Admin, group *kafka.Group, topics map[string]Topics, partitions []record.TopicPartition,
+	announcement int64,
 ) (map[record.TopicPartition]Settled, error) {
 	states, storages := make([]record.TopicPartition, len(partitions)), make([]record.TopicPartition, len(partitions))
 	for i, tp := range partitions {
@@ -220,7 +221,7 @@ func Settle(
 			return nil, err
 		}
 		bids[i], offsets[tp] = &bid{state: states[i], first: c.successor(journalPosition{}), read: read}, c.position()
-		bids[i].first.moving = true
+		bids[i].first.announcement = max(c.announcement, announcement)
 	}
 	if err := group.Commit(offsets); err != nil { // proves the membership, as in worker.adopt
 		return nil, err

@@ -84,10 +84,8 @@ func (w *worker) takeOver(ctx context.Context, tp record.TopicPartition) (*resto
 		return nil, checkpoint{}, fmt.Errorf("state: %w", err)
 	}
 	c := r.checkpoint
-	if c.moving {
-		if outdated, err := w.cfg.Outdated(ctx); err != nil || outdated {
-			return nil, c, errors.Join(errMoved, err)
-		}
+	if err := w.checkGenerations(ctx, c); err != nil {
+		return nil, c, err
 	}
 	if old := served.retired; old != nil && int(tp.Partition) < len(old.ends) {
 		c.next = max(c.next, old.ends[tp.Partition])
@@ -304,5 +302,20 @@ func (t *tail) sendAgain(ctx context.Context, log kafka.Config, p *kafka.Produce
 	return last, err
 }
 
-// errMoved says that a later version of the platform has other partitions.
-var errMoved = errors.New("the Concern has other partitions now; this processor has not heard of it yet")
+// checkGenerations returns an error if a repartitioning has replaced the worker's topics, or if
+// the one that c names could still do so.
+func (w *worker) checkGenerations(ctx context.Context, c checkpoint) error {
+	if c.announcement == 0 {
+		return nil
+	}
+	outdated, err := w.cfg.Outdated(ctx, c.announcement)
+	if err != nil {
+		return fmt.Errorf("decide the last repartitioning: %w", err)
+	}
+	if outdated {
+		return errOutdated
+	}
+	return nil
+}
+
+var errOutdated = errors.New("the number of partitions has changed, and this processor has not loaded the new version yet")

@@ -2,6 +2,8 @@ package registry
 
 import (
 	"context"
+	"fmt"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -20,9 +22,67 @@ const ActionRepartition = "repartition"
 // RepartitionLease is how long processors wait for whoever announced.
 const RepartitionLease = 20 * time.Second
 
-// Announce appends an operation to the platform topic.
-func Announce(ctx context.Context, log kafka.Config, names topology.Names, op *rkcyv1.Operation) error {
-	return Append(ctx, log, names, "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
+// Announce appends an operation to the platform topic and returns its offset.
+func Announce(ctx context.Context, log kafka.Config, names topology.Names, op *rkcyv1.Operation) (int64, error) {
+	return appendRecord(ctx, log, names, "operation", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Operation{Operation: op}})
+}
+
+// appendRecord is like Append, but returns the offset of the record.
+func appendRecord(ctx context.Context, log kafka.Config, names topology.Names, key string, m *rkcyv1.PlatformRecord) (int64, error) {
+	value, err := proto.Marshal(m)
+	if err != nil {
+		return 0, fmt.Errorf("platform record: %w", err)
+	}
+	next, err := appendValue(ctx, log, names, key, value)
+	if err != nil {
+		return 0, err
+	}
+	return next - 1, nil
+}
+
+// isDecided reports whether the repartitioning that was announced at an offset has published its
+// version or can never do so.
+func (s *State) isDecided(announcement int64) bool { return announcement <= s.decided }
+
+// AbortRepartition aborts the repartitioning that was announced at an offset, and all earlier ones,
+// unless they have published their versions. The returned state shows which was the case.
+func AbortRepartition(ctx context.Context, log kafka.Config, names topology.Names, announcement int64) (*State, error) {
+	abort := &rkcyv1.RepartitionAbort{Announcement: announcement}
+	offset, err := appendRecord(ctx, log, names, "abort", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_RepartitionAbort{RepartitionAbort: abort}})
+	if err != nil {
+		return nil, err
+	}
+	return readState(ctx, log, names, offset+1)
+}
+
+// RepartitionFence keeps a repartitioning from publishing its version after a processor has resumed
+// on the old partitions. It is safe for concurrent use.
+type RepartitionFence struct {
+	Log   kafka.Config
+	Names topology.Names
+	// State returns the latest state that the process has read. It may lag.
+	State func() *State
+
+	mu      sync.Mutex // held during an abort, so that concurrent takeovers share it
+	aborted *State     // the result of the last abort
+}
+
+// Decide returns a state in which the repartitioning that was announced at an offset is published or
+// aborted. If the process knows of no such state, Decide aborts the repartitioning.
+func (f *RepartitionFence) Decide(ctx context.Context, announcement int64) (*State, error) {
+	if s := f.State(); s.isDecided(announcement) {
+		return s, nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.aborted == nil || !f.aborted.isDecided(announcement) {
+		s, err := AbortRepartition(ctx, f.Log, f.Names, announcement)
+		if err != nil {
+			return nil, err
+		}
+		f.aborted = s
+	}
+	return f.aborted, nil
 }
 
 // FollowRepartitions calls fn with every operation of ActionRepartition that is

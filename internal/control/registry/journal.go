@@ -43,6 +43,8 @@ type State struct {
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
 	schedules []*rkcyv1.ScheduleState // as they are published
+	// decided is the offset up to which every announced repartitioning is published or aborted.
+	decided int64
 	// base is the offset of the last snapshot, and records are those since.
 	base    int64
 	records int
@@ -161,6 +163,11 @@ func (j *journal) add(r record.Record) bool {
 			j.logger.Debug("a version lost against another", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
 			return false
 		}
+		if v.GetAnnouncement() != 0 && s.isDecided(v.GetAnnouncement()) {
+			j.logger.Debug("ignoring the version of an aborted repartitioning", "topic", r.Topic, "offset", r.Offset, "version", v.GetVersion())
+			return false
+		}
+		s.decided = max(s.decided, v.GetAnnouncement())
 		s.published(v)
 		s.Current, s.Versions = v, newest(append(s.Versions, v), maxVersions)
 		return true
@@ -189,6 +196,8 @@ func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		s.operation(k.Operation)
 	case *rkcyv1.PlatformRecord_Run:
 		return s.run(k.Run)
+	case *rkcyv1.PlatformRecord_RepartitionAbort:
+		s.decided = max(s.decided, k.RepartitionAbort.GetAnnouncement())
 	case *rkcyv1.PlatformRecord_Fence:
 		s.Fences = newest(append(s.Fences, k.Fence), maxFences)
 		for _, id := range k.Fence.GetMembers() {
@@ -283,7 +292,7 @@ func newest[T any](list []T, n int) []T {
 func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
-		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{},
+		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(),
 	}
 	if n := len(s.Versions); n > 0 {
 		s.Current = s.Versions[n-1]
@@ -300,7 +309,7 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 // snapshot returns the record that repeats the state, without what is not needed
 // any more: operations from before a time, and members that do not live.
 func (s *State) snapshot(since time.Time, lives func(id string) bool) *rkcyv1.PlatformSnapshot {
-	p := &rkcyv1.PlatformSnapshot{Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules}
+	p := &rkcyv1.PlatformSnapshot{Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules, DecidedAnnouncement: s.decided}
 	for _, m := range s.Members() {
 		// An edge that died was not told to stop; it is kept until it is fenced.
 		if m.GetEdge() != 0 || lives(m.GetId()) {

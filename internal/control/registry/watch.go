@@ -138,7 +138,7 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 		return fmt.Errorf("platform version: %w", err)
 	}
 	names := topology.NewNames(version.GetConfig())
-	next, sendErr := appendVersion(ctx, log, names, value)
+	next, sendErr := appendValue(ctx, log, names, platformKey, value)
 	// The log decides who was first. Who has sent a version has to know, also if ctx ended meanwhile.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), readBack)
 	defer cancel()
@@ -150,21 +150,25 @@ func Publish(ctx context.Context, log kafka.Config, version *rkcyv1.PlatformVers
 	if sendErr != nil && won.GetVersion() != version.GetVersion() {
 		return fmt.Errorf("publish version %d: %w", version.GetVersion(), sendErr)
 	}
+	if won == nil && version.GetAnnouncement() != 0 {
+		return txn.Errorf(errcode.Aborted, "processors resumed before version %d was published, so nothing was changed; try again", version.GetVersion())
+	}
 	if !proto.Equal(won, version) {
 		return txn.Errorf(errcode.Aborted, "%s published version %d at the same time; look at the difference again", won.GetAuthor(), version.GetVersion())
 	}
 	return nil
 }
 
-// appendVersion returns the offset after a version. After an error it may be there all the same.
-func appendVersion(ctx context.Context, log kafka.Config, names topology.Names, value []byte) (int64, error) {
+// appendValue appends a record to the platform topic and returns the offset after it. After an error
+// the record may still arrive.
+func appendValue(ctx context.Context, log kafka.Config, names topology.Names, key string, value []byte) (int64, error) {
 	producer, err := kafka.NewProducer(log)
 	if err != nil {
 		return 0, err
 	}
 	defer producer.Close()
 	tp := record.TopicPartition{Topic: names.PlatformTopic()}
-	last, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte(platformKey), Value: value}}).Wait(ctx)
+	last, err := producer.Deliver(ctx, []record.Record{{Topic: tp.Topic, Key: []byte(key), Value: value}}).Wait(ctx)
 	if err != nil {
 		return 0, Unavailable(err)
 	}

@@ -67,17 +67,18 @@ type Change struct {
 	old, now topology.Names
 	MaxBytes int64 // 0: the default
 
-	admin     *kafka.Admin
-	producer  *kafka.Producer
-	state     *registry.State // what was published before
-	operation string          // the id of the announcement
-	group     *kafka.Group
-	owned     map[record.TopicPartition]bool
-	all       []record.TopicPartition         // every process partition
-	topics    map[string]processor.Topics     // by process topic
-	offsets   map[record.TopicPartition]int64 // where processors begin after the switch
-	watched   bool                            // there are processors, which stand still meanwhile
-	began     time.Time
+	admin        *kafka.Admin
+	producer     *kafka.Producer
+	state        *registry.State // what was published before
+	operation    string          // the id of the announcement
+	announcement int64           // its offset in the platform topic
+	group        *kafka.Group
+	owned        map[record.TopicPartition]bool
+	all          []record.TopicPartition         // every process partition
+	topics       map[string]processor.Topics     // by process topic
+	offsets      map[record.TopicPartition]int64 // where processors begin after the switch
+	watched      bool                            // there are processors, which stand still meanwhile
+	began        time.Time
 }
 
 // Assigned implements kafka.Listener. Nothing is read through the group.
@@ -124,7 +125,8 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	}
 	r.began = time.Now()
 	r.operation = op.GetId()
-	announced := registry.Announce(ctx, r.log, r.old, op)
+	announcement, announceErr := registry.Announce(ctx, r.log, r.old, op)
+	r.announcement = announcement
 	// Whatever comes of it, processors are told.
 	outcome := "nothing was changed"
 	defer func() {
@@ -132,12 +134,12 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 		defer cancel()
 		op = proto.CloneOf(op)
 		op.Outcome = outcome
-		if tellErr := registry.Announce(tell, r.log, r.old, op); tellErr != nil {
+		if _, tellErr := registry.Announce(tell, r.log, r.old, op); tellErr != nil {
 			r.progress(fmt.Sprintf("the outcome could not be written to the log, so processors that did not see the new version wait for %v: %v", registry.RepartitionLease, tellErr))
 		}
 	}()
-	if announced != nil { // or it was, and nobody knows
-		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", announced)
+	if announceErr != nil { // or it was, and nobody knows
+		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", announceErr)
 	}
 	failpoint.Hit(failpoint.RepartitionAnnounced)
 	work, cancel := context.WithTimeout(ctx, registry.RepartitionLease-5*time.Second)
@@ -145,6 +147,10 @@ func (r *Change) Apply(ctx context.Context) (*Result, error) {
 	done, err := r.move(work)
 	if r.group != nil {
 		err = errors.Join(err, r.group.Close())
+	}
+	if errors.Is(err, errOutcomeUnknown) {
+		outcome = "unknown"
+		return nil, err
 	}
 	if done == nil {
 		return nil, r.lost(ctx, err)
@@ -322,7 +328,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	}
 	r.progress(fmt.Sprintf("processors stopped after %v", r.since()))
 	failpoint.Hit(failpoint.RepartitionOwned)
-	settled, err := processor.Settle(ctx, r.log, r.admin, r.group, r.topics, r.all)
+	settled, err := processor.Settle(ctx, r.log, r.admin, r.group, r.topics, r.all, r.announcement)
 	if txn.CodeOf(err) == errcode.DataLoss {
 		return nil, txn.Errorf(errcode.DataLoss, "nothing was changed: %w", err)
 	} else if err != nil {
@@ -334,7 +340,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 	}
 	version := &rkcyv1.PlatformVersion{
 		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted), TimeMs: time.Now().UnixMilli(), Author: r.author,
-		Reason: r.update.Reason,
+		Reason: r.update.Reason, Announcement: r.announcement,
 	}
 	done := &Result{Version: version, Moved: map[string]processor.Moved{}}
 	offsets := map[record.TopicPartition]int64{}
@@ -361,11 +367,35 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		return nil, txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", err)
 	}
 	failpoint.Hit(failpoint.RepartitionRead)
-	if err := registry.Publish(ctx, r.log, version); err != nil {
+	if err := r.publish(ctx, version); err != nil {
 		return nil, err
 	}
 	failpoint.Hit(failpoint.RepartitionCommitted)
 	return done, nil
+}
+
+// abortTimeout bounds the attempt to find out whether an unacknowledged version was published.
+const abortTimeout = 10 * time.Second
+
+var errOutcomeUnknown = errors.New(`the new version may or may not be published; processors follow the log either way, and "status" shows the version`)
+
+// publish publishes the version. After any error other than errOutcomeUnknown, the version never counts.
+func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) error {
+	publishErr := registry.Publish(ctx, r.log, version)
+	if publishErr == nil || txn.CodeOf(publishErr) == errcode.Aborted {
+		return publishErr
+	}
+	// The record may still be in flight. An abort decides whether it counts.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortTimeout)
+	defer cancel()
+	state, err := registry.AbortRepartition(ctx, r.log, r.old, r.announcement)
+	switch {
+	case err != nil:
+		return txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("%w: %w", errOutcomeUnknown, err))
+	case proto.Equal(state.Version(version.GetVersion()), version):
+		return nil
+	}
+	return txn.Errorf(errcode.Aborted, "nothing was changed, try again: %w", publishErr)
 }
 
 // moving is a Concern whose new partitions are known.

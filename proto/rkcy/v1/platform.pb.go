@@ -36,7 +36,10 @@ type PlatformVersion struct {
 	// Why it was published.
 	Reason string `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Of a rollback: the version whose configuration this is again.
-	RollbackTo    uint64 `protobuf:"varint,6,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
+	RollbackTo uint64 `protobuf:"varint,6,opt,name=rollback_to,json=rollbackTo,proto3" json:"rollback_to,omitempty"`
+	// Offset of the announcement of the repartitioning that publishes this version; 0 for other
+	// versions. Readers ignore the version if that repartitioning was aborted first.
+	Announcement  int64 `protobuf:"varint,7,opt,name=announcement,proto3" json:"announcement,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -109,6 +112,13 @@ func (x *PlatformVersion) GetReason() string {
 func (x *PlatformVersion) GetRollbackTo() uint64 {
 	if x != nil {
 		return x.RollbackTo
+	}
+	return 0
+}
+
+func (x *PlatformVersion) GetAnnouncement() int64 {
+	if x != nil {
+		return x.Announcement
 	}
 	return 0
 }
@@ -544,6 +554,8 @@ type PlatformRecord struct {
 	//	*PlatformRecord_Fence
 	//	*PlatformRecord_Snapshot
 	//	*PlatformRecord_Run
+	//	*PlatformRecord_RepartitionAbort
+	//	*PlatformRecord_ReaderStart
 	Kind          isPlatformRecord_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -640,6 +652,24 @@ func (x *PlatformRecord) GetRun() *ScheduleRun {
 	return nil
 }
 
+func (x *PlatformRecord) GetRepartitionAbort() *RepartitionAbort {
+	if x != nil {
+		if x, ok := x.Kind.(*PlatformRecord_RepartitionAbort); ok {
+			return x.RepartitionAbort
+		}
+	}
+	return nil
+}
+
+func (x *PlatformRecord) GetReaderStart() *ReaderStart {
+	if x != nil {
+		if x, ok := x.Kind.(*PlatformRecord_ReaderStart); ok {
+			return x.ReaderStart
+		}
+	}
+	return nil
+}
+
 type isPlatformRecord_Kind interface {
 	isPlatformRecord_Kind()
 }
@@ -668,6 +698,14 @@ type PlatformRecord_Run struct {
 	Run *ScheduleRun `protobuf:"bytes,6,opt,name=run,proto3,oneof"`
 }
 
+type PlatformRecord_RepartitionAbort struct {
+	RepartitionAbort *RepartitionAbort `protobuf:"bytes,7,opt,name=repartition_abort,json=repartitionAbort,proto3,oneof"`
+}
+
+type PlatformRecord_ReaderStart struct {
+	ReaderStart *ReaderStart `protobuf:"bytes,8,opt,name=reader_start,json=readerStart,proto3,oneof"`
+}
+
 func (*PlatformRecord_Member) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Acknowledgement) isPlatformRecord_Kind() {}
@@ -679,6 +717,137 @@ func (*PlatformRecord_Fence) isPlatformRecord_Kind() {}
 func (*PlatformRecord_Snapshot) isPlatformRecord_Kind() {}
 
 func (*PlatformRecord_Run) isPlatformRecord_Kind() {}
+
+func (*PlatformRecord_RepartitionAbort) isPlatformRecord_Kind() {}
+
+func (*PlatformRecord_ReaderStart) isPlatformRecord_Kind() {}
+
+// RepartitionAbort aborts every repartitioning that was announced at or before an offset of the
+// platform topic and has not published its version yet.
+type RepartitionAbort struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Announcement  int64                  `protobuf:"varint,1,opt,name=announcement,proto3" json:"announcement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepartitionAbort) Reset() {
+	*x = RepartitionAbort{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepartitionAbort) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepartitionAbort) ProtoMessage() {}
+
+func (x *RepartitionAbort) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepartitionAbort.ProtoReflect.Descriptor instead.
+func (*RepartitionAbort) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RepartitionAbort) GetAnnouncement() int64 {
+	if x != nil {
+		return x.Announcement
+	}
+	return 0
+}
+
+// ReaderStart records that a source or change handler has committed a group offset in some
+// partitions. From then on, a missing offset means that it was lost, not that the reader is new.
+type ReaderStart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The scope that pauses the reader: a source or a target.
+	Reader     *PauseScope `protobuf:"bytes,1,opt,name=reader,proto3" json:"reader,omitempty"`
+	Group      string      `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	Topic      string      `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partitions []int32     `protobuf:"varint,4,rep,packed,name=partitions,proto3" json:"partitions,omitempty"`
+	// The partitions that the reader has not started again since an operator resumed it. There it
+	// accepts an offset that was reset. Set only in snapshots.
+	ResumedPartitions []int32 `protobuf:"varint,5,rep,packed,name=resumed_partitions,json=resumedPartitions,proto3" json:"resumed_partitions,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *ReaderStart) Reset() {
+	*x = ReaderStart{}
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReaderStart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReaderStart) ProtoMessage() {}
+
+func (x *ReaderStart) ProtoReflect() protoreflect.Message {
+	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReaderStart.ProtoReflect.Descriptor instead.
+func (*ReaderStart) Descriptor() ([]byte, []int) {
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ReaderStart) GetReader() *PauseScope {
+	if x != nil {
+		return x.Reader
+	}
+	return nil
+}
+
+func (x *ReaderStart) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ReaderStart) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ReaderStart) GetPartitions() []int32 {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *ReaderStart) GetResumedPartitions() []int32 {
+	if x != nil {
+		return x.ResumedPartitions
+	}
+	return nil
+}
 
 // ScheduleRun is a call that a schedule makes. The first record of a run says that a process
 // begins it; of several the first one counts. Another process can take it over, as the next
@@ -708,7 +877,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -720,7 +889,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[6]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -733,7 +902,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{6}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ScheduleRun) GetSchedule() string {
@@ -820,7 +989,7 @@ type ScheduleState struct {
 
 func (x *ScheduleState) Reset() {
 	*x = ScheduleState{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +1001,7 @@ func (x *ScheduleState) String() string {
 func (*ScheduleState) ProtoMessage() {}
 
 func (x *ScheduleState) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[7]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +1014,7 @@ func (x *ScheduleState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleState.ProtoReflect.Descriptor instead.
 func (*ScheduleState) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{7}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ScheduleState) GetName() string {
@@ -897,7 +1066,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -909,7 +1078,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[8]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -922,7 +1091,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{8}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Member) GetId() string {
@@ -1010,14 +1179,16 @@ type Stall struct {
 	// What an operator should do.
 	Remedy string `protobuf:"bytes,6,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	// When the member first noticed the stall, Unix time in ms.
-	SinceMs       int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	SinceMs int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// The source that is stalled. If it is set, concern and target are empty.
+	Source        string `protobuf:"bytes,8,opt,name=source,proto3" json:"source,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Stall) Reset() {
 	*x = Stall{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1029,7 +1200,7 @@ func (x *Stall) String() string {
 func (*Stall) ProtoMessage() {}
 
 func (x *Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[9]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1042,7 +1213,7 @@ func (x *Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stall.ProtoReflect.Descriptor instead.
 func (*Stall) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{9}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Stall) GetConcern() string {
@@ -1094,6 +1265,13 @@ func (x *Stall) GetSinceMs() int64 {
 	return 0
 }
 
+func (x *Stall) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
 // Acknowledgement says that a member goes by a version. With a phase it says so of
 // a part of a change that has several.
 type Acknowledgement struct {
@@ -1109,7 +1287,7 @@ type Acknowledgement struct {
 
 func (x *Acknowledgement) Reset() {
 	*x = Acknowledgement{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1299,7 @@ func (x *Acknowledgement) String() string {
 func (*Acknowledgement) ProtoMessage() {}
 
 func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[10]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1312,7 @@ func (x *Acknowledgement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Acknowledgement.ProtoReflect.Descriptor instead.
 func (*Acknowledgement) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{10}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Acknowledgement) GetMember() string {
@@ -1186,7 +1364,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1376,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[11]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1389,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{11}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Operation) GetId() string {
@@ -1287,7 +1465,7 @@ type PauseScope struct {
 
 func (x *PauseScope) Reset() {
 	*x = PauseScope{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1477,7 @@ func (x *PauseScope) String() string {
 func (*PauseScope) ProtoMessage() {}
 
 func (x *PauseScope) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[12]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1490,7 @@ func (x *PauseScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseScope.ProtoReflect.Descriptor instead.
 func (*PauseScope) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{12}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PauseScope) GetConcern() string {
@@ -1366,7 +1544,7 @@ type Fence struct {
 
 func (x *Fence) Reset() {
 	*x = Fence{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1556,7 @@ func (x *Fence) String() string {
 func (*Fence) ProtoMessage() {}
 
 func (x *Fence) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[13]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1569,7 @@ func (x *Fence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fence.ProtoReflect.Descriptor instead.
 func (*Fence) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{13}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Fence) GetVersion() uint64 {
@@ -1442,13 +1620,16 @@ type PlatformSnapshot struct {
 	Pauses           []*Operation       `protobuf:"bytes,6,rep,name=pauses,proto3" json:"pauses,omitempty"`
 	Fences           []*Fence           `protobuf:"bytes,7,rep,name=fences,proto3" json:"fences,omitempty"`
 	Schedules        []*ScheduleState   `protobuf:"bytes,8,rep,name=schedules,proto3" json:"schedules,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Every repartitioning that was announced at or before this offset is published or aborted.
+	DecidedAnnouncement int64          `protobuf:"varint,9,opt,name=decided_announcement,json=decidedAnnouncement,proto3" json:"decided_announcement,omitempty"`
+	ReaderStarts        []*ReaderStart `protobuf:"bytes,10,rep,name=reader_starts,json=readerStarts,proto3" json:"reader_starts,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *PlatformSnapshot) Reset() {
 	*x = PlatformSnapshot{}
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1460,7 +1641,7 @@ func (x *PlatformSnapshot) String() string {
 func (*PlatformSnapshot) ProtoMessage() {}
 
 func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_rkcy_v1_platform_proto_msgTypes[14]
+	mi := &file_rkcy_v1_platform_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1473,7 +1654,7 @@ func (x *PlatformSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlatformSnapshot.ProtoReflect.Descriptor instead.
 func (*PlatformSnapshot) Descriptor() ([]byte, []int) {
-	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{14}
+	return file_rkcy_v1_platform_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *PlatformSnapshot) GetOffset() int64 {
@@ -1532,11 +1713,25 @@ func (x *PlatformSnapshot) GetSchedules() []*ScheduleState {
 	return nil
 }
 
+func (x *PlatformSnapshot) GetDecidedAnnouncement() int64 {
+	if x != nil {
+		return x.DecidedAnnouncement
+	}
+	return 0
+}
+
+func (x *PlatformSnapshot) GetReaderStarts() []*ReaderStart {
+	if x != nil {
+		return x.ReaderStarts
+	}
+	return nil
+}
+
 var File_rkcy_v1_platform_proto protoreflect.FileDescriptor
 
 const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\n" +
-	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xc6\x01\n" +
+	"\x16rkcy/v1/platform.proto\x12\arkcy.v1\x1a\x1brkcy/platform/v1/file.proto\x1a\x11rkcy/v1/txn.proto\"\xea\x01\n" +
 	"\x0fPlatformVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12/\n" +
 	"\x06config\x18\x02 \x01(\v2\x17.rkcy.v1.PlatformConfigR\x06config\x12\x17\n" +
@@ -1544,7 +1739,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x04 \x01(\tR\x06author\x12\x16\n" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vrollback_to\x18\x06 \x01(\x04R\n" +
-	"rollbackTo\"\x98\x05\n" +
+	"rollbackTo\x12\"\n" +
+	"\fannouncement\x18\a \x01(\x03R\fannouncement\"\x98\x05\n" +
 	"\x0ePlatformConfig\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\venvironment\x18\x02 \x01(\tR\venvironment\x122\n" +
@@ -1589,15 +1785,27 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\fstorage_ends\x18\x03 \x03(\x03R\vstorageEnds\x12\x17\n" +
 	"\atime_ms\x18\x04 \x01(\x03R\x06timeMs\x12\x18\n" +
 	"\aprimary\x18\x05 \x01(\tR\aprimary\x12!\n" +
-	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\xc8\x02\n" +
+	"\fprocess_ends\x18\x06 \x03(\x03R\vprocessEnds\"\xcd\x03\n" +
 	"\x0ePlatformRecord\x12)\n" +
 	"\x06member\x18\x01 \x01(\v2\x0f.rkcy.v1.MemberH\x00R\x06member\x12D\n" +
 	"\x0facknowledgement\x18\x02 \x01(\v2\x18.rkcy.v1.AcknowledgementH\x00R\x0facknowledgement\x122\n" +
 	"\toperation\x18\x03 \x01(\v2\x12.rkcy.v1.OperationH\x00R\toperation\x12&\n" +
 	"\x05fence\x18\x04 \x01(\v2\x0e.rkcy.v1.FenceH\x00R\x05fence\x127\n" +
 	"\bsnapshot\x18\x05 \x01(\v2\x19.rkcy.v1.PlatformSnapshotH\x00R\bsnapshot\x12(\n" +
-	"\x03run\x18\x06 \x01(\v2\x14.rkcy.v1.ScheduleRunH\x00R\x03runB\x06\n" +
-	"\x04kind\"\xad\x02\n" +
+	"\x03run\x18\x06 \x01(\v2\x14.rkcy.v1.ScheduleRunH\x00R\x03run\x12H\n" +
+	"\x11repartition_abort\x18\a \x01(\v2\x19.rkcy.v1.RepartitionAbortH\x00R\x10repartitionAbort\x129\n" +
+	"\freader_start\x18\b \x01(\v2\x14.rkcy.v1.ReaderStartH\x00R\vreaderStartB\x06\n" +
+	"\x04kind\"6\n" +
+	"\x10RepartitionAbort\x12\"\n" +
+	"\fannouncement\x18\x01 \x01(\x03R\fannouncement\"\xb5\x01\n" +
+	"\vReaderStart\x12+\n" +
+	"\x06reader\x18\x01 \x01(\v2\x13.rkcy.v1.PauseScopeR\x06reader\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x04 \x03(\x05R\n" +
+	"partitions\x12-\n" +
+	"\x12resumed_partitions\x18\x05 \x03(\x05R\x11resumedPartitions\"\xad\x02\n" +
 	"\vScheduleRun\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -1627,7 +1835,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x04gone\x18\b \x01(\bR\x04gone\x12\x16\n" +
 	"\x06gossip\x18\t \x01(\tR\x06gossip\x12&\n" +
 	"\x06stalls\x18\n" +
-	" \x03(\v2\x0e.rkcy.v1.StallR\x06stalls\"\xba\x01\n" +
+	" \x03(\v2\x0e.rkcy.v1.StallR\x06stalls\"\xd2\x01\n" +
 	"\x05Stall\x12\x18\n" +
 	"\aconcern\x18\x01 \x01(\tR\aconcern\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x1e\n" +
@@ -1637,7 +1845,8 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06reason\x18\x04 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05cause\x18\x05 \x01(\tR\x05cause\x12\x16\n" +
 	"\x06remedy\x18\x06 \x01(\tR\x06remedy\x12\x19\n" +
-	"\bsince_ms\x18\a \x01(\x03R\asinceMs\"q\n" +
+	"\bsince_ms\x18\a \x01(\x03R\asinceMs\x12\x16\n" +
+	"\x06source\x18\b \x01(\tR\x06source\"q\n" +
 	"\x0fAcknowledgement\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\x14\n" +
@@ -1664,7 +1873,7 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"\x06author\x18\x02 \x01(\tR\x06author\x12\x17\n" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\x12\x14\n" +
 	"\x05edges\x18\x04 \x03(\x06R\x05edges\x12\x18\n" +
-	"\amembers\x18\x05 \x03(\tR\amembers\"\x8f\x03\n" +
+	"\amembers\x18\x05 \x03(\tR\amembers\"\xfd\x03\n" +
 	"\x10PlatformSnapshot\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x124\n" +
 	"\bversions\x18\x02 \x03(\v2\x18.rkcy.v1.PlatformVersionR\bversions\x12)\n" +
@@ -1675,7 +1884,10 @@ const file_rkcy_v1_platform_proto_rawDesc = "" +
 	"operations\x12*\n" +
 	"\x06pauses\x18\x06 \x03(\v2\x12.rkcy.v1.OperationR\x06pauses\x12&\n" +
 	"\x06fences\x18\a \x03(\v2\x0e.rkcy.v1.FenceR\x06fences\x124\n" +
-	"\tschedules\x18\b \x03(\v2\x16.rkcy.v1.ScheduleStateR\tschedulesB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
+	"\tschedules\x18\b \x03(\v2\x16.rkcy.v1.ScheduleStateR\tschedules\x121\n" +
+	"\x14decided_announcement\x18\t \x01(\x03R\x13decidedAnnouncement\x129\n" +
+	"\rreader_starts\x18\n" +
+	" \x03(\v2\x14.rkcy.v1.ReaderStartR\freaderStartsB9Z7github.com/rocketcycle/rocketcycle/proto/rkcy/v1;rkcyv1b\x06proto3"
 
 var (
 	file_rkcy_v1_platform_proto_rawDescOnce sync.Once
@@ -1689,7 +1901,7 @@ func file_rkcy_v1_platform_proto_rawDescGZIP() []byte {
 	return file_rkcy_v1_platform_proto_rawDescData
 }
 
-var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_rkcy_v1_platform_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*PlatformVersion)(nil),     // 0: rkcy.v1.PlatformVersion
 	(*PlatformConfig)(nil),      // 1: rkcy.v1.PlatformConfig
@@ -1697,53 +1909,59 @@ var file_rkcy_v1_platform_proto_goTypes = []any{
 	(*ChangeHandlerConfig)(nil), // 3: rkcy.v1.ChangeHandlerConfig
 	(*RetiredGeneration)(nil),   // 4: rkcy.v1.RetiredGeneration
 	(*PlatformRecord)(nil),      // 5: rkcy.v1.PlatformRecord
-	(*ScheduleRun)(nil),         // 6: rkcy.v1.ScheduleRun
-	(*ScheduleState)(nil),       // 7: rkcy.v1.ScheduleState
-	(*Member)(nil),              // 8: rkcy.v1.Member
-	(*Stall)(nil),               // 9: rkcy.v1.Stall
-	(*Acknowledgement)(nil),     // 10: rkcy.v1.Acknowledgement
-	(*Operation)(nil),           // 11: rkcy.v1.Operation
-	(*PauseScope)(nil),          // 12: rkcy.v1.PauseScope
-	(*Fence)(nil),               // 13: rkcy.v1.Fence
-	(*PlatformSnapshot)(nil),    // 14: rkcy.v1.PlatformSnapshot
-	(*v1.Schedule)(nil),         // 15: rkcy.platform.v1.Schedule
-	(*v1.Source)(nil),           // 16: rkcy.platform.v1.Source
-	(*v1.CallerLimit)(nil),      // 17: rkcy.platform.v1.CallerLimit
-	(*v1.EventTopic)(nil),       // 18: rkcy.platform.v1.EventTopic
-	(*Error)(nil),               // 19: rkcy.v1.Error
+	(*RepartitionAbort)(nil),    // 6: rkcy.v1.RepartitionAbort
+	(*ReaderStart)(nil),         // 7: rkcy.v1.ReaderStart
+	(*ScheduleRun)(nil),         // 8: rkcy.v1.ScheduleRun
+	(*ScheduleState)(nil),       // 9: rkcy.v1.ScheduleState
+	(*Member)(nil),              // 10: rkcy.v1.Member
+	(*Stall)(nil),               // 11: rkcy.v1.Stall
+	(*Acknowledgement)(nil),     // 12: rkcy.v1.Acknowledgement
+	(*Operation)(nil),           // 13: rkcy.v1.Operation
+	(*PauseScope)(nil),          // 14: rkcy.v1.PauseScope
+	(*Fence)(nil),               // 15: rkcy.v1.Fence
+	(*PlatformSnapshot)(nil),    // 16: rkcy.v1.PlatformSnapshot
+	(*v1.Schedule)(nil),         // 17: rkcy.platform.v1.Schedule
+	(*v1.Source)(nil),           // 18: rkcy.platform.v1.Source
+	(*v1.CallerLimit)(nil),      // 19: rkcy.platform.v1.CallerLimit
+	(*v1.EventTopic)(nil),       // 20: rkcy.platform.v1.EventTopic
+	(*Error)(nil),               // 21: rkcy.v1.Error
 }
 var file_rkcy_v1_platform_proto_depIdxs = []int32{
 	1,  // 0: rkcy.v1.PlatformVersion.config:type_name -> rkcy.v1.PlatformConfig
 	2,  // 1: rkcy.v1.PlatformConfig.concerns:type_name -> rkcy.v1.ConcernConfig
-	15, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
-	16, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
-	17, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
-	18, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
+	17, // 2: rkcy.v1.PlatformConfig.schedules:type_name -> rkcy.platform.v1.Schedule
+	18, // 3: rkcy.v1.PlatformConfig.sources:type_name -> rkcy.platform.v1.Source
+	19, // 4: rkcy.v1.PlatformConfig.callers:type_name -> rkcy.platform.v1.CallerLimit
+	20, // 5: rkcy.v1.PlatformConfig.event_topics:type_name -> rkcy.platform.v1.EventTopic
 	4,  // 6: rkcy.v1.ConcernConfig.retired:type_name -> rkcy.v1.RetiredGeneration
 	3,  // 7: rkcy.v1.ConcernConfig.change_handlers:type_name -> rkcy.v1.ChangeHandlerConfig
-	8,  // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
-	10, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
-	11, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
-	13, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
-	14, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
-	6,  // 13: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
-	19, // 14: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
-	15, // 15: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
-	6,  // 16: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
-	9,  // 17: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
-	12, // 18: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
-	0,  // 19: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
-	8,  // 20: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
-	10, // 21: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
-	11, // 22: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
-	11, // 23: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
-	13, // 24: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
-	7,  // 25: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	10, // 8: rkcy.v1.PlatformRecord.member:type_name -> rkcy.v1.Member
+	12, // 9: rkcy.v1.PlatformRecord.acknowledgement:type_name -> rkcy.v1.Acknowledgement
+	13, // 10: rkcy.v1.PlatformRecord.operation:type_name -> rkcy.v1.Operation
+	15, // 11: rkcy.v1.PlatformRecord.fence:type_name -> rkcy.v1.Fence
+	16, // 12: rkcy.v1.PlatformRecord.snapshot:type_name -> rkcy.v1.PlatformSnapshot
+	8,  // 13: rkcy.v1.PlatformRecord.run:type_name -> rkcy.v1.ScheduleRun
+	6,  // 14: rkcy.v1.PlatformRecord.repartition_abort:type_name -> rkcy.v1.RepartitionAbort
+	7,  // 15: rkcy.v1.PlatformRecord.reader_start:type_name -> rkcy.v1.ReaderStart
+	14, // 16: rkcy.v1.ReaderStart.reader:type_name -> rkcy.v1.PauseScope
+	21, // 17: rkcy.v1.ScheduleRun.error:type_name -> rkcy.v1.Error
+	17, // 18: rkcy.v1.ScheduleRun.call:type_name -> rkcy.platform.v1.Schedule
+	8,  // 19: rkcy.v1.ScheduleState.runs:type_name -> rkcy.v1.ScheduleRun
+	11, // 20: rkcy.v1.Member.stalls:type_name -> rkcy.v1.Stall
+	14, // 21: rkcy.v1.Operation.scope:type_name -> rkcy.v1.PauseScope
+	0,  // 22: rkcy.v1.PlatformSnapshot.versions:type_name -> rkcy.v1.PlatformVersion
+	10, // 23: rkcy.v1.PlatformSnapshot.members:type_name -> rkcy.v1.Member
+	12, // 24: rkcy.v1.PlatformSnapshot.acknowledgements:type_name -> rkcy.v1.Acknowledgement
+	13, // 25: rkcy.v1.PlatformSnapshot.operations:type_name -> rkcy.v1.Operation
+	13, // 26: rkcy.v1.PlatformSnapshot.pauses:type_name -> rkcy.v1.Operation
+	15, // 27: rkcy.v1.PlatformSnapshot.fences:type_name -> rkcy.v1.Fence
+	9,  // 28: rkcy.v1.PlatformSnapshot.schedules:type_name -> rkcy.v1.ScheduleState
+	7,  // 29: rkcy.v1.PlatformSnapshot.reader_starts:type_name -> rkcy.v1.ReaderStart
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_rkcy_v1_platform_proto_init() }
@@ -1759,6 +1977,8 @@ func file_rkcy_v1_platform_proto_init() {
 		(*PlatformRecord_Fence)(nil),
 		(*PlatformRecord_Snapshot)(nil),
 		(*PlatformRecord_Run)(nil),
+		(*PlatformRecord_RepartitionAbort)(nil),
+		(*PlatformRecord_ReaderStart)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1766,7 +1986,7 @@ func file_rkcy_v1_platform_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_rkcy_v1_platform_proto_rawDesc), len(file_rkcy_v1_platform_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -3669,8 +3669,9 @@ type Checkpoint struct {
 	Changes uint64 `protobuf:"varint,4,opt,name=changes,proto3" json:"changes,omitempty"`
 	// All changes up to that one precede this offset of the storage partition.
 	StorageEnd int64 `protobuf:"varint,5,opt,name=storage_end,json=storageEnd,proto3" json:"storage_end,omitempty"`
-	// A change of the partition count was about to be published.
-	Moving bool `protobuf:"varint,6,opt,name=moving,proto3" json:"moving,omitempty"`
+	// Offset in the platform topic of the latest announcement of a repartitioning that has taken the
+	// partition over; 0 if none has. Every later checkpoint repeats it.
+	Announcement int64 `protobuf:"varint,6,opt,name=announcement,proto3" json:"announcement,omitempty"`
 	// The writer that may have later commits for the partition; 0 if there is none.
 	Writer uint64 `protobuf:"fixed64,7,opt,name=writer,proto3" json:"writer,omitempty"`
 	// Where those commits begin.
@@ -3749,11 +3750,11 @@ func (x *Checkpoint) GetStorageEnd() int64 {
 	return 0
 }
 
-func (x *Checkpoint) GetMoving() bool {
+func (x *Checkpoint) GetAnnouncement() int64 {
 	if x != nil {
-		return x.Moving
+		return x.Announcement
 	}
-	return false
+	return 0
 }
 
 func (x *Checkpoint) GetWriter() uint64 {
@@ -4750,7 +4751,7 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"checkpoint\x18\x0f \x01(\v2\x13.rkcy.v1.CheckpointH\x00R\n" +
 	"checkpoint\x12K\n" +
 	"\x12idempotency_bounds\x18\x13 \x01(\v2\x1a.rkcy.v1.IdempotencyBoundsH\x00R\x11idempotencyBoundsB\x06\n" +
-	"\x04kind\"\xfe\x02\n" +
+	"\x04kind\"\x8a\x03\n" +
 	"\n" +
 	"Checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1a\n" +
@@ -4758,8 +4759,8 @@ const file_rkcy_v1_txn_proto_rawDesc = "" +
 	"\x04next\x18\x03 \x01(\x03R\x04next\x12\x18\n" +
 	"\achanges\x18\x04 \x01(\x04R\achanges\x12\x1f\n" +
 	"\vstorage_end\x18\x05 \x01(\x03R\n" +
-	"storageEnd\x12\x16\n" +
-	"\x06moving\x18\x06 \x01(\bR\x06moving\x12\x16\n" +
+	"storageEnd\x12\"\n" +
+	"\fannouncement\x18\x06 \x01(\x03R\fannouncement\x12\x16\n" +
 	"\x06writer\x18\a \x01(\x06R\x06writer\x12#\n" +
 	"\rjournal_topic\x18\b \x01(\tR\fjournalTopic\x12+\n" +
 	"\x11journal_partition\x18\t \x01(\x05R\x10journalPartition\x12%\n" +
