@@ -1,7 +1,6 @@
 package processor
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -146,34 +145,20 @@ func (w *worker) cancelRestore(tp record.TopicPartition) {
 // adopt begins a new epoch for each restored partition, and starts those whose bid wins. No commit
 // may be in flight.
 func (w *worker) adopt() {
-	var bids []*bid
-	offsets := map[record.TopicPartition]kafka.Position{}
-	for c := w.committer.Load(); c != nil && len(w.restored) > 0; {
-		r := <-w.restored
-		if r.ctx.Err() != nil {
-			continue // revoked, or restored again, meanwhile
+	var ready []restoredPartition
+	for w.committer.Load() != nil && len(w.restored) > 0 {
+		if r := <-w.restored; r.ctx.Err() == nil { // else it was revoked or restored again
+			ready = append(ready, r)
 		}
-		p := r.restorer.p
-		if last := r.checkpoint.writer; last != 0 && last != c.journal.Writer() && !w.ownWriters[last] {
-			r.checkpoint.crashes++
-		}
-		bids = append(bids, &bid{state: p.stateTP(), first: r.checkpoint.successor(c.position()), read: r.restorer.read, restorer: r.restorer})
-		offsets[p.tp] = r.checkpoint.position()
 	}
-	if len(bids) == 0 {
+	if len(ready) == 0 {
 		return
 	}
-	// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
-	// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
-	notMember := w.group.Commit(offsets)
-	if notMember == nil {
-		placeBids(w.base, w.cfg.Stream, w.fast, bids)
-	}
-	for _, b := range bids {
+	for _, b := range w.bidFor(ready) {
 		p := b.restorer.p
 		tp := p.tp
 		w.cancelRestore(tp)
-		err := cmp.Or(notMember, b.err)
+		err := b.err
 		if err == nil {
 			p.begin(b)
 			b.restorer.finish(w.engine, b.first.next)
@@ -196,6 +181,47 @@ func (w *worker) adopt() {
 		w.tails.forget()
 		clear(w.ownWriters)
 	}
+}
+
+// bidFor places a bid for each restored partition, and returns the bids with their outcomes.
+func (w *worker) bidFor(ready []restoredPartition) []*bid {
+	position, err := w.retainedPosition()
+	bids := make([]*bid, len(ready))
+	offsets := map[record.TopicPartition]kafka.Position{}
+	for i, r := range ready {
+		p := r.restorer.p
+		if last := r.checkpoint.writer; last != 0 && last != position.writer && !w.ownWriters[last] {
+			r.checkpoint.crashes++
+		}
+		bids[i] = &bid{state: p.stateTP(), first: r.checkpoint.successor(position), read: r.restorer.read, restorer: r.restorer}
+		offsets[p.tp] = r.checkpoint.position()
+	}
+	if err == nil {
+		// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
+		// had read the checkpoints, so it cannot displace a later owner that serves direct reads under a lease.
+		err = w.group.Commit(offsets)
+	}
+	if err != nil {
+		for _, b := range bids {
+			b.err = err
+		}
+		return bids
+	}
+	placeBids(w.base, w.cfg.Stream, w.fast, bids)
+	return bids
+}
+
+// retainedPosition returns the position of the worker's next commit, at an offset that maintenance has
+// not deleted. Only the checkpoints of the partitions in the engine protect that offset. Without any,
+// others may have extended the journal and maintenance may have trimmed it, so the worker acquires it again.
+func (w *worker) retainedPosition() (journalPosition, error) {
+	if len(w.engine.order) == 0 {
+		w.giveUp()
+		if err := w.claim(w.base); err != nil {
+			return journalPosition{}, err
+		}
+	}
+	return w.committer.Load().position(), nil
 }
 
 // checkFetched returns an error if the consumer has skipped process records because they were deleted,
