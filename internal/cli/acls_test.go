@@ -29,6 +29,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devbroker"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devtls"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -116,7 +117,7 @@ func (g *guardedKafka) node(user string, roles node.Roles) (*node.Node, *lockedB
 	cfg.SetEdge("127.0.0.1:0", "127.0.0.1:0")
 	log := &lockedBuffer{}
 	n, err := node.New(node.Config{
-		Application: clumsyApp(), Platform: cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0"}, Cluster: node.ClusterConfig{Off: true},
+		Application: clumsyApp(), Platform: cfg, Roles: roles, Portal: node.PortalConfig{HTTP: "127.0.0.1:0"}, Cluster: peers.Config{Off: true},
 		StartTimeout: patience, // each connection makes SCRAM and TLS anew
 		Logger:       slog.New(slog.NewTextHandler(io.MultiWriter(log, g.t.Output()), nil)).With("role", user),
 	})

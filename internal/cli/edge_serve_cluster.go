@@ -9,8 +9,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
-	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
 // EnvGossipKeys has the content of a key file for gossip.
@@ -23,7 +23,7 @@ type clusterFlags struct {
 	join       []string
 	keyFile    string
 	replicaSet string
-	tunnel     node.TunnelConfig
+	tunnel     peers.TunnelConfig
 }
 
 func (f *clusterFlags) add(cmd *cobra.Command) {
@@ -42,8 +42,8 @@ func (f *clusterFlags) add(cmd *cobra.Command) {
 }
 
 // config reads the keys.
-func (f *clusterFlags) config() (node.ClusterConfig, error) {
-	c := node.ClusterConfig{Off: f.off, Listen: f.listen, Join: f.join, ReplicaSet: f.replicaSet, Tunnel: f.tunnel}
+func (f *clusterFlags) config() (peers.Config, error) {
+	c := peers.Config{Off: f.off, Listen: f.listen, Join: f.join, ReplicaSet: f.replicaSet, Tunnel: f.tunnel}
 	if f.off {
 		return c, nil
 	}

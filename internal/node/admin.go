@@ -4,11 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
@@ -58,16 +56,7 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 	if db := targets[primary.GetName()]; db != nil {
 		c.History, c.Named = historyOf(db), a.named(db)
 		c.List = func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
-			page, err := db.List(ctx, storage.List{
-				Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()), PageToken: in.GetPageToken(), Slow: slowLists(platform),
-			})
-			if err != nil {
-				return "", "", err
-			}
-			for _, i := range page.Instances {
-				each(i.Key, i.Instance)
-			}
-			return page.Next, page.MissingIndex, nil
+			return listInstances(ctx, db, platform, in, each)
 		}
 	}
 	return c
@@ -159,7 +148,7 @@ func (n *Node) startAdmin(router *topology.Router) {
 	for i := range c.Databases {
 		c.Databases[i].Address = "" // callers must not know it
 	}
-	n.admin.CompareAndSwap(nil, admin.New(c))
+	n.admin.Start(admin.New(c))
 }
 
 // author names the caller for the audit log: by what it has shown and its connection,
@@ -175,49 +164,16 @@ func author(ctx context.Context) string {
 	return name
 }
 
-func errStarting() error {
-	return txn.Errorf(errcode.Unavailable, "the edge is starting; nothing was submitted, try again")
-}
-
 // adminServices are those of operators that edges and portals have.
 func (n *Node) adminServices() []edge.Service {
 	return []edge.Service{
 		{
-			Register: n.whenStarted(&adminv1.TransactionService_ServiceDesc, func(s *admin.Service) any { return transactions{s, resultLookup{n}} }),
+			Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, func(s *admin.Service) any { return transactions{s, n.results, n.push} }),
 			OpenAPI:  adminv1.OpenAPI,
 		},
 		{
-			Register: n.whenStarted(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),
+			Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),
 			OpenAPI:  adminv1.PlatformOpenAPI,
 		},
 	}
-}
-
-// whenStarted registers a service that is made of another one, which is there once the
-// node has started. Until then it refuses every request.
-func (n *Node) whenStarted(desc *grpc.ServiceDesc, of func(*admin.Service) any) func(grpc.ServiceRegistrar) {
-	own := *desc
-	own.Methods, own.Streams = slices.Clone(desc.Methods), slices.Clone(desc.Streams)
-	for i, m := range desc.Methods {
-		own.Methods[i].Handler = func(_ any, ctx context.Context, decode func(any) error, intercept grpc.UnaryServerInterceptor) (any, error) {
-			s := n.admin.Load()
-			if s != nil {
-				return m.Handler(of(s), ctx, decode, intercept)
-			}
-			refuse := func(context.Context, any) (any, error) { return nil, errStarting() }
-			if intercept == nil {
-				return refuse(ctx, nil)
-			}
-			return intercept(ctx, nil, &grpc.UnaryServerInfo{FullMethod: "/" + desc.ServiceName + "/" + m.MethodName}, refuse)
-		}
-	}
-	for i, m := range desc.Streams {
-		own.Streams[i].Handler = func(_ any, stream grpc.ServerStream) error {
-			if s := n.admin.Load(); s != nil {
-				return m.Handler(of(s), stream)
-			}
-			return errStarting()
-		}
-	}
-	return func(r grpc.ServiceRegistrar) { r.RegisterService(&own, nil) }
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -53,7 +54,7 @@ func TestCluster(t *testing.T) {
 	two, stopTwo := w.start(t, node.Roles{Edge: true})
 	defer stopTwo()
 	apart, _, err := w.startConfig(t, node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: node.ClusterConfig{Off: true},
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: peers.Config{Off: true},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -111,7 +112,7 @@ func TestCluster(t *testing.T) {
 func TestClusterRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
-	for _, bad := range []node.ClusterConfig{
+	for _, bad := range []peers.Config{
 		{Listen: "192.0.2.1:0"}, {Listen: "0.0.0.0:0", Keys: [][]byte{make([]byte, 32)}}, {Join: []string{"nowhere"}}, {Keys: [][]byte{{1}}},
 	} {
 		_, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.AllRoles(), Cluster: bad})

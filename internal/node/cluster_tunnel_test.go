@@ -122,7 +122,7 @@ func TestRemoteReads(t *testing.T) {
 	}
 	// A client may ask to be sent to the owner.
 	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true})
-	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[node.DetailOwner] != owner.ID() || d[node.DetailOwnerGRPC] != owner.GRPCAddr() || d[node.DetailOwnerEpoch] == "" {
+	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() || d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
 	// A stale owner: one that says that it owns what it does not.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
@@ -45,7 +46,7 @@ type Config struct {
 	// Portal configures the portal, where that is a role.
 	Portal PortalConfig
 	// Cluster says how the node takes part in the cluster.
-	Cluster ClusterConfig
+	Cluster peers.Config
 	// Store says where the edge keeps what it would have to ask the log for, and how
 	// much of it.
 	Store resultcache.StoreConfig
@@ -98,7 +99,7 @@ func (c Config) WithDefaults() Config {
 // Validate reports every fault of the configuration.
 func (c Config) Validate() error {
 	faults := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
-	faults = append(faults, c.Cluster.check(), c.Store.Check())
+	faults = append(faults, c.Cluster.Validate(), c.Store.Check())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
 		faults = append(faults, fmt.Errorf("a session timeout of %v is not possible; it is more than 0 and an hour at most, and %v is usual", c.SessionTimeout, defaults.SessionTimeout))
 	}

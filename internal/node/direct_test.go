@@ -15,6 +15,7 @@ import (
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -28,7 +29,7 @@ func TestReadService(t *testing.T) {
 	n, stop := w.start(t, node.AllRoles())
 	defer stop()
 	other, _, err := w.startConfig(t, node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: node.ClusterConfig{Off: true},
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: peers.Config{Off: true},
 	})
 	if err != nil {
 		t.Fatal(err)

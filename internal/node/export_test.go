@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -76,17 +77,10 @@ func (n *Node) Knows(member string, version uint64) bool {
 // TellEvery is called before Run.
 func (n *Node) TellEvery(d time.Duration) { n.storage.toldInterval = d }
 
-// ProgressSamples is progressSamples.
-const ProgressSamples = progressSamples
-
 // ProgressWatch returns a function that takes one sample, for a node that is not running.
 func (n *Node) ProgressWatch(t *testing.T, router *topology.Router, state *registry.State) func(context.Context, *kafka.Admin) []*rkcyv1.Stall {
 	t.Helper()
 	t.Cleanup(n.closeTargets)
 	n.presence.state.Store(state)
-	w := &progressWatch{node: n, router: router}
-	return func(ctx context.Context, admin *kafka.Admin) []*rkcyv1.Stall {
-		w.sample(ctx, admin)
-		return *n.stalls.unmoved.Load()
-	}
+	return monitor.NewProgress(n.monitorConfig(router)).Sample
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -15,9 +14,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -57,6 +53,14 @@ func (p *presence) targetPaused(target string) bool {
 	return s != nil && s.TargetPaused(target) != nil
 }
 
+// pause returns the operation that paused a partition, or nil.
+func (p *presence) pause(concern string, partition int32) *rkcyv1.Operation {
+	if s := p.state.Load(); s != nil {
+		return s.Paused(concern, partition)
+	}
+	return nil
+}
+
 // names returns the names of what the node runs.
 func (r Roles) names() (names []string) {
 	for _, role := range []struct {
@@ -72,7 +76,7 @@ func (r Roles) names() (names []string) {
 
 // join prepares the announcement of the node.
 func (n *Node) join(names topology.Names, id string, edge uint64) {
-	m := &rkcyv1.Member{Id: id, Roles: n.cfg.Roles.names(), Gossip: n.gossip.addr()}
+	m := &rkcyv1.Member{Id: id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr()}
 	m.Host, _ = os.Hostname()
 	if n.cfg.Roles.Edge {
 		m.Edge = edge
@@ -95,11 +99,7 @@ func (n *Node) take(router *topology.Router, s *registry.State) {
 	failpoint.Hit(failpoint.PlatformHeard)
 	p := n.presence
 	before := p.state.Swap(s)
-	n.mu.Lock()
-	known := n.version
-	n.version = max(known, s.Current.GetVersion())
-	n.mu.Unlock()
-	if s.Current.GetVersion() > known {
+	if s.Current.GetVersion() > n.version() {
 		n.cfg.Logger.Info("a new version of the platform was published", "version", s.Current.GetVersion(), "author", s.Current.GetAuthor())
 		router.Update(s.Current.GetConfig())
 		n.moves.publish(s.Current)
@@ -174,28 +174,4 @@ func (p *presence) acknowledge(ctx context.Context) error {
 			}
 		}
 	}
-}
-
-// gate is the router of an edge. It refuses transactions on a Concern that is paused
-// once half of what may be in flight is taken, so that the other half is left for
-// other Concerns.
-type gate struct {
-	*topology.Router
-	presence *presence
-	inFlight func() int
-	limit    int
-}
-
-// Route implements txnplan.Router.
-func (g *gate) Route(name, key string) (topic string, partition int32, err error) {
-	topic, partition, err = g.Router.Route(name, key)
-	s := g.presence.state.Load()
-	if err != nil || s == nil || len(s.Pauses) == 0 {
-		return topic, partition, err
-	}
-	if op := s.Paused(name, partition); op != nil && g.inFlight() >= g.limit/2 {
-		return "", 0, txn.Errorf(errcode.Unavailable, "Concern %s is paused by %s since %s (%s), and as many transactions wait as may; nothing was submitted",
-			name, op.GetAuthor(), time.UnixMilli(op.GetTimeMs()).UTC().Format(time.RFC3339), op.GetReason()).With(errdetail.Concern, name)
-	}
-	return topic, partition, nil
 }

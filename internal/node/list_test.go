@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -23,7 +24,7 @@ func TestListService(t *testing.T) {
 	n, stop := w.start(t, node.AllRoles())
 	defer stop()
 	other, _, err := w.startConfig(t, node.Config{
-		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: node.ClusterConfig{Off: true},
+		Application: application(), Platform: w.cfg, Roles: node.Roles{Edge: true}, Cluster: peers.Config{Off: true},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -73,8 +74,8 @@ func TestListService(t *testing.T) {
 	}
 	for want, in := range map[string]*edgev1.ListRequest{
 		"no Concern":             {Concern: "charakter"},
-		"is not known":           {Concern: "character", Consistency: 9},
-		"after is for lists":     {Concern: "character", Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, After: []string{"x"}},
+		"unknown consistency":    {Concern: "character", Consistency: 9},
+		"after requires":         {Concern: "character", Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, After: []string{"x"}},
 		"after: ":                {Concern: "character", After: []string{"x"}},
 		"filter: Character has ": {Concern: "character", Filter: "x = 1"},
 	} {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -14,11 +14,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
-	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -26,45 +29,45 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Node is the part of a platform that one process runs. Run is called once;
-// the other methods are safe for concurrent use.
+// Node is the part of a platform that one process runs. Run must be called only once; the other
+// methods are safe for concurrent use.
 type Node struct {
-	cfg    Config
-	server *edge.Server // nil without the edge role
-	runner lateRunner
-	// admin answers what operators ask, and does what they want; nil until it can.
-	admin    atomic.Pointer[admin.Service]
-	portal   portalPart
-	targets  map[string]Target
-	ready    chan struct{}
+	cfg Config
+	// id identifies the node in the platform topic and in the cluster.
+	id      string
+	targets map[string]Target
+	ready   chan struct{}
+
 	presence *presence
 	moves    *moves
-	database *query.Database     // nil without the edge role
-	auth     *auth.Authenticator // nil: everybody is let in
-	gossip   *gossip
-	push     *push.Service
-	results  *resultcache.Cache
-	counts   counts
+	peers    *peers.Peers
+	results  *peers.Results
+	admin    admin.Deferred
+	auth     *auth.Authenticator // nil if callers are not authenticated
 
+	// These belong to the edge role. Without it, the pointers are nil.
+	server   *edge.Server
+	runner   submit.Runner
+	database *query.Database
+	reads    *reads.Service
+	push     *push.Service
+
+	portal     portalRole
 	processors processorRole
 	storage    storageRole
-	stalls     stallMonitor
-
-	mu      sync.Mutex
-	version uint64
 }
 
-// New returns a node. It talks to nobody yet.
+// New returns a node. It does not connect to any server.
 func New(cfg Config) (*Node, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	n := &Node{
-		cfg: cfg, targets: map[string]Target{}, moves: newMoves(), ready: make(chan struct{}), presence: newPresence(),
-		results: resultcache.New(cfg.Now, cfg.Store.MemoryBytes),
+		cfg: cfg, id: uuid.NewString(), targets: map[string]Target{}, ready: make(chan struct{}), moves: newMoves(), presence: newPresence(),
+		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
-	n.stalls.node = n
+	n.results = &peers.Results{Peers: n.peers, Cache: resultcache.New(cfg.Now, cfg.Store.MemoryBytes)}
 	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, configs: newConfigs()}
 	n.storage = storageRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, toldInterval: toldInterval}
 	for _, t := range cfg.shownTargets() {
@@ -80,8 +83,7 @@ func New(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	if cfg.Roles.Edge {
-		var err error
-		if n.server, err = n.newEdge(); err != nil {
+		if err := n.newEdge(); err != nil {
 			n.closeTargets()
 			return nil, err
 		}
@@ -96,11 +98,16 @@ func (n *Node) closeTargets() {
 	}
 }
 
-// Ready is closed once every role of the node serves.
+// Ready is closed once every role of the node is serving.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
 
-// HTTPAddr and GRPCAddr return where the edge serves, "" before Ready or
-// without that role.
+// version returns the number of the latest platform version that the node has read.
+func (n *Node) version() uint64 {
+	v, _, _ := n.moves.look()
+	return v.GetVersion()
+}
+
+// HTTPAddr returns the HTTP address of the edge, or "" before Ready or without that role.
 func (n *Node) HTTPAddr() string {
 	if n.server == nil {
 		return ""
@@ -108,7 +115,7 @@ func (n *Node) HTTPAddr() string {
 	return n.server.HTTPAddr()
 }
 
-// GRPCAddr is described at HTTPAddr.
+// GRPCAddr returns the gRPC address of the edge, or "" before Ready or without that role.
 func (n *Node) GRPCAddr() string {
 	if n.server == nil {
 		return ""
@@ -116,28 +123,23 @@ func (n *Node) GRPCAddr() string {
 	return n.server.GRPCAddr()
 }
 
-// Run works until ctx ends and then drains: the edge finishes what it has
-// accepted, then processors and writers finish their batches. It returns nil
-// after a complete drain. An error before Ready is closed says why the node
-// could not start: errcode.Unavailable while the brokers are away, errcode.NotFound if
-// the platform was never published, errcode.FailedPrecondition if the published
-// version does not fit the application.
+// Run runs the node until ctx is done, and then drains it: the edge finishes the requests it has
+// accepted, then the processor and the storage workers finish their batches. It returns nil after a
+// complete drain.
+//
+// An error before Ready is closed says why the node could not start: errcode.Unavailable if the
+// brokers are unreachable, errcode.NotFound if the platform was never published, and
+// errcode.FailedPrecondition if the published version does not match the application.
 func (n *Node) Run(ctx context.Context) error {
 	defer n.closeTargets()
 	if n.server != nil {
 		defer n.database.Close()
 		defer n.server.Close()
 	}
-	start, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
-	silence := time.AfterFunc(3*time.Second, func() {
-		n.cfg.Logger.WarnContext(ctx, "waiting for the brokers", "kafka", n.cfg.Platform.GetKafka().GetBootstrap())
-	})
-	version, err := registry.Current(start, n.cfg.log(), n.cfg.Platform.Names())
-	silence.Stop()
-	cancel()
+	version, err := n.readVersion(ctx)
 	if err != nil {
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // the caller ended it
+			return nil //nolint:nilerr // canceled by the caller
 		}
 		return fmt.Errorf("start: %w", err)
 	}
@@ -148,94 +150,112 @@ func (n *Node) Run(ctx context.Context) error {
 		return fmt.Errorf("start: %w", err)
 	}
 	router := topology.NewRouter(version.GetConfig())
-	n.mu.Lock()
-	n.version = version.GetVersion()
 	n.moves.publish(version)
-	n.mu.Unlock()
-
-	// core ends after the edge has drained.
-	core, stopCore := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopCore()
-	// pages end with ctx, or when the edge has.
-	pages, stopPortal := context.WithCancel(ctx)
-	defer stopPortal()
-	var parts sync.WaitGroup
-	part := func(name string, run func(context.Context) error) {
-		parts.Go(func() { supervise.Run(core, n.cfg.Logger, name, run) })
-	}
-	// gossiping ends with ctx, or when the edge has.
-	gossiping, stopGossip := context.WithCancel(ctx)
-	defer stopGossip()
-	id := uuid.NewString()
 	if n.cfg.Roles.Edge {
-		if err := n.results.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
+		if err := n.results.Cache.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
 			return err
 		}
-		defer n.results.CloseStore(n.cfg.Logger)
+		defer n.results.Cache.CloseStore(n.cfg.Logger)
 	}
-	err = n.openGossip(ctx, router.Names(), id, n.cfg.Roles.names())
-	defer n.gossip.closeTunnel()
-	if err != nil {
+	defer n.peers.CloseTunnel()
+	defer n.peers.Leave()
+	if err := n.openPeers(ctx, router.Names()); err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
-	// The others hear that it goes when it begins to, not when it has drained.
-	defer n.gossip.closeOnce()
-	defer context.AfterFunc(ctx, n.gossip.closeOnce)()
-	n.join(router.Names(), id, newEdgeID())
-	g := &gauges{node: n, router: router}
-	unobserve, err := g.observe()
+	// Leave the cluster when the drain begins, not when it ends.
+	defer context.AfterFunc(ctx, n.peers.Leave)()
+	n.join(router.Names(), n.id, newEdgeID())
+	m := monitor.New(n.monitorConfig(router))
+	unobserve, err := n.observe(m)
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}
 	defer func() { _ = unobserve() }()
+	return n.serve(ctx, router, m)
+}
+
+// readVersion reads the current version of the platform, waiting for at most StartTimeout.
+func (n *Node) readVersion(ctx context.Context) (*rkcyv1.PlatformVersion, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
+	defer cancel()
+	warning := time.AfterFunc(3*time.Second, func() {
+		n.cfg.Logger.WarnContext(ctx, "waiting for the brokers", "kafka", n.cfg.Platform.GetKafka().GetBootstrap())
+	})
+	defer warning.Stop()
+	return registry.Current(ctx, n.cfg.log(), n.cfg.Platform.Names())
+}
+
+// components tracks the goroutines of a node.
+type components struct {
+	sync.WaitGroup
+	logger *slog.Logger
+}
+
+// supervise runs a component until ctx is done, and restarts it whenever it fails.
+func (c *components) supervise(ctx context.Context, name string, run func(context.Context) error) {
+	c.Go(func() { supervise.Run(ctx, c.logger, name, run) })
+}
+
+// serve starts the components of every role, and returns when they have stopped.
+func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Monitor) error {
+	c := &components{logger: n.cfg.Logger}
+	defer n.presence.drain(&c.WaitGroup, n.cfg.SessionTimeout)
+	// core outlives ctx until the edge has drained, because accepted requests need these components.
+	core, stopCore := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopCore()
+	// front is done when ctx is, or when the edge stops.
+	front, stopFront := context.WithCancel(ctx)
+	defer stopFront()
+
+	c.supervise(core, "platform watch", func(ctx context.Context) error { return n.watch(ctx, router) })
+	c.supervise(core, "member", n.presence.beMember)
+	c.supervise(core, "acknowledgements", n.presence.acknowledge)
+	c.supervise(core, "lag detector", func(ctx context.Context) error { return n.presence.watchLag(ctx, &n.cfg) })
+	c.Go(func() { n.peers.Gossip(front, n.localState()) })
+	c.Go(func() { n.peers.Serve(core) })
+	roles := n.cfg.Roles
 	if n.cfg.MeterProvider != nil {
-		part("offsets for metrics", g.follow)
+		c.supervise(core, "lag metrics", m.WatchLag)
 	}
-	part("platform watch", func(ctx context.Context) error { return n.watch(ctx, router) })
-	part("member", n.presence.beMember)
-	part("acknowledgements", n.presence.acknowledge)
-	part("lag detector", func(ctx context.Context) error { return n.presence.watchLag(ctx, &n.cfg) })
-	parts.Go(func() { supervise.Run(gossiping, n.cfg.Logger, "gossip", n.runGossip) })
-	parts.Go(func() { n.forgetGone(gossiping) })
-	parts.Go(func() { n.runTunnel(core) })
-	if n.cfg.Roles.Processor || n.cfg.Roles.Storage || n.cfg.Roles.Admin {
-		part("chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router, n.history()) })
+	if roles.Processor || roles.Storage || roles.Admin {
+		c.supervise(core, "chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router, n.history()) })
 	}
-	if n.cfg.Roles.Processor || n.cfg.Roles.Storage {
-		part("stall monitor", n.stalls.run)
-		part("progress watch", (&progressWatch{node: n, router: router}).run)
+	if roles.Processor || roles.Storage {
+		c.supervise(core, "stall monitor", m.WatchStalls)
+		c.supervise(core, "progress watch", m.WatchProgress)
 	}
-	if n.cfg.Roles.Processor {
-		part("config Concerns", func(ctx context.Context) error { return n.processors.followConfigs(ctx, router.Names()) })
-		part("repartition watch", n.processors.watchRepartitions)
-		part("processor", n.processors.runProcessor)
+	if roles.Processor {
+		c.supervise(core, "config Concerns", func(ctx context.Context) error { return n.processors.followConfigs(ctx, router.Names()) })
+		c.supervise(core, "repartition watch", n.processors.watchRepartitions)
+		c.supervise(core, "processor", n.processors.runProcessor)
 	}
-	if n.cfg.Roles.Storage {
-		n.storage.addWriters(router)
-		for _, w := range n.storage.writers {
-			part("storage of "+w.concern+" in "+w.target, w.run)
+	if roles.Storage {
+		n.startStorage(core, router, c)
+	}
+	if roles.Portal {
+		if err := n.startPortal(front, router, c); err != nil {
+			return err
 		}
-		if table := n.history(); table != nil && n.cfg.history() > 0 && n.cfg.writes(n.cfg.Platform.Primary()) {
-			part("history", n.newRecorder(router.Names(), table).Run)
-		}
-		part("inbox", func(ctx context.Context) error { return n.serveInbox(ctx, router) })
 	}
-	var failure error
-	if n.cfg.Roles.Portal {
-		failure = n.startPortal(pages, router, &parts)
+	if roles.Edge {
+		return n.runEdge(ctx, core, router, c)
 	}
-	switch {
-	case failure != nil:
-	case n.cfg.Roles.Edge:
-		failure = n.runEdge(ctx, core, router, &parts)
-	default:
-		failure = n.serveUntilFenced(ctx, &parts)
+	return n.serveUntilFenced(ctx, &c.WaitGroup)
+}
+
+// startStorage starts the components of the storage role.
+func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *components) {
+	n.storage.addWriters(router)
+	for _, w := range n.storage.writers {
+		c.supervise(ctx, "storage of "+w.concern+" in "+w.target, w.run)
 	}
-	stopPortal()
-	stopGossip()
-	stopCore()
-	n.presence.drain(&parts, n.cfg.SessionTimeout)
-	return failure
+	if !n.cfg.writes(n.cfg.Platform.Primary()) {
+		return
+	}
+	if table := n.history(); table != nil && n.cfg.history() > 0 {
+		c.supervise(ctx, "history", n.newRecorder(router.Names(), table).Run)
+	}
+	c.Go(func() { n.serveInbox(ctx, router, c) })
 }
 
 // becomeReady waits until the node is a member of the platform and its processor
@@ -337,22 +357,14 @@ func (n *Node) ProcessorStatus() (status processor.Status, ok bool) {
 	return p.Status(), true
 }
 
-// WriterStatus is what the storage worker of a Concern and a target tells about
-// itself.
-type WriterStatus struct {
-	Concern, Target string
-	writer.Status
-}
-
-// StorageStatus returns the status of each storage worker of the node, by target
-// and Concern. Safe for concurrent use.
-func (n *Node) StorageStatus() []WriterStatus {
+// StorageStatus returns the status of each storage worker and change handler of the node.
+func (n *Node) StorageStatus() []monitor.ReaderStatus {
 	n.storage.mu.Lock()
 	writers := n.storage.writers
 	n.storage.mu.Unlock()
-	out := make([]WriterStatus, 0, len(writers))
+	out := make([]monitor.ReaderStatus, 0, len(writers))
 	for _, w := range writers {
-		s := WriterStatus{Concern: w.concern, Target: w.target}
+		s := monitor.ReaderStatus{Concern: w.concern, Target: w.target}
 		if now := w.now.Load(); now != nil {
 			s.Status = (*now).Status()
 		}

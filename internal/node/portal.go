@@ -13,7 +13,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/portal"
 	"github.com/rocketcycle/rocketcycle/internal/portal/activity"
@@ -58,15 +57,15 @@ func (c PortalConfig) validate() error {
 	return errors.Join(faults...)
 }
 
-// portalPart is the portal of a node.
-type portalPart struct {
+// portalRole is the portal of a node.
+type portalRole struct {
 	activity activity.Service
 
 	mu     sync.Mutex
 	server *edge.Server
 }
 
-func (p *portalPart) current() *edge.Server {
+func (p *portalRole) current() *edge.Server {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.server
@@ -90,7 +89,7 @@ func (n *Node) PortalGRPCAddr() string {
 }
 
 func (n *Node) newPortal(addr string) (*edge.Server, error) {
-	return edge.New(n.secured(n.portalServer(addr)), append(n.adminServices(), clusterService{node: n}.service(), edge.Service{
+	return edge.New(n.secured(n.portalServer(addr)), append(n.adminServices(), n.clusterService(), edge.Service{
 		Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterActivityServiceServer(r, &n.portal.activity) },
 		OpenAPI:  adminv1.ActivityOpenAPI,
 	})...)
@@ -112,7 +111,7 @@ func (n *Node) portalServer(addr string) edge.Config {
 }
 
 // startPortal begins to serve, and returns when the portal does. It ends with ctx.
-func (n *Node) startPortal(ctx context.Context, router *topology.Router, parts *sync.WaitGroup) error {
+func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *components) error {
 	journal, err := activity.NewJournal(activity.Config{
 		Log: n.cfg.log(), Router: router, MaxTransactions: n.cfg.Portal.MaxTransactions, Logger: n.cfg.Logger,
 	})
@@ -129,25 +128,25 @@ func (n *Node) startPortal(ctx context.Context, router *topology.Router, parts *
 		addrs = []string{DefaultPortalAddr, "127.0.0.1:0"}
 	}
 	for _, addr := range addrs {
-		if err = n.servePortal(ctx, addr, parts); !errors.Is(err, syscall.EADDRINUSE) {
+		if err = n.servePortal(ctx, addr, c); !errors.Is(err, syscall.EADDRINUSE) {
 			break
 		}
 	}
 	if err != nil {
 		return fmt.Errorf("portal: %w", err)
 	}
-	parts.Go(func() { supervise.Run(ctx, n.cfg.Logger, "activity", journal.Run) })
+	c.supervise(ctx, "activity", journal.Run)
 	return nil
 }
 
 // servePortal serves at an address until ctx ends, and returns once it does.
-func (n *Node) servePortal(ctx context.Context, addr string, parts *sync.WaitGroup) error {
+func (n *Node) servePortal(ctx context.Context, addr string, c *components) error {
 	server, err := n.newPortal(addr)
 	if err != nil {
 		return err
 	}
 	failed := make(chan error, 1)
-	parts.Go(func() {
+	c.Go(func() {
 		err := server.Run(ctx)
 		if err != nil && ctx.Err() != nil { // some page still watched
 			n.cfg.Logger.Debug("the portal did not drain", "error", err)
@@ -169,11 +168,8 @@ func (n *Node) servePortal(ctx context.Context, addr string, parts *sync.WaitGro
 // about tells about the platform, and about who asks.
 func (n *Node) about(ctx context.Context, router *topology.Router) *adminv1.Portal {
 	p := router.Config()
-	n.mu.Lock()
-	version := n.version
-	n.mu.Unlock()
 	out := &adminv1.Portal{
-		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: version,
+		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: n.version(),
 		StorageTargets: p.GetStorageTargets(), TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx),
 	}
 	if caller, known := auth.PrincipalFrom(ctx); known {

@@ -2,15 +2,20 @@ package node
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -43,6 +48,48 @@ func (r *processorRole) get() *processor.Processor {
 func (r *processorRole) settled() bool {
 	now := r.get()
 	return now != nil && now.Settled()
+}
+
+// owned returns the sorted partitions from which the processor serves direct reads, by topic.
+func (r *processorRole) owned() map[string][]int32 {
+	out := map[string][]int32{}
+	if p := r.get(); p != nil {
+		for _, tp := range p.ReadsDirectly() {
+			out[tp.Topic] = append(out[tp.Topic], tp.Partition)
+		}
+	}
+	for _, partitions := range out {
+		slices.Sort(partitions)
+	}
+	return out
+}
+
+// read reads from the processor's caches. Without a processor, it rejects every key.
+func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answer, error) {
+	answers := make([]tunnel.Answer, len(in.Keys))
+	p := r.get()
+	if p == nil {
+		for i, key := range in.Keys {
+			answers[i].Err = txn.Errorf(errcode.Unavailable, "%s %q is not served by this node now", in.Concern, key).With(errdetail.NotOwner, "true")
+		}
+		return answers, nil
+	}
+	found, err := p.Read(ctx, processor.Read(in))
+	if err != nil {
+		return nil, err
+	}
+	for i, f := range found {
+		answers[i] = tunnel.Answer(f)
+	}
+	return answers, nil
+}
+
+// submit passes first visits to the processor. Without a processor, it rejects every record.
+func (r *processorRole) submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, rejected []bool, err error) {
+	if p := r.get(); p != nil {
+		return p.Submit(ctx, edge, records...)
+	}
+	return nil, slices.Repeat([]bool{true}, len(records)), nil
 }
 
 // serveProcessor makes a processor that goes by one version, and runs it.

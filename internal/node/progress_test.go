@@ -9,6 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
@@ -58,7 +59,7 @@ func TestProgressWatchReportsOnlyUnmovedBacklogs(t *testing.T) {
 	// character[0] is idle, character[1] has a backlog, and player[0] has one but is paused.
 	send("character", 1)
 	send("player", 0)
-	for i := range node.ProgressSamples {
+	for i := range monitor.ProgressSamples {
 		if got := sample(); got != "" {
 			t.Fatalf("sample %d reports %s too early", i, got)
 		}

@@ -8,11 +8,10 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // newPush returns the service that tells clients what happens. It begins with
@@ -37,18 +36,8 @@ func newPush(cfg Config, runner txn.Runner) *push.Service {
 		ResultType:   func(concern, command string) protoreflect.FullName { return results[[2]string{concern, command}] },
 		InstanceType: func(concern string) protoreflect.FullName { return instances[concern] },
 		Current: func(ctx context.Context, concern, key string) (uint64, []byte, error) {
-			b := txn.New()
-			b.AddStep(txn.Step{
-				Concern: concern, Key: key, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{},
-			})
-			result, err := runner.Run(ctx, b)
-			switch {
-			case err == nil:
-				return result.Version(0), result.Raw(0), nil
-			case txn.CodeOf(err) == errcode.NotFound:
-				return 0, nil, nil
-			}
-			return 0, nil, err
+			instance, err := reads.ThroughLog(ctx, runner, concern, key)
+			return instance.GetVersion(), instance.GetValue(), err
 		},
 	})
 }

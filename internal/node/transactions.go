@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/edge/push"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -12,7 +14,8 @@ import (
 // know a transaction before it reads the log, and can tell what its steps were.
 type transactions struct {
 	*admin.Service
-	lookup resultLookup
+	results *peers.Results
+	push    *push.Service
 }
 
 // GetTransaction implements adminv1.TransactionServiceServer.
@@ -21,7 +24,7 @@ func (t transactions) GetTransaction(ctx context.Context, in *adminv1.GetTransac
 	if err != nil {
 		return nil, err
 	}
-	if out := t.lookup.status(ctx, id); out != nil {
+	if out := t.results.Status(ctx, id); out != nil {
 		return t.withSteps(ctx, in, out, nil)
 	}
 	out, err := t.Service.GetTransaction(ctx, in)
@@ -34,7 +37,7 @@ func (t transactions) WaitTransaction(ctx context.Context, in *adminv1.WaitTrans
 	if err != nil {
 		return nil, err
 	}
-	out, err := t.lookup.wait(ctx, id, func(ctx context.Context) (*adminv1.TransactionStatus, error) {
+	out, err := t.results.Wait(ctx, id, func(ctx context.Context) (*adminv1.TransactionStatus, error) {
 		return t.Service.WaitTransaction(ctx, in)
 	})
 	return t.withSteps(ctx, in, out, err)
@@ -62,7 +65,7 @@ func (t transactions) withSteps(ctx context.Context, in interface{ GetSteps() bo
 	if err != nil {
 		return nil, err
 	}
-	if steps, err := t.lookup.node.push.Steps(ctx, id); err == nil && len(steps) > 0 {
+	if steps, err := t.push.Steps(ctx, id); err == nil && len(steps) > 0 {
 		return &adminv1.TransactionStatus{Id: out.GetId(), State: out.GetState(), Attempts: out.GetAttempts(), Steps: steps}, nil
 	}
 	return out, nil

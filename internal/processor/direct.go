@@ -37,12 +37,6 @@ const (
 	MaxSession  = 64
 )
 
-// DetailNotOwner is "true" in the error of a read that came to a processor which
-// does not own the partition, or does not know any more that it does, or cannot tell
-// what a session has to see. Whoever asked should find the owner again, or read through
-// the log.
-const DetailNotOwner = "not_owner"
-
 // Found is the answer for one key: an instance, of version 0 if there is none,
 // or an error.
 type Found struct {
@@ -90,7 +84,7 @@ func (m *mirrors) close(tps ...record.TopicPartition) {
 
 // Read returns committed instances, in the order of the keys. The error is of the
 // request; one of a key is in its Found. A processor that does not own the
-// partition of a key refuses it with errcode.Unavailable and DetailNotOwner. Waiting
+// partition of a key refuses it with errcode.Unavailable and errdetail.NotOwner. Waiting
 // ends with ctx. Safe for concurrent use; no worker waits for it.
 func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	switch {
@@ -155,7 +149,7 @@ func (s *served) await(ctx context.Context, key string, r Read) (seen, error) {
 		}
 		if look.unsure {
 			return look, txn.Errorf(errcode.Unavailable, "%s %q is about to change, maybe by what this session cannot name; read it through the log", r.Concern, key).
-				With(DetailNotOwner, "true")
+				With(errdetail.NotOwner, "true")
 		}
 		if look.wait == nil {
 			return look, nil
@@ -265,7 +259,7 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 }
 
 func errNotOwner(concern, key string) *txn.Error {
-	return txn.Errorf(errcode.Unavailable, "%s %q is not served by this processor now; ask its owner", concern, key).With(DetailNotOwner, "true")
+	return txn.Errorf(errcode.Unavailable, "%s %q is not served by this processor now; ask its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
 // directLoad is an instance that a read has loaded.

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,7 +26,7 @@ func readAny(ctx context.Context, ps []*Processor, r Read) (*list, uint64, error
 		if err == nil {
 			err = found[0].Err
 		}
-		if e, ok := errors.AsType[*txn.Error](err); ok && e.Details[DetailNotOwner] == "true" {
+		if e, ok := errors.AsType[*txn.Error](err); ok && e.Details[errdetail.NotOwner] == "true" {
 			select {
 			case <-ctx.Done():
 				return nil, 0, err
@@ -144,13 +145,13 @@ func TestDirectReadRefusals(t *testing.T) {
 	// One that names as many as it can may have been told of others: the log has to say.
 	for n, refused := range map[int]bool{MaxSession - 1: false, MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
-		if err != nil || found[1].Err != nil || (found[0].Err != nil) != refused || refused && txn.AsError(found[0].Err).Details[DetailNotOwner] != "true" {
+		if err != nil || found[1].Err != nil || (found[0].Err != nil) != refused || refused && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 			t.Errorf("a hold of another, with %d names: %v, %v", n, found, err)
 		}
 	}
 	at.mirror.release("nobody", id)
 	stop()
-	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || txn.AsError(found[0].Err).Details[DetailNotOwner] != "true" {
+	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 		t.Errorf("a processor that has stopped: %v, %v", found, err)
 	}
 }
@@ -163,7 +164,7 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	s := &served{mirror: newMirror(map[string]*entry{}), worker: w}
 	refused := func() bool {
 		f := s.answer("list", "k", value)
-		return f.Instance == nil && txn.AsError(f.Err).Details[DetailNotOwner] == "true"
+		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
 	}
 	if !refused() {
 		t.Error("no lease")

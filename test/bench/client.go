@@ -18,6 +18,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -98,7 +99,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 		direct := &tunnel.Submitter{Client: c.tunnel, Edge: c.edge, Wait: time.Second, Deliver: deliver}
 		owner = func(_ context.Context, r record.Record) error {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
-			refused, err := direct.Submit(c.ownerOf(tp, false), node.TunnelRecord(r))
+			refused, err := direct.Submit(c.ownerOf(tp, false), submit.ToTunnel(r))
 			if refused || err != nil {
 				c.ownerOf(tp, true)
 			}

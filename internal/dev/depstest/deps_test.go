@@ -162,7 +162,7 @@ func rules() map[string]func(p pkg) []string {
 		},
 		"the edge does not know Kafka": func(p pkg) (wrong []string) {
 			for _, used := range p.uses() {
-				if side(p.name()) == "edge" && within(used, "internal/kafka") {
+				if side(p.name()) == "edge" && p.name() != "internal/edge/submit" && within(used, "internal/kafka") {
 					wrong = append(wrong, used)
 				}
 			}

@@ -40,6 +40,23 @@ const (
 	Kept = "kept"
 )
 
+// Keys in the error of a direct read that reached the wrong node.
+const (
+	// NotOwner is "true" if the node does not own the instance, is no longer sure that it does, or
+	// cannot give the requested session guarantee. Find the owner again, or read through the log.
+	NotOwner = "not_owner"
+	// Owner is the ID of the node that advertises the instance's partition.
+	Owner = "owner"
+	// OwnerGRPC is the gRPC address of the owner, if it is an edge.
+	OwnerGRPC = "owner_grpc"
+	// OwnerHTTP is the HTTP address of the owner, if it is an edge.
+	OwnerHTTP = "owner_http"
+	// OwnerEpoch increases whenever the owner changes.
+	OwnerEpoch = "owner_epoch"
+	// RetryAfter is the number of milliseconds to wait before a retry. It is 0 if the owner is known.
+	RetryAfter = "retry_after_ms"
+)
+
 // KeptEffects reports whether a transaction that ended with these details of an error has
 // left effects, so that running it again would have some of them twice.
 func KeptEffects(details map[string]string) bool {

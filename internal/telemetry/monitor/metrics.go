@@ -1,6 +1,7 @@
-package node
+package monitor
 
 import (
+	"strconv"
 	"strings"
 	"time"
 
@@ -8,65 +9,41 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/edge/store"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// gauges are the metrics of a node that are read when somebody asks.
-type gauges struct {
-	node   *Node
-	router *topology.Router
-	lags   lags
-	// now is what the processor says, the same for all metrics of one answer.
-	now processor.Status
-}
-
-// observe makes the node's metrics known to its meter provider until stop is
-// called.
-func (g *gauges) observe() (stop func() error, err error) {
-	n := g.node
-	if n.cfg.MeterProvider == nil {
-		return func() error { return nil }, nil
-	}
-	i := telemetry.New(n.cfg.MeterProvider)
-	i.Observe("rkcy.platform.version", func(s telemetry.Sample) {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		s(float64(n.version))
-	})
+// Observe registers the metrics of the platform and of the node's processor, readers and flows. It
+// returns the function to pass to i.Start. now is the clock of schedules.
+func (m *Monitor) Observe(i *telemetry.Instruments, now func() time.Time) (refresh func()) {
 	i.Observe("rkcy.platform.partitions", func(s telemetry.Sample) {
-		for _, c := range g.router.Config().GetConcerns() {
+		for _, c := range m.cfg.Router.Config().GetConcerns() {
 			s(float64(c.GetPartitions()), concernLabel(c.GetName()))
 		}
 	})
-	g.observeStalls(i)
-	if n.cfg.Roles.Edge {
-		g.observeEdge(i)
+	m.observeStalls(i)
+	m.observeReaders(i)
+	if m.cfg.Flows {
+		m.observeFlows(i, now)
 	}
-	if n.cfg.Roles.Processor {
-		g.observeProcessor(i)
-		g.lags.observe(i)
+	// All metrics of one collection use the same status.
+	var status processor.Status
+	if len(m.cfg.Concerns) > 0 {
+		m.observeProcessor(i, &status)
 	}
-	if n.cfg.Roles.Storage {
-		g.observeStorage(i)
-	}
-	return i.Start(func() { g.now, _ = n.ProcessorStatus() })
+	return func() { status = m.cfg.processorStatus() }
 }
 
 func concernLabel(name string) attribute.KeyValue {
 	return attribute.String(telemetry.LabelConcern, name)
 }
 
-func (g *gauges) observeEdge(i *telemetry.Instruments) {
-	n := g.node
-	g.observeCluster(i)
+func (m *Monitor) observeFlows(i *telemetry.Instruments, now func() time.Time) {
 	schedules := func(name string, value func(*registry.State, *platformv1.Schedule) float64) {
 		i.Observe(name, func(s telemetry.Sample) {
-			state := n.presence.state.Load()
+			state := m.cfg.State()
 			if state == nil {
 				return
 			}
@@ -82,35 +59,18 @@ func (g *gauges) observeEdge(i *telemetry.Instruments) {
 		return 0
 	})
 	schedules("rkcy.schedule.late", func(s *registry.State, c *platformv1.Schedule) float64 {
-		return s.Late(c, n.cfg.Now()).Seconds()
+		return s.Late(c, now()).Seconds()
 	})
 	i.Observe("rkcy.source.lag", func(s telemetry.Sample) {
-		g.lags.mu.Lock()
-		defer g.lags.mu.Unlock()
-		for name, behind := range g.lags.sources {
-			s(behind, attribute.String(telemetry.LabelSource, name))
+		for name, lag := range latest(&m.lags.sources) {
+			s(float64(lag), attribute.String(telemetry.LabelSource, name))
 		}
-	})
-	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(n.server.Status().InFlight)) })
-	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(n.server.Status().Shed)) })
-	i.Observe("rkcy.edge.limited", func(s telemetry.Sample) {
-		for entry, count := range n.server.Status().Limited {
-			s(float64(count), attribute.String(telemetry.LabelLimit, entry))
-		}
-	})
-	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(n.server.Status().WebSockets)) })
-	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) {
-		waiting := 0
-		if c := n.runner.client.Load(); c != nil {
-			waiting = c.InFlight()
-		}
-		s(float64(waiting))
 	})
 }
 
-func (g *gauges) observeProcessor(i *telemetry.Instruments) {
+func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.Status) {
 	stats := func(name string, value func(*processor.Stats) uint64) {
-		i.Observe(name, func(s telemetry.Sample) { s(float64(value(&g.now.Stats))) })
+		i.Observe(name, func(s telemetry.Sample) { s(float64(value(&current.Stats))) })
 	}
 	stats("rkcy.visits", func(s *processor.Stats) uint64 { return s.Visits })
 	stats("rkcy.visits.local", func(s *processor.Stats) uint64 { return s.LocalVisits })
@@ -133,7 +93,7 @@ func (g *gauges) observeProcessor(i *telemetry.Instruments) {
 	stats("rkcy.cache.evictions", func(s *processor.Stats) uint64 { return s.Evicted })
 
 	status := func(name string, value func(*processor.Status) float64) {
-		i.Observe(name, func(s telemetry.Sample) { s(value(&g.now)) })
+		i.Observe(name, func(s telemetry.Sample) { s(value(current)) })
 	}
 	status("rkcy.commit.records", func(s *processor.Status) float64 { return float64(s.Records) })
 	status("rkcy.commits.lost", func(s *processor.Status) float64 { return float64(s.Lost) })
@@ -151,24 +111,25 @@ func (g *gauges) observeProcessor(i *telemetry.Instruments) {
 	status("rkcy.cache.instances", func(s *processor.Status) float64 { return float64(s.Instances) })
 	status("rkcy.partitions.restoring", func(s *processor.Status) float64 { return float64(s.Restoring) })
 
-	i.Observe("rkcy.config.version", func(s telemetry.Sample) { s(float64(g.node.ConfigVersion())) })
 	i.Observe("rkcy.transactions", func(s telemetry.Sample) {
-		for code, count := range g.now.Stats.Ended {
-			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // few
+		for code, count := range current.Stats.Ended {
+			s(float64(count), attribute.String(telemetry.LabelCode, codeLabel(errcode.Code(code)))) //nolint:gosec // codes are small
 		}
 	})
 	i.Observe("rkcy.partitions.owned", func(s telemetry.Sample) {
-		owned := map[string][]int32{}
-		if p := g.node.processors.get(); p != nil {
-			owned = p.Owned()
+		owned := m.cfg.ownedPartitions()
+		for _, name := range m.cfg.Concerns {
+			s(float64(len(owned[name])), concernLabel(name))
 		}
-		for _, c := range g.node.cfg.usedConcerns() {
-			s(float64(len(owned[c.Definition.Name])), concernLabel(c.Definition.Name))
+	})
+	i.Observe("rkcy.partition.lag", func(s telemetry.Sample) {
+		for k, lag := range latest(&m.lags.partitions) {
+			s(float64(lag), concernLabel(k.concern), attribute.String(telemetry.LabelPartition, strconv.Itoa(int(k.partition))))
 		}
 	})
 }
 
-// codeLabel returns a code as metrics have it.
+// codeLabel returns the label value of an error code.
 func codeLabel(c errcode.Code) string {
 	if c == 0 {
 		return strings.ToUpper(codes.OK.String())
@@ -176,51 +137,30 @@ func codeLabel(c errcode.Code) string {
 	return errcode.Name(c)
 }
 
-func age(since time.Time, any bool) float64 {
-	if !any {
+// age returns the seconds since a time, or 0 if the time is not set.
+func age(since time.Time, set bool) float64 {
+	if !set {
 		return 0
 	}
 	return max(time.Since(since), 0).Seconds()
 }
 
-func (g *gauges) observeStorage(i *telemetry.Instruments) {
-	each := func(name string, value func(WriterStatus) float64) {
+func (m *Monitor) observeReaders(i *telemetry.Instruments) {
+	each := func(name string, value func(ReaderStatus) float64) {
 		i.Observe(name, func(s telemetry.Sample) {
-			for _, w := range g.node.StorageStatus() {
+			for _, w := range m.cfg.Readers() {
 				s(value(w), concernLabel(w.Concern), attribute.String(telemetry.LabelTarget, w.Target))
 			}
 		})
 	}
-	each("rkcy.storage.batches", func(w WriterStatus) float64 { return float64(w.Batches) })
-	each("rkcy.storage.changes", func(w WriterStatus) float64 { return float64(w.Changes) })
-	each("rkcy.storage.lag", func(w WriterStatus) float64 { return age(w.Oldest, !w.Oldest.IsZero()) })
-	each("rkcy.storage.lag.offsets", func(w WriterStatus) float64 { return g.lags.storage(w.Concern, w.Target) })
-	each("rkcy.storage.failing", func(w WriterStatus) float64 {
+	each("rkcy.storage.batches", func(w ReaderStatus) float64 { return float64(w.Batches) })
+	each("rkcy.storage.changes", func(w ReaderStatus) float64 { return float64(w.Changes) })
+	each("rkcy.storage.lag", func(w ReaderStatus) float64 { return age(w.Oldest, !w.Oldest.IsZero()) })
+	each("rkcy.storage.lag.offsets", func(w ReaderStatus) float64 { return float64(latest(&m.lags.readers)[readerID{w.Concern, w.Target}]) })
+	each("rkcy.storage.failing", func(w ReaderStatus) float64 {
 		if w.Failing != "" {
 			return 1
 		}
 		return 0
 	})
-}
-
-// observeCluster tells of cluster and store, also where the edge has none.
-func (g *gauges) observeCluster(i *telemetry.Instruments) {
-	n := g.node
-	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) {
-		nodes := 0
-		if n.gossip.cluster != nil {
-			nodes = len(n.gossip.cluster.Nodes())
-		}
-		s(float64(nodes))
-	})
-	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.counts.remoteReads.Load())) })
-	i.Observe("rkcy.edge.result_cache_hits", func(s telemetry.Sample) { s(float64(n.counts.resultCacheHits.Load())) })
-	kept := func(name string, value func(store.Stats) float64) {
-		i.Observe(name, func(s telemetry.Sample) { s(value(n.results.Stats())) })
-	}
-	kept("rkcy.edge.store.bytes", func(s store.Stats) float64 { return float64(s.Bytes) })
-	kept("rkcy.edge.store.hits", func(s store.Stats) float64 { return float64(s.Hits) })
-	kept("rkcy.edge.store.misses", func(s store.Stats) float64 { return float64(s.Misses) })
-	kept("rkcy.edge.store.dropped", func(s store.Stats) float64 { return float64(s.Dropped) })
-	kept("rkcy.edge.store.errors", func(s store.Stats) float64 { return float64(s.Faults) })
 }

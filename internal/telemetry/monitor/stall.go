@@ -1,10 +1,9 @@
-package node
+package monitor
 
 import (
 	"context"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -16,29 +15,16 @@ import (
 )
 
 const (
-	// stallInterval is how often a node collects the stalls of its parts.
+	// stallInterval is how often a node collects the stalls of its components.
 	stallInterval = time.Second
 	// readerGrace is how long a storage worker or change handler must fail before it is reported.
 	readerGrace = 10 * time.Second
 )
 
-// stallMonitor collects the stalls of a node's parts, and publishes them in the node's member
-// record and in a metric. It runs on its own goroutine, so it works while those parts are blocked.
-type stallMonitor struct {
-	node *Node
-	// failingSince holds when each current condition of a storage worker or change handler was
-	// first seen. It belongs to the goroutine of run.
-	failingSince map[readerCondition]time.Time
-	// unmoved is the latest result of the progress watch.
-	unmoved atomic.Pointer[[]*rkcyv1.Stall]
-	// current is the latest result of collect.
-	current atomic.Pointer[[]*rkcyv1.Stall]
-}
-
 type readerCondition struct{ concern, target, reason string }
 
-// run publishes stalls until ctx ends.
-func (m *stallMonitor) run(ctx context.Context) error {
+// WatchStalls collects and publishes stalls until ctx is done.
+func (m *Monitor) WatchStalls(ctx context.Context) error {
 	tick := time.NewTicker(stallInterval)
 	defer tick.Stop()
 	for {
@@ -48,26 +34,22 @@ func (m *stallMonitor) run(ctx context.Context) error {
 		case <-tick.C:
 		}
 		stalls := m.collect(time.Now())
-		m.current.Store(&stalls)
-		m.node.presence.member.SetStalls(stalls)
+		m.stalls.Store(&stalls)
+		m.cfg.Publish(stalls)
 	}
 }
 
-func (m *stallMonitor) collect(now time.Time) []*rkcyv1.Stall {
-	stalls := append(m.processorStalls(), m.readerStalls(m.node.StorageStatus(), now)...)
+func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
+	stalls := append(m.processorStalls(), m.readerStalls(m.cfg.Readers(), now)...)
 	for _, s := range stalls {
 		s.Cause = strings.ToValidUTF8(pg.Redact(s.GetCause()), "\uFFFD")
 	}
-	if unmoved := m.unmoved.Load(); unmoved != nil {
-		stalls = append(stalls, *unmoved...)
-	}
-	return stalls
+	return append(stalls, latest(&m.unmoved)...)
 }
 
 // processorStalls returns the stalls of the processor. Partitions with the same cause share one.
-func (m *stallMonitor) processorStalls() (out []*rkcyv1.Stall) {
-	status, _ := m.node.ProcessorStatus()
-	for _, s := range status.Stalls {
+func (m *Monitor) processorStalls() (out []*rkcyv1.Stall) {
+	for _, s := range m.cfg.processorStatus().Stalls {
 		i := slices.IndexFunc(out, func(o *rkcyv1.Stall) bool {
 			return o.GetConcern() == s.Concern && o.GetReason() == s.Reason && o.GetCause() == s.Cause
 		})
@@ -81,7 +63,7 @@ func (m *stallMonitor) processorStalls() (out []*rkcyv1.Stall) {
 }
 
 // readerStalls returns the conditions of storage workers and change handlers that have lasted for readerGrace.
-func (m *stallMonitor) readerStalls(readers []WriterStatus, now time.Time) (out []*rkcyv1.Stall) {
+func (m *Monitor) readerStalls(readers []ReaderStatus, now time.Time) (out []*rkcyv1.Stall) {
 	failing := map[readerCondition]time.Time{}
 	for _, w := range readers {
 		add := func(reason, cause, remedy string) {
@@ -94,7 +76,7 @@ func (m *stallMonitor) readerStalls(readers []WriterStatus, now time.Time) (out 
 				out = append(out, &rkcyv1.Stall{Concern: w.Concern, Target: w.Target, Reason: reason, Cause: cause, Remedy: remedy, SinceMs: since.UnixMilli()})
 			}
 		}
-		if m.node.presence.targetPaused(w.Target) {
+		if m.cfg.targetPaused(w.Target) {
 			continue
 		}
 		if w.Unavailable { // the error may contain the address, which callers of the API must not see
@@ -109,17 +91,15 @@ func (m *stallMonitor) readerStalls(readers []WriterStatus, now time.Time) (out 
 }
 
 // observeStalls registers the metric of stalls.
-func (g *gauges) observeStalls(i *telemetry.Instruments) {
+func (m *Monitor) observeStalls(i *telemetry.Instruments) {
 	i.Observe("rkcy.stalls", func(sample telemetry.Sample) {
 		type labels struct{ concern, reason string }
 		counts := map[labels]int{}
-		for _, c := range g.router.Config().GetConcerns() {
-			counts[labels{c.GetName(), registry.StallNoProgress}] = 0 // a healthy process has the metric, too
+		for _, c := range m.cfg.Router.Config().GetConcerns() {
+			counts[labels{c.GetName(), registry.StallNoProgress}] = 0 // export the metric even when nothing is stalled
 		}
-		if stalls := g.node.stalls.current.Load(); stalls != nil {
-			for _, s := range *stalls {
-				counts[labels{s.GetConcern(), s.GetReason()}] += max(len(s.GetPartitions()), 1)
-			}
+		for _, s := range latest(&m.stalls) {
+			counts[labels{s.GetConcern(), s.GetReason()}] += max(len(s.GetPartitions()), 1)
 		}
 		for l, n := range counts {
 			sample(float64(n), concernLabel(l.concern), attribute.String(telemetry.LabelReason, l.reason))

@@ -1,4 +1,4 @@
-package node
+package monitor
 
 import (
 	"context"
@@ -6,28 +6,29 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	// progressInterval is how often the progress watch reads offsets.
+	// progressInterval is the interval between samples of the offsets.
 	progressInterval = 10 * time.Second
-	// progressSamples is how many consecutive samples must repeat a position before it is reported.
-	progressSamples = 6
+	// ProgressSamples is how many consecutive samples must repeat a position before it is reported.
+	ProgressSamples = 6
 )
 
-// progressWatch finds partitions whose committed offset does not move although records are waiting.
-// It catches the causes that no part reports. It uses only offsets from the brokers and counts samples,
-// so neither clock skew nor a time in which the brokers were unreachable can make it fire.
-type progressWatch struct {
-	node   *Node
-	router *topology.Router
+// Progress finds partitions whose committed offset does not move although records are waiting. It
+// catches the causes that no component reports. It uses only offsets from the brokers and counts
+// samples, so neither clock skew nor a broker outage can make it fire. One goroutine uses it.
+type Progress struct {
+	cfg Config
 	// waiting holds the partitions that had a backlog in the latest sample.
 	waiting map[groupPartition]waitingPosition
 }
+
+// NewProgress returns a Progress that has taken no samples.
+func NewProgress(cfg Config) *Progress { return &Progress{cfg: cfg} }
 
 type groupPartition struct {
 	group string
@@ -46,9 +47,9 @@ type watchedGroup struct {
 	concern, target, group, topic string
 }
 
-// run samples until ctx ends.
-func (w *progressWatch) run(ctx context.Context) error {
-	admin, err := kafka.NewAdmin(w.node.cfg.log())
+// WatchProgress samples offsets until ctx is done. WatchStalls publishes the stalls that it finds.
+func (m *Monitor) WatchProgress(ctx context.Context) error {
+	admin, err := kafka.NewAdmin(m.cfg.Log)
 	if err != nil {
 		return err
 	}
@@ -61,36 +62,33 @@ func (w *progressWatch) run(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		w.sample(ctx, admin)
+		stalls := m.progress.Sample(ctx, admin)
+		m.unmoved.Store(&stalls)
 	}
 }
 
 // groups returns the groups that the node's roles take part in, and therefore may describe.
-func (w *progressWatch) groups() (out []watchedGroup) {
-	names := w.router.Names()
-	if w.node.cfg.Roles.Processor {
-		for _, c := range w.node.cfg.usedConcerns() {
-			name := c.Definition.Name
-			out = append(out, watchedGroup{name, "", names.ProcessGroup(), names.ProcessTopic(name)})
-		}
+func (w *Progress) groups() (out []watchedGroup) {
+	names := w.cfg.Router.Names()
+	for _, name := range w.cfg.Concerns {
+		out = append(out, watchedGroup{name, "", names.ProcessGroup(), names.ProcessTopic(name)})
 	}
-	for _, s := range w.node.StorageStatus() {
-		if !w.node.presence.targetPaused(s.Target) {
+	for _, s := range w.cfg.Readers() {
+		if !w.cfg.targetPaused(s.Target) {
 			out = append(out, watchedGroup{s.Concern, s.Target, names.StorageGroup(s.Concern, s.Target), names.StorageTopic(s.Concern)})
 		}
 	}
 	return out
 }
 
-// sample reads all offsets once and passes the result to the stall monitor.
-func (w *progressWatch) sample(ctx context.Context, admin *kafka.Admin) {
-	var stalls []*rkcyv1.Stall
+// Sample reads all offsets once, and returns the partitions that have made no progress.
+func (w *Progress) Sample(ctx context.Context, admin *kafka.Admin) (stalls []*rkcyv1.Stall) {
 	waiting := map[groupPartition]waitingPosition{}
 	for _, g := range w.groups() {
 		tps := w.unpaused(g)
 		offsets, err := backlogged(ctx, admin, g.group, tps)
-		if err != nil { // counting starts again; status reports brokers and topics by itself
-			w.node.cfg.Logger.Debug("offsets for the progress watch could not be read", "group", g.group, "error", err)
+		if err != nil { // restart the count; the status command reports broker and topic errors
+			w.cfg.Logger.Debug("cannot read offsets to check progress", "group", g.group, "error", err)
 			continue
 		}
 		stall := noProgress(g)
@@ -104,7 +102,7 @@ func (w *progressWatch) sample(ctx context.Context, admin *kafka.Admin) {
 			if at.repeats++; !known || at.offset != offset {
 				at = waitingPosition{offset: offset, since: time.Now()}
 			}
-			if waiting[key] = at; at.repeats >= progressSamples {
+			if waiting[key] = at; at.repeats >= ProgressSamples {
 				stall.Partitions, stall.SinceMs = append(stall.Partitions, tp.Partition), max(stall.GetSinceMs(), at.since.UnixMilli())
 			}
 		}
@@ -113,12 +111,12 @@ func (w *progressWatch) sample(ctx context.Context, admin *kafka.Admin) {
 		}
 	}
 	w.waiting = waiting
-	w.node.stalls.unmoved.Store(&stalls)
+	return stalls
 }
 
-func (w *progressWatch) unpaused(g watchedGroup) (tps []record.TopicPartition) {
-	state := w.node.presence.state.Load()
-	for p := range w.router.Partitions(g.concern) {
+func (w *Progress) unpaused(g watchedGroup) (tps []record.TopicPartition) {
+	state := w.cfg.State()
+	for p := range w.cfg.Router.Partitions(g.concern) {
 		if g.target != "" || state == nil || state.Paused(g.concern, p) == nil {
 			tps = append(tps, record.TopicPartition{Topic: g.topic, Partition: p})
 		}
@@ -129,8 +127,8 @@ func (w *progressWatch) unpaused(g watchedGroup) (tps []record.TopicPartition) {
 func noProgress(g watchedGroup) *rkcyv1.Stall {
 	return &rkcyv1.Stall{
 		Concern: g.concern, Target: g.target, Reason: registry.StallNoProgress,
-		Cause:  fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v", g.group, progressSamples*progressInterval),
-		Remedy: "read the log of the process that owns the partition, and restart it so that another one takes over",
+		Cause:  fmt.Sprintf("records are waiting, but the offset of group %s has not moved for %v", g.group, ProgressSamples*progressInterval),
+		Remedy: "read the log of the process that owns the partition, and restart it so that another process takes over",
 	}
 }
 

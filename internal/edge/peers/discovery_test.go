@@ -1,4 +1,4 @@
-package node
+package peers
 
 import (
 	"context"
@@ -11,11 +11,12 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// While a node tries to join machines that do not answer, it tells the others of
-// itself, and it can end.
-func TestGossipWithDeadMachines(t *testing.T) {
+// Joining nodes that do not respond must block neither advertisements nor shutdown.
+func TestGossipIsNotBlockedByDeadNodes(t *testing.T) {
 	t.Parallel()
 	const dead = 5
 	var tried atomic.Int32
@@ -49,14 +50,17 @@ func TestGossipWithDeadMachines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &Node{
-		cfg: Config{Logger: slog.New(slog.DiscardHandler)}, server: server, presence: newPresence(),
-		gossip: &gossip{cluster: c, cfg: ClusterConfig{Join: join}, logger: slog.New(slog.DiscardHandler), tries: map[string]*try{}},
+	p := New(Config{Join: join}, slog.New(slog.DiscardHandler))
+	p.cluster = c
+	local := Local{
+		Members: func() []*rkcyv1.Member { return nil },
+		Owned:   func() map[string][]int32 { return nil },
+		Edge:    server, Callers: func(int) []*adminv1.CallerUse { return nil },
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var parts sync.WaitGroup
-	parts.Go(func() { _ = n.runGossip(ctx) })
+	parts.Go(func() { p.Gossip(ctx, local) })
 	<-first
 	parts.Go(func() { _ = server.Run(ctx) })
 	for c.Self().HTTP == "" {
@@ -65,7 +69,7 @@ func TestGossipWithDeadMachines(t *testing.T) {
 	cancel()
 	parts.Wait()
 	if n := tried.Load(); n == dead {
-		t.Errorf("all %d were tried before", n)
+		t.Errorf("Gossip was blocked until it had tried all %d dead nodes", n)
 	}
 	if err := c.Close(); err != nil {
 		t.Error(err)

@@ -1,0 +1,99 @@
+package peers
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// minJoinBackoff and maxJoinBackoff bound the delay between attempts to join an address.
+	minJoinBackoff, maxJoinBackoff = 500 * time.Millisecond, time.Minute
+	// maxJoinCandidates limits the members that are tried. Killed members stay in the platform topic
+	// until they are fenced, so there can be many.
+	maxJoinCandidates = 32
+)
+
+// discovery joins the nodes that the configuration or the platform topic lists but gossip does not
+// know. This also heals a cluster after a network partition. One goroutine uses it.
+type discovery struct {
+	cluster *cluster.Cluster
+	seeds   []string
+	host    string
+	logger  *slog.Logger
+	// backoffs holds the retry state of each missing node, by gossip address.
+	backoffs map[string]*backoff
+}
+
+type backoff struct {
+	next  time.Time
+	delay time.Duration
+}
+
+func newDiscovery(c *cluster.Cluster, seeds []string, logger *slog.Logger) *discovery {
+	host, _ := os.Hostname()
+	return &discovery{cluster: c, seeds: seeds, host: host, logger: logger, backoffs: map[string]*backoff{}}
+}
+
+// joinMissing tries once to join each missing node whose backoff has elapsed.
+func (d *discovery) joinMissing(ctx context.Context, members []*rkcyv1.Member) {
+	missing := d.missing(members)
+	maps.DeleteFunc(d.backoffs, func(addr string, _ *backoff) bool { return !slices.Contains(missing, addr) })
+	for _, addr := range missing {
+		b := d.backoffs[addr]
+		if b == nil {
+			b = &backoff{delay: minJoinBackoff}
+			d.backoffs[addr] = b
+		}
+		if time.Now().Before(b.next) {
+			continue
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if err := d.cluster.Join([]string{addr}); err != nil {
+			d.logger.Debug("cannot join a node; retrying", "addr", addr, "pause", b.delay, "error", err)
+		}
+		// Back off after a success too: the node may take a moment to appear in the cluster.
+		b.next = time.Now().Add(b.delay + rand.N(b.delay)) //nolint:gosec // jitter
+		b.delay = min(2*b.delay, maxJoinBackoff)
+	}
+}
+
+// missing returns the gossip addresses to join: the seeds, then the members from newest to oldest.
+func (d *discovery) missing(members []*rkcyv1.Member) (addrs []string) {
+	known := map[string]bool{}
+	for _, node := range d.cluster.Nodes() {
+		known[node.ID], known[node.Addr] = true, true
+	}
+	for _, addr := range d.seeds {
+		if !known[addr] {
+			addrs = append(addrs, addr)
+		}
+	}
+	for _, m := range slices.Backward(members) {
+		if len(addrs) < maxJoinCandidates && !known[m.GetId()] && d.reachable(m) {
+			addrs = append(addrs, m.GetGossip())
+		}
+	}
+	return addrs
+}
+
+// reachable reports whether a member's gossip address is usable from this host. A loopback address
+// is usable only on the member's own host.
+func (d *discovery) reachable(m *rkcyv1.Member) bool {
+	host, _, err := net.SplitHostPort(m.GetGossip())
+	if err != nil {
+		return false
+	}
+	ip := net.ParseIP(host)
+	return ip != nil && (!ip.IsLoopback() || m.GetHost() == d.host)
+}

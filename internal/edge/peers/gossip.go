@@ -1,0 +1,99 @@
+package peers
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// gossipInterval is the interval between checks for local changes to advertise and for nodes to
+	// join.
+	gossipInterval = 100 * time.Millisecond
+	// callersInterval is the interval at which an edge advertises its busiest callers.
+	callersInterval = 5 * time.Second
+)
+
+// Local supplies the state that a node advertises and the members that it joins.
+type Local struct {
+	// Members returns the members in the platform topic, oldest first.
+	Members func() []*rkcyv1.Member
+	// Owned returns the sorted partitions from which the local processor serves direct reads, by
+	// topic.
+	Owned func() map[string][]int32
+	// Edge is the local edge, or nil without that role.
+	Edge Edge
+	// Callers lists the callers of Edge. It must be set if Edge is.
+	Callers Callers
+}
+
+// Edge is the server of an edge.
+type Edge interface {
+	// Ready is closed once the addresses are known.
+	Ready() <-chan struct{}
+	HTTPAddr() string
+	GRPCAddr() string
+}
+
+// Gossip joins other nodes and advertises the local state until ctx is done.
+func (p *Peers) Gossip(ctx context.Context, local Local) {
+	if p.cluster == nil {
+		return
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { // joining a dead node blocks, and must not delay the advertisements
+		d := newDiscovery(p.cluster, p.cfg.Join, p.logger)
+		every(ctx, gossipInterval, func() { d.joinMissing(ctx, local.Members()) })
+	})
+	if p.client != nil {
+		wg.Go(func() { p.cluster.Follow(ctx, p.disconnectDeparted) })
+	}
+	if local.Edge != nil {
+		wg.Go(func() { p.advertiseAddrs(ctx, local.Edge) })
+		wg.Go(func() { every(ctx, callersInterval, func() { p.cluster.Tell(local.Callers.encode()) }) })
+	}
+	var advertised map[string][]int32
+	every(ctx, gossipInterval, func() {
+		if owned := local.Owned(); !maps.EqualFunc(advertised, owned, slices.Equal) {
+			advertised = owned
+			p.cluster.Own(owned)
+		}
+	})
+}
+
+func (p *Peers) advertiseAddrs(ctx context.Context, server Edge) {
+	select {
+	case <-server.Ready():
+	case <-ctx.Done():
+		return
+	}
+	if err := p.cluster.Serve(server.HTTPAddr(), server.GRPCAddr()); err != nil {
+		p.logger.Debug("the addresses of the edge have not reached the other nodes yet", "error", err)
+	}
+}
+
+func (p *Peers) disconnectDeparted(e cluster.Event) {
+	if e.Kind == cluster.Leave || e.Kind == cluster.Fail {
+		p.client.Forget(e.Node.ID)
+	}
+}
+
+// every calls fn at once and then after each interval, until ctx is done.
+func every(ctx context.Context, interval time.Duration, fn func()) {
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for {
+		fn()
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}

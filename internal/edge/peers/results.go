@@ -1,0 +1,155 @@
+package peers
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// lookupTimeout is how long Status waits for other edges.
+	lookupTimeout = 150 * time.Millisecond
+	// hedgeDelay is how long Wait relies on the edges alone before it also reads the log.
+	hedgeDelay = 500 * time.Millisecond
+	// maxLookupEdges limits the edges that one lookup calls.
+	maxLookupEdges = 32
+)
+
+// Results finds the outcome of a transaction without reading the log: in the local result cache, or
+// in the cache of the edge that submitted it. It is safe for concurrent use.
+type Results struct {
+	Peers *Peers
+	Cache *resultcache.Cache
+
+	hits atomic.Uint64
+}
+
+// Hits returns the number of lookups that a result cache has served.
+func (r *Results) Hits() uint64 { return r.hits.Load() }
+
+// Status returns the outcome of a transaction, or nil if no edge knows it.
+func (r *Results) Status(ctx context.Context, id txn.ID) *adminv1.TransactionStatus {
+	response := r.Cache.Find(id)
+	if response == nil {
+		response = r.findRemote(ctx, id)
+	}
+	if response == nil {
+		return nil
+	}
+	r.hits.Add(1)
+	return statusOf(id, response)
+}
+
+// findRemote calls the other edges concurrently, and returns as soon as one has the response.
+func (r *Results) findRemote(ctx context.Context, id txn.ID) *rkcyv1.Response {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	var found atomic.Pointer[rkcyv1.Response]
+	var wg sync.WaitGroup
+	for _, edge := range r.edges() {
+		wg.Go(func() {
+			response, err := r.Peers.client.Result(ctx, edge, id, false, func() {})
+			if err == nil && resultcache.AnswersFor(response, id) {
+				found.Store(response)
+				cancel()
+			}
+		})
+	}
+	wg.Wait()
+	return found.Load()
+}
+
+// edges returns the IDs of up to maxLookupEdges other edges that have a tunnel.
+func (r *Results) edges() (ids []string) {
+	if r.Peers.client == nil {
+		return nil
+	}
+	self := r.Peers.cluster.Self().ID
+	for _, n := range r.Peers.cluster.Nodes() {
+		if n.ID != self && n.Tunnel != "" && slices.Contains(strings.Split(n.Role, roleSeparator), "edge") {
+			ids = append(ids, n.ID)
+		}
+	}
+	if len(ids) > maxLookupEdges {
+		rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] }) //nolint:gosec // not for security
+		ids = ids[:maxLookupEdges]
+	}
+	return ids
+}
+
+// Wait waits for a transaction to finish. It first waits on the local cache and on the other edges.
+// It calls fromLog as soon as none of them knows the transaction, or after hedgeDelay.
+func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Context) (*adminv1.TransactionStatus, error)) (*adminv1.TransactionStatus, error) {
+	type outcome struct {
+		status  *adminv1.TransactionStatus
+		err     error
+		fromLog bool
+	}
+	if response := r.Cache.Find(id); response != nil {
+		return statusOf(id, response), nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	outcomes := make(chan outcome, maxLookupEdges+2) // room for every edge, the local cache and the log
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	pending := 0
+	waitOn := func(cache func() (*rkcyv1.Response, error)) {
+		pending++
+		wg.Go(func() {
+			response, err := cache()
+			if err != nil || !resultcache.AnswersFor(response, id) {
+				outcomes <- outcome{}
+				return
+			}
+			outcomes <- outcome{status: statusOf(id, response)}
+		})
+	}
+	waitOn(func() (*rkcyv1.Response, error) { return r.Cache.Result(ctx, id, true, func() error { return nil }) })
+	for _, edge := range r.edges() {
+		waitOn(func() (*rkcyv1.Response, error) { return r.Peers.client.Result(ctx, edge, id, true, func() {}) })
+	}
+	readLog := sync.OnceFunc(func() {
+		wg.Go(func() {
+			status, err := fromLog(ctx)
+			outcomes <- outcome{status, err, true}
+		})
+	})
+	hedge := time.NewTimer(hedgeDelay)
+	defer hedge.Stop()
+	for {
+		select {
+		case <-hedge.C:
+			readLog()
+		case o := <-outcomes:
+			if o.fromLog {
+				return o.status, o.err
+			}
+			if o.status != nil {
+				r.hits.Add(1)
+				return o.status, nil
+			}
+			if pending--; pending == 0 {
+				readLog()
+			}
+		}
+	}
+}
+
+// statusOf returns the status of a transaction that finished with response r.
+func statusOf(id txn.ID, r *rkcyv1.Response) *adminv1.TransactionStatus {
+	out := &adminv1.TransactionStatus{Id: id.String(), State: adminv1.TransactionStatus_STATE_ABORTED, Error: r.GetError(), Attempts: r.GetAttempts()}
+	if r.GetError() == nil {
+		out.State, out.Results = adminv1.TransactionStatus_STATE_COMMITTED, r.GetResults()
+	}
+	return out
+}

@@ -1,0 +1,135 @@
+package peers
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/cluster"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+)
+
+const (
+	// maxListedCallers limits the callers of the local edge in a ListCallers response.
+	maxListedCallers = 100
+	// maxAdvertisedCallers limits the callers that an edge gossips to the other nodes.
+	maxAdvertisedCallers = 8
+)
+
+// Callers returns the busiest callers of an edge, at most limit of them.
+type Callers func(limit int) []*adminv1.CallerUse
+
+// encode serializes as many of the busiest callers as fit in a gossip message.
+func (c Callers) encode() []byte {
+	for callers := c(maxAdvertisedCallers); ; callers = callers[:len(callers)-1] {
+		data, err := proto.Marshal(&adminv1.ListCallersResponse{Callers: callers})
+		if err != nil || len(data) <= cluster.MaxNote {
+			return data
+		}
+	}
+}
+
+// Service implements adminv1.ClusterServiceServer from the node's view of the cluster.
+type Service struct {
+	adminv1.UnimplementedClusterServiceServer
+
+	Peers *Peers
+	// ID is the local node's member ID.
+	ID string
+	// CheckStarted returns an error while the node is starting.
+	CheckStarted func() error
+	// ProcessTopic returns a Concern's process topic and its number of partitions. It is called only
+	// after the node has started.
+	ProcessTopic func(concern string) (topic string, partitions int32, err error)
+	// Callers lists the callers of the local edge. It is nil without that role.
+	Callers Callers
+}
+
+func (s *Service) cluster() (*cluster.Cluster, error) {
+	if err := s.CheckStarted(); err != nil {
+		return nil, err
+	}
+	if s.Peers.cluster == nil {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "this node is not part of the cluster because it was started without gossip; ask another node")
+	}
+	return s.Peers.cluster, nil
+}
+
+// ListNodes implements adminv1.ClusterServiceServer.
+func (s *Service) ListNodes(_ context.Context, in *adminv1.ListNodesRequest) (*adminv1.ListNodesResponse, error) {
+	c, err := s.cluster()
+	if err != nil {
+		return nil, err
+	}
+	nodes := c.Nodes()
+	if in.GetReplicaSet() != "" {
+		nodes = c.ReplicaSet(in.GetReplicaSet())
+	}
+	out := &adminv1.ListNodesResponse{Self: c.Self().ID}
+	for _, n := range nodes {
+		out.Nodes = append(out.Nodes, nodeProto(n))
+	}
+	return out, nil
+}
+
+// ListOwners implements adminv1.ClusterServiceServer.
+func (s *Service) ListOwners(_ context.Context, in *adminv1.ListOwnersRequest) (*adminv1.ListOwnersResponse, error) {
+	c, err := s.cluster()
+	if err != nil {
+		return nil, err
+	}
+	topic, partitions, err := s.ProcessTopic(in.GetConcern())
+	if err != nil {
+		return nil, err
+	}
+	out := &adminv1.ListOwnersResponse{Concern: in.GetConcern()}
+	for p := range partitions {
+		entry := &adminv1.PartitionOwner{Partition: p}
+		if n, epoch, ok := c.Owner(topic, p); ok {
+			entry.Owner, entry.Epoch = nodeProto(n), epoch
+		}
+		out.Partitions = append(out.Partitions, entry)
+	}
+	return out, nil
+}
+
+// ListCallers implements adminv1.ClusterServiceServer. It merges the callers of the local edge with
+// those that other edges advertise.
+func (s *Service) ListCallers(context.Context, *adminv1.ListCallersRequest) (*adminv1.ListCallersResponse, error) {
+	if err := s.CheckStarted(); err != nil {
+		return nil, err
+	}
+	out := &adminv1.ListCallersResponse{}
+	add := func(edge string, callers []*adminv1.CallerUse) {
+		for _, c := range callers {
+			c.Edge = edge
+		}
+		out.Callers = append(out.Callers, callers...)
+	}
+	if s.Callers != nil {
+		add(s.ID, s.Callers(maxListedCallers))
+	}
+	if c := s.Peers.cluster; c != nil {
+		for id, data := range c.Told() {
+			if remote := (&adminv1.ListCallersResponse{}); id != s.ID && proto.Unmarshal(data, remote) == nil {
+				add(id, remote.GetCallers())
+			}
+		}
+	}
+	slices.SortStableFunc(out.Callers, func(a, b *adminv1.CallerUse) int {
+		return cmp.Or(cmp.Compare(b.GetRequests()+b.GetRejected(), a.GetRequests()+a.GetRejected()), cmp.Compare(a.GetCaller()+a.GetEdge(), b.GetCaller()+b.GetEdge()))
+	})
+	return out, nil
+}
+
+func nodeProto(n cluster.Node) *adminv1.ClusterNode {
+	return &adminv1.ClusterNode{
+		Id: n.ID, Roles: strings.Split(n.Role, roleSeparator), ReplicaSets: n.ReplicaSets,
+		Gossip: n.Addr, Tunnel: n.Tunnel, Http: n.HTTP, Grpc: n.GRPC,
+	}
+}

@@ -1,0 +1,60 @@
+package reads
+
+import (
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Database is the primary database.
+type Database interface {
+	// Await waits until the database has applied the changes that the transactions in after made to
+	// a Concern. If after is empty, it waits for all acknowledged transactions.
+	Await(ctx context.Context, concern string, after []string) error
+	// List calls each for every instance of a page. missingIndex is not empty if the query scanned
+	// most of a large table, and describes the index that would avoid it.
+	List(ctx context.Context, in *edgev1.ListRequest, each func(key string, instance *rkcyv1.Instance)) (nextPageToken, missingIndex string, err error)
+}
+
+// List implements edgev1.ReadServiceServer.
+func (s *Service) List(ctx context.Context, in *edgev1.ListRequest) (*edgev1.ListResponse, error) {
+	after, consistency := splitIDs(in.GetAfter()), in.GetConsistency()
+	if consistency == edgev1.Consistency_CONSISTENCY_UNSPECIFIED {
+		consistency = edgev1.Consistency_CONSISTENCY_EVENTUAL
+		if len(after) > 0 {
+			consistency = edgev1.Consistency_CONSISTENCY_SESSION
+		}
+	}
+	switch {
+	case s.cfg.Types[in.GetConcern()] == "":
+		return nil, s.errUnknownConcern(in.GetConcern())
+	case edgev1.Consistency_name[int32(consistency)] == "":
+		return nil, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d", consistency)
+	case len(after) > 0 && consistency != edgev1.Consistency_CONSISTENCY_SESSION:
+		return nil, txn.Errorf(errcode.InvalidArgument, "after requires consistency SESSION")
+	}
+	if _, err := parseIDs(after); err != nil {
+		return nil, err
+	}
+	if consistency == edgev1.Consistency_CONSISTENCY_LINEARIZABLE || len(after) > 0 {
+		if err := s.cfg.Database.Await(ctx, in.GetConcern(), after); err != nil {
+			return nil, err
+		}
+	}
+	out := &edgev1.ListResponse{}
+	var err error
+	out.NextPageToken, out.MissingIndex, err = s.cfg.Database.List(ctx, in, func(key string, instance *rkcyv1.Instance) {
+		out.Instances = append(out.Instances, &edgev1.ReadResult{Key: key, Version: instance.GetVersion(), Instance: s.toAny(in.GetConcern(), instance)})
+	})
+	if err != nil {
+		return nil, err
+	}
+	if out.GetMissingIndex() != "" {
+		s.cfg.Logger.Warn("a list reads most of a large table",
+			"concern", in.GetConcern(), "filter", in.GetFilter(), "order_by", in.GetOrderBy(), "missing_index", out.GetMissingIndex())
+	}
+	return out, nil
+}

@@ -1,0 +1,233 @@
+// Package reads implements the edge's ReadService.
+//
+// A SESSION or EVENTUAL read goes directly to the processor that owns the instance, on this node or
+// through the tunnel. Every other read, and every key whose owner cannot serve it, runs as a
+// transaction through the log, which satisfies any consistency level. Lists come from the primary
+// database.
+//
+// The package must not depend on Kafka, the processor or the database driver.
+package reads
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// maxLogReads limits the concurrent read transactions of one request.
+const maxLogReads = 16
+
+// Config configures a Service. All fields are required.
+type Config struct {
+	// Types maps the name of each Concern to the full name of its message.
+	Types map[string]string
+	// MaxKeys limits the keys in a request.
+	MaxKeys int
+	// MaxAfter limits the transaction IDs in the after field of a read.
+	MaxAfter int
+	// Runner runs reads through the log.
+	Runner txn.Runner
+	// Local reads from the local processor. It returns no answers if there is no processor for the
+	// Concern.
+	Local func(context.Context, tunnel.Read) ([]tunnel.Answer, error)
+	// Route returns the process topic and partition of an instance.
+	Route func(concern, key string) (topic string, partition int32, err error)
+	// Peers finds and calls the other nodes.
+	Peers Peers
+	// Database serves lists.
+	Database Database
+	Logger   *slog.Logger
+}
+
+// Service implements edgev1.ReadServiceServer.
+type Service struct {
+	edgev1.UnimplementedReadServiceServer
+
+	cfg         Config
+	remoteReads atomic.Uint64
+}
+
+// New returns a Service.
+func New(cfg Config) *Service { return &Service{cfg: cfg} }
+
+// RemoteReads returns the number of keys that were read from other nodes.
+func (s *Service) RemoteReads() uint64 { return s.remoteReads.Load() }
+
+// Read implements edgev1.ReadServiceServer.
+func (s *Service) Read(ctx context.Context, in *edgev1.ReadRequest) (*edgev1.ReadResponse, error) {
+	read, err := s.parseRead(in)
+	if err != nil {
+		return nil, err
+	}
+	// ThroughLog marks the keys that still need an answer.
+	out := &edgev1.ReadResponse{Results: make([]*edgev1.ReadResult, len(in.GetKeys()))}
+	for i, key := range in.GetKeys() {
+		out.Results[i] = &edgev1.ReadResult{Key: key, ThroughLog: true}
+	}
+	if read.Session || in.GetConsistency() == edgev1.Consistency_CONSISTENCY_EVENTUAL {
+		if err := s.readLocal(ctx, read, out); err != nil {
+			return nil, err
+		}
+		s.readRemote(ctx, read, in.GetRedirect(), out)
+	}
+	return out, s.readThroughLog(ctx, in.GetConcern(), out)
+}
+
+func (s *Service) parseRead(in *edgev1.ReadRequest) (read tunnel.Read, err error) {
+	after := splitIDs(in.GetAfter())
+	session := in.GetConsistency() == edgev1.Consistency_CONSISTENCY_SESSION
+	switch {
+	case s.cfg.Types[in.GetConcern()] == "":
+		return read, s.errUnknownConcern(in.GetConcern())
+	case len(in.GetKeys()) == 0 || len(in.GetKeys()) > s.cfg.MaxKeys:
+		return read, txn.Errorf(errcode.InvalidArgument, "the read has %d keys; it must have 1 to %d", len(in.GetKeys()), s.cfg.MaxKeys)
+	case edgev1.Consistency_name[int32(in.GetConsistency())] == "":
+		return read, txn.Errorf(errcode.InvalidArgument, "unknown consistency %d", in.GetConsistency())
+	case len(after) > 0 && !session:
+		return read, txn.Errorf(errcode.InvalidArgument, "after requires consistency SESSION")
+	case in.GetRedirect() && !session && in.GetConsistency() != edgev1.Consistency_CONSISTENCY_EVENTUAL:
+		return read, txn.Errorf(errcode.InvalidArgument, "redirect requires consistency SESSION or EVENTUAL; any edge can serve other reads")
+	case len(in.GetAfter()) > s.cfg.MaxAfter:
+		return read, txn.Errorf(errcode.InvalidArgument, "after names %d transactions; at most %d are allowed", len(in.GetAfter()), s.cfg.MaxAfter)
+	case len(after) > s.cfg.MaxAfter:
+		after = after[len(after)-s.cfg.MaxAfter:]
+	}
+	read = tunnel.Read{Concern: in.GetConcern(), Keys: in.GetKeys(), Session: session}
+	read.After, err = parseIDs(after)
+	return read, err
+}
+
+// splitIDs splits comma-separated transaction IDs. A response header can list several IDs, and a
+// client may copy it into the after field unchanged.
+func splitIDs(after []string) (ids []string) {
+	for _, text := range after {
+		for id := range strings.SplitSeq(text, ",") {
+			ids = append(ids, strings.TrimSpace(id))
+		}
+	}
+	return ids
+}
+
+func parseIDs(after []string) (ids []txn.ID, err error) {
+	for _, text := range after {
+		id, err := txn.ParseID(text)
+		if err != nil {
+			return nil, txn.Errorf(errcode.InvalidArgument, "after: %s", txn.AsError(err).Message)
+		}
+		ids = append(ids, id)
+	}
+	return ids, nil
+}
+
+// readLocal answers the keys that the local processor owns.
+func (s *Service) readLocal(ctx context.Context, read tunnel.Read, out *edgev1.ReadResponse) error {
+	answers, err := s.cfg.Local(ctx, read)
+	if err != nil {
+		return err
+	}
+	for i, a := range answers {
+		if !isNotOwner(a.Err) {
+			out.Results[i].ThroughLog = false
+			s.fill(out.Results[i], read.Concern, a)
+		}
+	}
+	return nil
+}
+
+func isNotOwner(err error) bool {
+	return err != nil && txn.AsError(err).Details[errdetail.NotOwner] == "true"
+}
+
+// readRemote answers the remaining keys from their owners or, if redirect is set, with the address
+// of their owners.
+func (s *Service) readRemote(ctx context.Context, read tunnel.Read, redirect bool, out *edgev1.ReadResponse) {
+	var missing []int
+	for i, a := range out.GetResults() {
+		switch {
+		case !a.GetThroughLog():
+		case redirect:
+			a.ThroughLog = false
+			s.fill(a, read.Concern, tunnel.Answer{Err: s.redirect(read.Concern, a.GetKey())})
+		default:
+			missing = append(missing, i)
+		}
+	}
+	if len(missing) > 0 {
+		s.readFromOwners(ctx, read, missing, func(i int, node string, answer tunnel.Answer) {
+			a := out.GetResults()[i]
+			a.ThroughLog, a.Node = false, node
+			s.fill(a, read.Concern, answer)
+		})
+	}
+}
+
+// readThroughLog answers the remaining keys with one transaction each.
+func (s *Service) readThroughLog(ctx context.Context, concern string, out *edgev1.ReadResponse) error {
+	ctx = txnctx.WithoutIdempotency(ctx)
+	var g errgroup.Group
+	g.SetLimit(maxLogReads)
+	for _, a := range out.Results {
+		if !a.GetThroughLog() {
+			continue
+		}
+		g.Go(func() error {
+			instance, err := ThroughLog(ctx, s.cfg.Runner, concern, a.GetKey())
+			if err != nil {
+				err = fmt.Errorf("read: %w", err)
+			}
+			s.fill(a, concern, tunnel.Answer{Instance: instance, Err: err})
+			return nil
+		})
+	}
+	return g.Wait()
+}
+
+// ThroughLog reads an instance in a transaction. It returns nil and no error if the instance does
+// not exist.
+func ThroughLog(ctx context.Context, runner txn.Runner, concern, key string) (*rkcyv1.Instance, error) {
+	b := txn.New()
+	b.AddStep(txn.Step{Concern: concern, Key: key, Command: txn.CommandRead, Access: rkcyv1.Access_ACCESS_READ, Payload: &rkcyv1.Empty{}})
+	result, err := runner.Run(ctx, b)
+	switch {
+	case err == nil:
+		return &rkcyv1.Instance{Value: result.Raw(0), Version: result.Version(0)}, nil
+	case txn.CodeOf(err) == errcode.NotFound:
+		return nil, nil
+	}
+	return nil, err
+}
+
+func (s *Service) fill(out *edgev1.ReadResult, concern string, a tunnel.Answer) {
+	switch {
+	case a.Err != nil:
+		out.Error = txn.AsError(a.Err).ToProto()
+	case a.Instance.GetVersion() > 0:
+		out.Version = a.Instance.GetVersion()
+		out.Instance = s.toAny(concern, a.Instance)
+	}
+}
+
+func (s *Service) toAny(concern string, instance *rkcyv1.Instance) *anypb.Any {
+	return &anypb.Any{TypeUrl: "type.googleapis.com/" + s.cfg.Types[concern], Value: instance.GetValue()}
+}
+
+func (s *Service) errUnknownConcern(concern string) error {
+	names := slices.Sorted(maps.Keys(s.cfg.Types))
+	return txn.Errorf(errcode.Unimplemented, "there is no Concern %q%s; there are %s", concern, suggest.Hint(concern, names), strings.Join(names, ", "))
+}

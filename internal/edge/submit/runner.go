@@ -1,0 +1,59 @@
+package submit
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// ErrStarting returns the error for a request that arrives before the edge has started.
+func ErrStarting() error {
+	return txn.Errorf(errcode.Unavailable, "the edge is starting; nothing was submitted, try again")
+}
+
+// Runner is a txn.Runner that can be given to services before its client exists. Until Start is
+// called, it fails with ErrStarting. The zero value is ready for concurrent use.
+type Runner struct {
+	client atomic.Pointer[txnclient.Client]
+}
+
+// Start makes the runner submit transactions through c.
+func (r *Runner) Start(c *txnclient.Client) { r.client.Store(c) }
+
+// Client returns the client, or ErrStarting.
+func (r *Runner) Client() (*txnclient.Client, error) {
+	if c := r.client.Load(); c != nil {
+		return c, nil
+	}
+	return nil, ErrStarting()
+}
+
+// InFlight returns the number of transactions that are waiting for a response.
+func (r *Runner) InFlight() int {
+	if c := r.client.Load(); c != nil {
+		return c.InFlight()
+	}
+	return 0
+}
+
+// Run implements txn.Runner.
+func (r *Runner) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
+	c, err := r.Client()
+	if err != nil {
+		return nil, err
+	}
+	return c.Run(ctx, b)
+}
+
+// RunFor supports asynchronous requests; see txnclient.Client.RunFor.
+func (r *Runner) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
+	c, err := r.Client()
+	if err != nil {
+		return nil, txn.ID{}, err
+	}
+	return c.RunFor(ctx, b, wait)
+}

@@ -1,0 +1,110 @@
+// Package submit connects a transaction client to the platform. A Session sends first visits
+// directly to the processor that owns their partition where it can, and to the log otherwise, and
+// feeds the response topic back to the client.
+//
+// This is the only package of the edge that uses Kafka. It must not depend on the processor.
+package submit
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// Config configures a Session.
+type Config struct {
+	Log kafka.Config
+	// Client configures the transaction client. The session sets its Sender and ReplyPartition.
+	Client txnclient.Config
+	// ResponseTopic is the name of the response topic.
+	ResponseTopic string
+	// ResponsePartitions is the number of partitions of the response topic.
+	ResponsePartitions int32
+	// Owners enables direct submission. If it is nil, every record goes to the log.
+	Owners *Owners
+	Logger *slog.Logger
+}
+
+// Session is a transaction client with its producer and its reader of responses.
+type Session struct {
+	cfg       Config
+	client    *txnclient.Client
+	producer  *kafka.Packer
+	remote    *tunnel.Submitter // nil without a tunnel
+	responses record.TopicPartition
+	ready     chan struct{}
+	readyOnce sync.Once
+
+	// next is the offset of the next response, or -1 until it is known. It belongs to Run.
+	next int64
+}
+
+// Open returns a session. It succeeds even if the brokers are unavailable. The caller must call Run
+// and wait for Ready before it uses the client.
+func Open(cfg Config) (*Session, error) {
+	slot := int32(cfg.Client.EdgeID % uint64(cfg.ResponsePartitions)) //nolint:gosec // less than ResponsePartitions
+	s := &Session{cfg: cfg, responses: record.TopicPartition{Topic: cfg.ResponseTopic, Partition: slot}, ready: make(chan struct{}), next: -1}
+	var owner kafka.Owner
+	if cfg.Owners != nil {
+		owner = s.submitDirectly
+		if client := cfg.Owners.Peers.Tunnel(); client != nil {
+			s.remote = &tunnel.Submitter{Client: client, Edge: cfg.Client.EdgeID, Wait: directTimeout, Deliver: s.deliver}
+		}
+	}
+	var err error
+	if s.producer, err = kafka.NewPacker(cfg.Log, owner); err != nil {
+		return nil, err
+	}
+	cfg.Client.Sender, cfg.Client.ReplyPartition = s.producer, slot
+	if s.client, err = txnclient.New(cfg.Client); err != nil {
+		s.producer.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// Client returns the transaction client.
+func (s *Session) Client() *txnclient.Client { return s.client }
+
+// Ready is closed once Run is reading responses.
+func (s *Session) Ready() <-chan struct{} { return s.ready }
+
+// Close closes the client and the producer.
+func (s *Session) Close() {
+	s.client.Close()
+	s.producer.Close()
+}
+
+// Run delivers responses to the client until ctx is done. After an error it can be called again, and
+// resumes where it stopped.
+func (s *Session) Run(ctx context.Context) error {
+	if s.next < 0 {
+		admin, err := kafka.NewAdmin(s.cfg.Log)
+		if err != nil {
+			return err
+		}
+		ends, err := admin.EndOffsets(ctx, []record.TopicPartition{s.responses})
+		admin.Close()
+		if err != nil {
+			return err
+		}
+		s.next = ends[s.responses]
+	}
+	reader, err := kafka.NewReader(s.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	started := func() { s.readyOnce.Do(func() { close(s.ready) }) }
+	return reader.Follow(ctx, s.responses, s.next, started, func(r record.Record) {
+		s.next = r.Next()
+		if err := s.client.Deliver(r.Value); err != nil {
+			s.cfg.Logger.Warn("skipped an invalid record in the response topic", "topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "error", err)
+		}
+	})
+}

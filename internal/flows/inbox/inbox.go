@@ -1,0 +1,245 @@
+// Package inbox runs the commands that programs insert into the table rkcy_inbox of the primary
+// database, and writes their outcomes back.
+//
+// Rows with the same transaction ID run as one transaction. That ID is also the idempotency key, so a
+// transaction whose outcome is unknown can run again in the next round. Transactions that share an
+// instance run in the order of their rows.
+package inbox
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+const (
+	// pollInterval is the interval between queries while the inbox is empty.
+	pollInterval = 250 * time.Millisecond
+	// roundTimeout is how long a round starts transactions, and how long it waits for each. The
+	// next round resumes the unfinished ones.
+	roundTimeout = time.Second
+	// maxConcurrent limits the transactions that run at once.
+	maxConcurrent = 100
+)
+
+// Client submits transactions; see txnclient.Client.
+type Client interface {
+	// TryFor runs a transaction. The result is nil if it has not finished after wait.
+	TryFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, error)
+}
+
+// Config configures an inbox. All fields are required.
+type Config struct {
+	// Table is the inbox of the primary database.
+	Table storage.Inbox
+	// Concerns are the Concerns whose commands may be requested.
+	Concerns []concern.Definition
+	// Connect returns the client. It is called when the first command arrives, and again after an
+	// error. Its context is derived from that of Run.
+	Connect func(context.Context) (Client, error)
+	// Paused reports whether an operator has paused writes to the database.
+	Paused func() bool
+	// IdempotencyWindow returns how long the platform remembers an idempotency key.
+	IdempotencyWindow func() time.Duration
+	Logger            *slog.Logger
+}
+
+type inbox struct {
+	cfg    Config
+	client Client // nil until the first command arrives
+}
+
+// Run serves the inbox until ctx is done.
+func Run(ctx context.Context, cfg Config) {
+	ctx = txnctx.WithRequest(ctx, "inbox", "")
+	in := &inbox{cfg: cfg}
+	for ctx.Err() == nil {
+		if !cfg.Paused() && in.poll(ctx) > 0 {
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// poll runs one round, and returns the number of requests that it finished.
+func (in *inbox) poll(ctx context.Context) int {
+	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []storage.Request) []storage.Answer {
+		if in.client == nil {
+			client, err := in.cfg.Connect(ctx)
+			if err != nil {
+				in.cfg.Logger.Warn("cannot submit inbox commands yet", "error", err)
+				return nil
+			}
+			in.client = client
+		}
+		return in.runRound(round, requests)
+	})
+	if err != nil && ctx.Err() == nil {
+		in.cfg.Logger.Debug("cannot read the inbox", "error", err)
+	}
+	return finished
+}
+
+// task is one transaction of a round.
+type task struct {
+	requests []storage.Request
+	// predecessors are the earlier tasks that last used one of the same instances.
+	predecessors []*task
+	// done is closed when the task has finished or was skipped.
+	done chan struct{}
+	// final is true if the outcome is known. It may be read once done is closed.
+	final bool
+}
+
+// plan groups requests into tasks, in the order of their first requests.
+func plan(requests []storage.Request) (tasks []*task) {
+	byID := map[string]*task{}
+	for _, r := range requests {
+		t := byID[r.Transaction]
+		if t == nil {
+			t = &task{done: make(chan struct{})}
+			byID[r.Transaction], tasks = t, append(tasks, t)
+		}
+		t.requests = append(t.requests, r)
+	}
+	last := map[string]*task{}
+	for _, t := range tasks {
+		for _, r := range t.requests {
+			instance := r.Concern + "/" + r.Key
+			if previous := last[instance]; previous != nil && previous != t {
+				t.predecessors = append(t.predecessors, previous)
+			}
+			last[instance] = t
+		}
+	}
+	return tasks
+}
+
+// runRound runs requests concurrently, except that a transaction starts only after the outcomes of
+// its predecessors are known.
+func (in *inbox) runRound(ctx context.Context, requests []storage.Request) (answers []storage.Answer) {
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrent)
+	deadline := time.Now().Add(roundTimeout)
+	for _, t := range plan(requests) {
+		wg.Go(func() {
+			defer close(t.done)
+			blocked := false
+			for _, p := range t.predecessors {
+				<-p.done
+				blocked = blocked || !p.final
+			}
+			slots <- struct{}{}
+			defer func() { <-slots }()
+			var out []storage.Answer
+			if blocked || time.Now().After(deadline) {
+				out = postpone(t.requests)
+			} else {
+				out = in.runTransaction(ctx, t.requests)
+				t.final = len(out) > 0 && out[0].Code != ""
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			answers = append(answers, out...)
+		})
+	}
+	wg.Wait()
+	return answers
+}
+
+// postpone returns answers without a code, which record that the requests have had no effect. It
+// omits requests that an earlier round started, because those may have had one.
+func postpone(requests []storage.Request) (out []storage.Answer) {
+	for _, r := range requests {
+		if r.Begun.IsZero() {
+			out = append(out, storage.Answer{Number: r.Number})
+		}
+	}
+	return out
+}
+
+// runTransaction runs requests as one transaction. It returns no answers if the outcome is not known
+// yet.
+func (in *inbox) runTransaction(ctx context.Context, requests []storage.Request) []storage.Answer {
+	// The margin covers the time until the command reaches its idempotency record.
+	window := in.cfg.IdempotencyWindow()
+	if start := requests[0].Begun; !start.IsZero() && time.Since(start) > window-window/24 {
+		return in.fail(requests, txn.Errorf(errcode.DeadlineExceeded,
+			"the command was started at %s and its idempotency key may have expired, so its outcome is unknown; check the instance before you repeat it",
+			start.UTC().Format(time.RFC3339)).With(errdetail.Outcome, errdetail.OutcomeUnknown))
+	}
+	b := txn.New()
+	handles := make([]*txn.Handle[proto.Message], len(requests))
+	for i, r := range requests {
+		step, err := newStep(in.cfg.Concerns, r)
+		if err != nil {
+			return in.fail(requests, err)
+		}
+		handles[i] = txn.Add(b, step)
+	}
+	keyed, err := txn.WithIdempotency(ctx, "inbox:"+requests[0].Transaction, nil)
+	if err != nil {
+		return in.fail(requests, err)
+	}
+	result, err := in.client.TryFor(keyed, b, roundTimeout)
+	switch {
+	case ctx.Err() != nil, err == nil && result == nil, err != nil && txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown:
+		return nil
+	case err != nil && retryable(txn.AsError(err)):
+		return postpone(requests)
+	case err != nil:
+		return in.fail(requests, err)
+	}
+	out := make([]storage.Answer, len(requests))
+	for i, r := range requests {
+		out[i] = storage.Answer{Number: r.Number, Code: "OK"}
+		m, err := handles[i].Result(result)
+		if err == nil {
+			out[i].Result, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
+		}
+		if err != nil { // the transaction has committed, so the code stays OK
+			out[i].Error = err.Error()
+		}
+	}
+	return out
+}
+
+// fail answers every request with err. The cause of an internal error goes only to the log.
+func (in *inbox) fail(requests []storage.Request, err error) []storage.Answer {
+	public, id := txn.Withhold(err)
+	if id != "" {
+		in.cfg.Logger.Error("an inbox command failed", errdetail.ErrorID, id, "error", err)
+	}
+	out := make([]storage.Answer, len(requests))
+	for i, r := range requests {
+		out[i] = storage.Answer{Number: r.Number, Code: errcode.Name(public.Code), Error: public.Error()}
+	}
+	return out
+}
+
+// retryable reports whether a transaction that failed without effect may succeed later.
+func retryable(err *txn.Error) bool {
+	switch err.Code {
+	case errcode.Unavailable, errcode.Aborted, errcode.DeadlineExceeded:
+		return true
+	case errcode.ResourceExhausted:
+		return err.Details[errdetail.LimitBytes] == "" // a size limit is permanent
+	default:
+		return false
+	}
+}

@@ -1,0 +1,60 @@
+package node
+
+import (
+	"go.opentelemetry.io/otel/attribute"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/store"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry"
+	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
+)
+
+// monitorConfig describes the components of the node to its monitor.
+func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
+	cfg := monitor.Config{
+		Log: n.cfg.log(), Router: router, State: n.presence.state.Load, Processor: n.processors.get, Readers: n.StorageStatus,
+		Flows: n.cfg.Roles.Edge, Publish: n.presence.member.SetStalls, Logger: n.cfg.Logger,
+	}
+	if n.cfg.Roles.Processor {
+		for _, c := range n.cfg.usedConcerns() {
+			cfg.Concerns = append(cfg.Concerns, c.Definition.Name)
+		}
+	}
+	return cfg
+}
+
+// observe registers the node's metrics with its meter provider until stop is called.
+func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
+	i := telemetry.New(n.cfg.MeterProvider)
+	i.Observe("rkcy.platform.version", func(s telemetry.Sample) { s(float64(n.version())) })
+	if n.cfg.Roles.Processor {
+		i.Observe("rkcy.config.version", func(s telemetry.Sample) { s(float64(n.ConfigVersion())) })
+	}
+	if n.cfg.Roles.Edge {
+		n.observeEdge(i)
+	}
+	return i.Start(m.Observe(i, n.cfg.Now))
+}
+
+func (n *Node) observeEdge(i *telemetry.Instruments) {
+	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) { s(float64(n.server.Status().InFlight)) })
+	i.Observe("rkcy.edge.shed", func(s telemetry.Sample) { s(float64(n.server.Status().Shed)) })
+	i.Observe("rkcy.edge.limited", func(s telemetry.Sample) {
+		for entry, count := range n.server.Status().Limited {
+			s(float64(count), attribute.String(telemetry.LabelLimit, entry))
+		}
+	})
+	i.Observe("rkcy.edge.websockets", func(s telemetry.Sample) { s(float64(n.server.Status().WebSockets)) })
+	i.Observe("rkcy.edge.waiting", func(s telemetry.Sample) { s(float64(n.runner.InFlight())) })
+	i.Observe("rkcy.edge.nodes", func(s telemetry.Sample) { s(float64(len(n.peers.Nodes()))) })
+	i.Observe("rkcy.edge.remote_reads", func(s telemetry.Sample) { s(float64(n.reads.RemoteReads())) })
+	i.Observe("rkcy.edge.result_cache_hits", func(s telemetry.Sample) { s(float64(n.results.Hits())) })
+	stats := func(name string, value func(store.Stats) float64) {
+		i.Observe(name, func(s telemetry.Sample) { s(value(n.results.Cache.Stats())) })
+	}
+	stats("rkcy.edge.store.bytes", func(s store.Stats) float64 { return float64(s.Bytes) })
+	stats("rkcy.edge.store.hits", func(s store.Stats) float64 { return float64(s.Hits) })
+	stats("rkcy.edge.store.misses", func(s store.Stats) float64 { return float64(s.Misses) })
+	stats("rkcy.edge.store.dropped", func(s store.Stats) float64 { return float64(s.Dropped) })
+	stats("rkcy.edge.store.errors", func(s store.Stats) float64 { return float64(s.Faults) })
+}

@@ -1,0 +1,113 @@
+package node
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
+	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
+	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/pkg/edge"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// openPeers joins the cluster, unless that is disabled.
+func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
+	if n.cfg.Cluster.Off {
+		return nil
+	}
+	admin, err := kafka.NewAdmin(n.cfg.log())
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.StartTimeout)
+	defer cancel()
+	topicID, err := admin.TopicID(ctx, names.PlatformTopic())
+	if err != nil {
+		return txn.Errorf(errcode.Unavailable, "%w", err)
+	}
+	self := peers.Identity{
+		ID: n.id, Platform: n.cfg.Platform.GetName() + "." + n.cfg.Platform.GetEnvironment(), TopicID: topicID,
+		Roles: n.cfg.Roles.names(), RequireCert: n.cfg.Platform.Authenticates(),
+	}
+	if n.cfg.Roles.Edge || n.cfg.Roles.Processor { // other roles have nothing to serve
+		self.Handler = tunnelHandler{n.results.Cache, &n.processors}
+	}
+	return n.peers.Open(self)
+}
+
+// localState returns the sources of the node's gossip.
+func (n *Node) localState() peers.Local {
+	local := peers.Local{Owned: n.processors.owned, Members: func() []*rkcyv1.Member {
+		if s := n.presence.state.Load(); s != nil {
+			return s.Members()
+		}
+		return nil
+	}}
+	if n.cfg.Roles.Edge {
+		local.Edge, local.Callers = n.server, n.callers
+	}
+	return local
+}
+
+// callers implements peers.Callers.
+func (n *Node) callers(limit int) (out []*adminv1.CallerUse) {
+	for _, u := range n.server.Callers(limit) {
+		out = append(out, &adminv1.CallerUse{
+			Caller: u.Caller, Limit: u.Limit, InFlight: int32(u.InFlight), Requests: int32(u.Requests), Rejected: int32(u.Refused), //nolint:gosec // counts of one minute
+		})
+	}
+	return out
+}
+
+func (n *Node) clusterService() edge.Service {
+	s := &peers.Service{
+		Peers: n.peers, ID: n.id,
+		CheckStarted: func() error {
+			_, err := n.admin.Service()
+			return err
+		},
+		ProcessTopic: func(name string) (string, int32, error) {
+			v, _, _ := n.moves.look()
+			c, err := topology.ConcernOf(v.GetConfig(), name)
+			if err != nil {
+				return "", 0, err
+			}
+			return topology.NewNames(v.GetConfig()).ProcessTopic(name), c.GetPartitions(), nil
+		},
+	}
+	if n.cfg.Roles.Edge {
+		s.Callers = n.callers
+	}
+	return edge.Service{Register: func(r grpc.ServiceRegistrar) { adminv1.RegisterClusterServiceServer(r, s) }, OpenAPI: adminv1.ClusterOpenAPI}
+}
+
+// tunnelHandler serves calls from other nodes.
+type tunnelHandler struct {
+	results    *resultcache.Cache
+	processors *processorRole
+}
+
+// Read implements tunnel.Handler.
+func (h tunnelHandler) Read(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
+	return h.processors.read(ctx, r)
+}
+
+// Submit implements tunnel.Handler.
+func (h tunnelHandler) Submit(ctx context.Context, in *edgev1.TunnelSubmitRequest) (responses [][]byte, rejected []bool, err error) {
+	return h.processors.submit(ctx, in.GetEdge(), submit.FromTunnel(in.GetRecords())...)
+}
+
+// Result implements tunnel.Handler.
+func (h tunnelHandler) Result(ctx context.Context, id txn.ID, wait bool, known func() error) (*rkcyv1.Response, error) {
+	return h.results.Result(ctx, id, wait, known)
+}

@@ -1,0 +1,83 @@
+package node
+
+import (
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
+	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/storage/query"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
+	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+func (n *Node) newReads() *reads.Service {
+	types := map[string]string{}
+	for _, c := range n.cfg.Application.AllConcerns() {
+		types[c.Definition.Name] = string(c.Definition.New().ProtoReflect().Descriptor().FullName())
+	}
+	return reads.New(reads.Config{
+		Types: types, MaxKeys: processor.MaxReadKeys, MaxAfter: processor.MaxSession,
+		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform}, Logger: n.cfg.Logger,
+		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
+			if p := n.processors.get(); p == nil || !p.Serves(r.Concern) {
+				return nil, nil
+			}
+			return n.processors.read(ctx, r)
+		},
+		Route: func(concern, key string) (string, int32, error) {
+			s, err := n.admin.Service()
+			if err != nil {
+				return "", 0, err
+			}
+			return s.Router.Route(concern, key)
+		},
+	})
+}
+
+// listDatabase adapts the primary database to reads.Database.
+type listDatabase struct {
+	db       *query.Database
+	platform platformfile.Config
+}
+
+// Await implements reads.Database.
+func (d listDatabase) Await(ctx context.Context, concern string, after []string) error {
+	if d.db.Target == nil {
+		return query.ErrNoDatabase()
+	}
+	return d.db.Await(ctx, concern, after)
+}
+
+// List implements reads.Database.
+func (d listDatabase) List(ctx context.Context, in *edgev1.ListRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
+	if d.db.Target == nil {
+		return "", "", query.ErrNoDatabase()
+	}
+	return listInstances(ctx, d.db.Target, d.platform, in, each)
+}
+
+// listRequest is a list request of the edge API or of the admin API.
+type listRequest interface {
+	GetConcern() string
+	GetFilter() string
+	GetOrderBy() string
+	GetPageSize() int32
+	GetPageToken() string
+}
+
+func listInstances(ctx context.Context, db query.Target, p platformfile.Config, in listRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
+	page, err := db.List(ctx, storage.List{
+		Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()), PageToken: in.GetPageToken(),
+		Slow: p.GetEdge().GetSlowLists() == "report",
+	})
+	if err != nil {
+		return "", "", err
+	}
+	for _, i := range page.Instances {
+		each(i.Key, i.Instance)
+	}
+	return page.Next, page.MissingIndex, nil
+}

@@ -1,0 +1,86 @@
+// Package monitor observes the processor, storage workers and change handlers of one process. It
+// reports stalls in the node's member record, and exports stalls, lag and counters as metrics.
+//
+// It runs on its own goroutines, so it keeps working while those components are blocked.
+package monitor
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/storage/writer"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Config configures a Monitor.
+type Config struct {
+	Log    kafka.Config
+	Router *topology.Router
+	// State returns the latest state of the platform topic, or nil before it has been read.
+	State func() *registry.State
+	// Concerns are the Concerns that the local processor serves. It is empty without that role.
+	Concerns []string
+	// Processor returns the local processor, or nil while there is none.
+	Processor func() *processor.Processor
+	// Readers returns the status of the local storage workers and change handlers.
+	Readers func() []ReaderStatus
+	// Flows is true if the node runs schedules and sources.
+	Flows bool
+	// Publish receives the current stalls once a second.
+	Publish func([]*rkcyv1.Stall)
+	Logger  *slog.Logger
+}
+
+// ReaderStatus is the status of a reader of a storage topic: a storage worker or a change handler.
+type ReaderStatus struct {
+	Concern string
+	// Target is the name of the storage target or of the change handler.
+	Target string
+	writer.Status
+}
+
+// Monitor observes one process. Its methods may run concurrently with each other, but each Watch
+// method must run only once at a time.
+type Monitor struct {
+	cfg      Config
+	progress *Progress
+
+	// failingSince holds when each current condition of a reader was first seen. It belongs to
+	// WatchStalls.
+	failingSince map[readerCondition]time.Time
+	// unmoved is the latest result of WatchProgress.
+	unmoved atomic.Pointer[[]*rkcyv1.Stall]
+	// stalls is the latest result of WatchStalls.
+	stalls atomic.Pointer[[]*rkcyv1.Stall]
+	// lags holds the latest results of WatchLag.
+	lags lags
+}
+
+// New returns a Monitor.
+func New(cfg Config) *Monitor { return &Monitor{cfg: cfg, progress: NewProgress(cfg)} }
+
+func (c Config) targetPaused(target string) bool {
+	s := c.State()
+	return s != nil && s.TargetPaused(target) != nil
+}
+
+// processorStatus returns the zero Status while there is no processor.
+func (c Config) processorStatus() (status processor.Status) {
+	if p := c.Processor(); p != nil {
+		return p.Status()
+	}
+	return status
+}
+
+// ownedPartitions returns the partitions of the local processor, by Concern.
+func (c Config) ownedPartitions() map[string][]int32 {
+	if p := c.Processor(); p != nil {
+		return p.Owned()
+	}
+	return nil
+}
