@@ -60,7 +60,7 @@ const streamWait = 2 * time.Second
 func Open(cfg Config) (*Cluster, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, err
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	c := &Cluster{cfg: cfg, nodes: map[string]Node{}, followers: map[*follower]struct{}{}}
 	m := memberlist.DefaultLANConfig()
@@ -115,7 +115,7 @@ func (c *Cluster) Serve(http, grpc string) error {
 	changed.HTTP, changed.GRPC = http, grpc
 	if err := changed.Validate(); err != nil {
 		c.mu.Unlock()
-		return err
+		return txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	c.cfg.HTTP, c.cfg.GRPC = http, grpc // the other fields are read without the lock
 	closed := c.closed

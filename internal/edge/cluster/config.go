@@ -11,9 +11,6 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
-
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures a Cluster.
@@ -102,7 +99,7 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("role, replica sets and tunnel address take %d bytes; at most %d are allowed", n, memberlist.MetaMaxSize))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "cluster: %w", err)
+		return fmt.Errorf("cluster: %w", err)
 	}
 	return nil
 }

@@ -5,9 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
-
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures a Store.
@@ -60,7 +57,7 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("maximum age of %v is below the minimum of %v", c.MaxAge, MinAge))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "store: %w", err)
+		return fmt.Errorf("store: %w", err)
 	}
 	return nil
 }

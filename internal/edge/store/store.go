@@ -66,7 +66,7 @@ const queueSize = 4096
 func Open(cfg Config) (*Store, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, err
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	dir, err := lockDirectory(cfg.Dir)
 	if err != nil {

@@ -63,7 +63,7 @@ const (
 func NewClient(cfg Config, find func(id string) (addr string, ok bool)) (*Client, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, err
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	id, err := cfg.identity()
 	if err != nil {

@@ -6,9 +6,6 @@ import (
 	"log/slog"
 	"net"
 	"time"
-
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // Config configures both ends of a tunnel.
@@ -83,7 +80,7 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("listen: %s is not a loopback address, so certificate, key and CA files are required", host))
 	}
 	if err := errors.Join(errs...); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "tunnel: %w", err)
+		return fmt.Errorf("tunnel: %w", err)
 	}
 	return nil
 }

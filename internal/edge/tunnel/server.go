@@ -83,7 +83,7 @@ const maxRequestBytes = 1 << 20
 func Listen(cfg Config, h Handler) (*Server, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
-		return nil, err
+		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	id, err := cfg.identity()
 	if err != nil {
