@@ -27,9 +27,9 @@ import (
 // tables or rows do not match the mapping. If only some rows are unreadable, Load returns the other
 // instances and the errors.Join of one error per row, each with the detail errdetail.Key.
 func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
-	tbl := t.tables[concern]
-	if tbl == nil {
-		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	tbl, err := t.tableOf(concern)
+	if err != nil {
+		return nil, err
 	}
 	ask := slices.DeleteFunc(slices.Clone(keys), func(k string) bool {
 		_, ok := tbl.split(k)
@@ -40,7 +40,7 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 	}
 	var found map[string]*rkcyv1.Instance
 	var unreadable []error
-	err := t.guarded(ctx, concern, func(ctx context.Context) (err error) {
+	err = t.guarded(ctx, concern, func(ctx context.Context) (err error) {
 		found, unreadable, err = t.read(ctx, tbl, ask)
 		return err
 	})
@@ -48,6 +48,15 @@ func (t *Target) Load(ctx context.Context, concern string, keys []string) (map[s
 		return nil, err
 	}
 	return found, errors.Join(unreadable...)
+}
+
+// tableOf returns the table of a Concern, or an error with errcode.Unimplemented if it has no mapping.
+func (t *Target) tableOf(concern string) (*table, error) {
+	tbl := t.tables[concern]
+	if tbl == nil {
+		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
+	}
+	return tbl, nil
 }
 
 // guarded runs a processor's read with the timeout and the circuit breaker, and
@@ -92,7 +101,11 @@ func (t *Target) guarded(ctx context.Context, name string, read func(context.Con
 
 // Referring returns the keys of up to 500 instances of a Concern whose column equals text.
 func (t *Target) Referring(ctx context.Context, concern, column, text string) ([]string, error) {
-	m := t.tables[concern].mapping
+	tbl, err := t.tableOf(concern)
+	if err != nil {
+		return nil, err
+	}
+	m := tbl.mapping
 	var key []string
 	for _, c := range m.KeyColumns() {
 		key = append(key, quote(c.Name)+"::text")

@@ -44,13 +44,18 @@ func NewCodec(newMessage func() proto.Message, numbers ...protowire.Number) *Cod
 			d = nil
 		}
 		c.fields, c.described = append(c.fields, fd), append(c.described, d)
-		c.columns++
-		if d != nil {
-			c.columns += len(d.columns) - 1
-		}
+		c.columns += c.width(len(c.fields) - 1)
 	}
 	c.plan()
 	return c
+}
+
+// width returns the number of columns of the ith field.
+func (c *Codec) width(i int) int {
+	if d := c.described[i]; d != nil {
+		return len(d.columns)
+	}
+	return 1
 }
 
 func (c *Codec) plan() {
@@ -84,7 +89,7 @@ func (c *Codec) Encode(m proto.Message) ([]any, error) {
 	row := make([]any, 0, c.columns)
 	for i, fd := range c.fields {
 		if Nullable(fd) && !r.Has(fd) {
-			row = append(row, nil)
+			row = append(row, make([]any, c.width(i))...)
 			continue
 		}
 		var value any
@@ -116,10 +121,7 @@ func (c *Codec) Decode(row []any) (proto.Message, error) {
 	m := c.newMessage()
 	r := m.ProtoReflect()
 	for i, fd := range c.fields {
-		values := row[:1]
-		if c.described[i] != nil {
-			values = row[:len(c.described[i].columns)]
-		}
+		values := row[:c.width(i)]
 		row = row[len(values):]
 		if values[0] == nil {
 			continue

@@ -12,6 +12,10 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/dynamicpb"
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -21,6 +25,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/awkward"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/kinds"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/nested"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func everything() proto.Message { return new(kinds.Everything) }
@@ -388,4 +393,32 @@ func numbersOf(m proto.Message) (numbers []protowire.Number) {
 		numbers = append(numbers, fields.Get(i).Number())
 	}
 	return numbers
+}
+
+// The generator rejects optional keys, but a hand-written mapping can have one.
+func TestUnsetKeyIsNullInEveryColumn(t *testing.T) {
+	options := &descriptorpb.FieldOptions{}
+	proto.SetExtension(options, rkcyv1.E_Field, &rkcyv1.FieldOptions{Key: true, Column: []*rkcyv1.Column{{Name: "shop"}, {Name: "sku"}}})
+	text := descriptorpb.FieldDescriptorProto_TYPE_STRING.Enum()
+	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{ // proto2, so every field has presence
+		Name: new("stock.proto"),
+		MessageType: []*descriptorpb.DescriptorProto{{Name: new("Stock"), Field: []*descriptorpb.FieldDescriptorProto{
+			{Name: new("id"), Number: new(int32(1)), Type: text, Options: options},
+			{Name: new("note"), Number: new(int32(2)), Type: text},
+		}}},
+	}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	desc := file.Messages().Get(0)
+	codec := codecOf(func() proto.Message { return dynamicpb.NewMessage(desc) })
+	m := dynamicpb.NewMessage(desc)
+	m.Set(desc.Fields().ByName("note"), protoreflect.ValueOfString("fragile"))
+	row, err := codec.Encode(m)
+	if want := []any{nil, nil, "fragile"}; err != nil || !slices.Equal(row, want) {
+		t.Fatalf("Encode = %v, %v; want %v", row, err, want)
+	}
+	if back, err := codec.Decode(row); err != nil || !proto.Equal(back, m) {
+		t.Errorf("Decode = %v, %v; want %v", back, err, m)
+	}
 }
