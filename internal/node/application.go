@@ -22,68 +22,53 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Concern is one part of an application's data model, as the generator makes
-// it.
-type Concern struct {
+// Application has the same fields as platform.Application, which documents them and converts to
+// it. The conversion requires identical field types, so the types below are aliases of type
+// literals, as are their counterparts in package platform.
+type Application struct {
+	Name           string
+	Concerns       []Concern
+	ConfigConcerns []concern.ConfigDefinition
+	ChangeHandlers []ChangeHandler
+	Services       func(txn.Runner) []edge.Service
+	Service        protoreflect.ServiceDescriptor
+	OpenAPI        []byte
+	Examples       map[string]string
+	Migrations     fs.FS
+	PlatformFile   []byte
+	Commands       []*cobra.Command
+	Embedded       Servers
+}
+
+// Concern is identical to platform.Concern.
+type Concern = struct {
 	Definition concern.Definition
 	Mapping    storage.Mapping
 }
 
-// Application is what a program brings to the platform.
-type Application struct {
-	// Name of the program, as users type it.
-	Name     string
-	Concerns []Concern
-	// ConfigConcerns are small sets that handlers may read. Their names differ
-	// from those of Concerns.
-	ConfigConcerns []concern.ConfigDefinition
-	// Consumers deal with committed changes, in processes with the role storage.
-	Consumers []Consumer
-	// Services returns what the edge serves. The runner is what its handlers
-	// submit transactions with.
-	Services func(txn.Runner) []edge.Service
-	// Service describes the gRPC service that the command line calls.
-	Service protoreflect.ServiceDescriptor
-	// OpenAPI is the document of the HTTP mapping, nil if there is none.
-	OpenAPI []byte
-	// Examples has arguments for the help of commands, by name of the rpc.
-	Examples map[string]string
-	// Migrations has the files NNNNN_name.sql that make the tables.
-	Migrations fs.FS
-	// PlatformFile is the platform file that is used when none is named.
-	PlatformFile []byte
-	// Commands are added to those that every program has.
-	Commands []*cobra.Command
-	// Embedded is embedded.Servers{} for a program that has "run --embedded". With nil, the program does not
-	// contain the development servers.
-	Embedded Servers
+// ChangeHandler is identical to platform.ChangeHandler.
+type ChangeHandler = struct {
+	Name    string
+	Message protoreflect.FullName
+	All     bool
+	Do      func(context.Context, *rkcyv1.Change) error
 }
 
-// Servers starts a broker and a database for development. Package embedded implements it.
-type Servers interface {
+// Servers is identical to platform.Servers.
+type Servers = interface {
 	StartBroker(ctx context.Context, dir, addr string, logger *slog.Logger) (bootstrap string, stop func() error, err error)
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
 
-// Consumer is a function that deals with the committed changes of a Concern.
-type Consumer struct {
-	Name string
-	// Message is the type of the Concern's instances.
-	Message protoreflect.FullName
-	// All: it gets the changes from before it was published, too, as far as the log has them.
-	All bool
-	Do  func(context.Context, *rkcyv1.Change) error
-}
-
-// eventsConsumer is the name of the consumer that publishes events.
+// eventsConsumer is the name of the built-in change handler that publishes events.
 const eventsConsumer = "events"
 
-// eventTopics returns the topics of the events that handlers can publish: those of messages in the packages
-// of Concerns, and in files that these import.
+// eventTopics returns the sorted topics of the events that handlers can publish. It finds event
+// messages in the protobuf packages of the Concerns and in the files that those packages import.
 func (a Application) eventTopics() (topics []string) {
 	seen := map[string]bool{}
-	var look func(protoreflect.FileDescriptor) bool
-	look = func(f protoreflect.FileDescriptor) bool {
+	var visit func(protoreflect.FileDescriptor) bool
+	visit = func(f protoreflect.FileDescriptor) bool {
 		if seen[f.Path()] {
 			return true
 		}
@@ -94,32 +79,33 @@ func (a Application) eventTopics() (topics []string) {
 			}
 		}
 		for i := range f.Imports().Len() {
-			look(f.Imports().Get(i))
+			visit(f.Imports().Get(i))
 		}
 		return true
 	}
 	for _, c := range a.Concerns {
 		if c.Definition.New != nil {
-			protoregistry.GlobalFiles.RangeFilesByPackage(c.Definition.New().ProtoReflect().Descriptor().ParentFile().Package(), look)
+			protoregistry.GlobalFiles.RangeFilesByPackage(c.Definition.New().ProtoReflect().Descriptor().ParentFile().Package(), visit)
 		}
 	}
 	slices.Sort(topics)
 	return topics
 }
 
-// consumers returns those of the application, and that of each Concern that publishes events.
-func (a Application) consumers() []Consumer {
-	out := slices.Clone(a.Consumers)
+// consumers returns the application's change handlers and, if it has events, an event publisher for
+// each Concern.
+func (a Application) consumers() []ChangeHandler {
+	out := slices.Clone(a.ChangeHandlers)
 	if len(a.eventTopics()) > 0 {
 		for _, c := range a.Concerns {
-			out = append(out, Consumer{Name: eventsConsumer, Message: c.Definition.New().ProtoReflect().Descriptor().FullName(), All: true})
+			out = append(out, ChangeHandler{Name: eventsConsumer, Message: c.Definition.New().ProtoReflect().Descriptor().FullName(), All: true})
 		}
 	}
 	return out
 }
 
-// concernOf returns the name of the Concern whose changes a consumer gets, "" if there is none.
-func (a Application) concernOf(c Consumer) string {
+// concernOf returns the name of the Concern whose changes c receives, or "" if there is none.
+func (a Application) concernOf(c ChangeHandler) string {
 	for _, k := range a.Concerns {
 		if k.Definition.New != nil && k.Definition.New().ProtoReflect().Descriptor().FullName() == c.Message {
 			return k.Definition.Name
@@ -128,73 +114,72 @@ func (a Application) concernOf(c Consumer) string {
 	return ""
 }
 
-// Validate reports every fault of the application.
+// Validate returns an error that lists every problem with the application.
 func (a Application) Validate() error {
-	var faults []error
+	var errs []error
 	if a.Name == "" || len(a.Concerns) == 0 {
-		faults = append(faults, errors.New("application: name and Concerns are needed"))
+		errs = append(errs, errors.New("application: Name and at least one Concern are required"))
 	}
 	known := map[string]Concern{}
 	for _, c := range a.AllConcerns() {
 		name := c.Definition.Name
-		faults = append(faults, c.Definition.Validate(), c.Mapping.Validate())
+		errs = append(errs, c.Definition.Validate(), c.Mapping.Validate())
 		if name != c.Mapping.Concern {
-			faults = append(faults, fmt.Errorf("application: Concern %q has the mapping of %q", name, c.Mapping.Concern))
+			errs = append(errs, fmt.Errorf("application: Concern %q has the mapping of %q", name, c.Mapping.Concern))
 		}
 		if _, twice := known[name]; twice {
-			faults = append(faults, fmt.Errorf("application: Concern %q is there twice", name))
+			errs = append(errs, fmt.Errorf("application: Concern %q is listed twice", name))
 		}
 		known[name] = c
 	}
 	for _, c := range a.ConfigConcerns {
 		if c.Name == "" || c.New == nil || c.KeyOf == nil {
-			faults = append(faults, fmt.Errorf("application: config Concern %q: name, constructor and key function are needed", c.Name))
+			errs = append(errs, fmt.Errorf("application: config Concern %q: Name, New and KeyOf are required", c.Name))
 		}
 		if _, twice := known[c.Name]; twice {
-			faults = append(faults, fmt.Errorf("application: config Concern %q has the name of another Concern", c.Name))
+			errs = append(errs, fmt.Errorf("application: config Concern %q has the name of another Concern", c.Name))
 		}
 		known[c.Name] = Concern{}
 	}
 	for _, c := range a.Concerns {
 		for _, r := range c.Definition.References {
 			if _, ok := known[r.Concern]; !ok {
-				faults = append(faults, fmt.Errorf("application: Concern %q refers to %q, which the application does not have", c.Definition.Name, r.Concern))
+				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, which the application does not have", c.Definition.Name, r.Concern))
 			}
 		}
 		for _, r := range c.Definition.Relations {
 			switch parent, ok := known[r.Parent]; {
 			case !ok:
-				faults = append(faults, fmt.Errorf("application: field %s of Concern %q refers to %q, which the application does not have",
+				errs = append(errs, fmt.Errorf("application: field %s of Concern %q refers to %q, which the application does not have",
 					r.Field, c.Definition.Name, r.Parent))
 			case !parent.Mapping.Related:
-				faults = append(faults, fmt.Errorf("application: Concern %q refers to %q, whose mapping has no column for that; set Related",
+				errs = append(errs, fmt.Errorf("application: Concern %q refers to %q, whose mapping has no column for its children; set Mapping.Related",
 					c.Definition.Name, r.Parent))
 			}
 		}
 	}
-	for i, c := range a.Consumers {
+	for i, c := range a.ChangeHandlers {
 		switch {
 		case c.Name == eventsConsumer:
-			faults = append(faults, fmt.Errorf("application: the consumer %q publishes events; choose another name", c.Name))
+			errs = append(errs, fmt.Errorf("application: the change handler name %q is reserved for publishing events; choose another name", c.Name))
 		case c.Name == "" || c.Do == nil:
-			faults = append(faults, errors.New("application: a consumer needs a name and a function"))
+			errs = append(errs, errors.New("application: a change handler needs a name and a function"))
 		case a.concernOf(c) == "":
-			faults = append(faults, fmt.Errorf("application: consumer %q gets changes of %s, which is the type of no Concern", c.Name, c.Message))
-		case slices.ContainsFunc(a.Consumers[:i], func(o Consumer) bool { return o.Name == c.Name && o.Message == c.Message }):
-			faults = append(faults, fmt.Errorf("application: consumer %q of %s is there twice", c.Name, c.Message))
+			errs = append(errs, fmt.Errorf("application: change handler %q handles changes to %s, which is not the type of any Concern", c.Name, c.Message))
+		case slices.ContainsFunc(a.ChangeHandlers[:i], func(o ChangeHandler) bool { return o.Name == c.Name && o.Message == c.Message }):
+			errs = append(errs, fmt.Errorf("application: change handler %q of %s is listed twice", c.Name, c.Message))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// AllConcerns returns the Concerns and, behind each, those that have the values
-// of its unique fields.
+// AllConcerns returns each Concern, followed by the index Concerns of its unique fields.
 func (a Application) AllConcerns() []Concern {
 	var out []Concern
 	topics := append([]string{}, a.eventTopics()...)
 	for _, c := range a.Concerns {
 		c.Definition.Topics = topics
-		c.Definition.Before = slices.ContainsFunc(a.Consumers, func(o Consumer) bool { return a.concernOf(o) == c.Definition.Name })
+		c.Definition.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Definition.Name })
 		out = append(out, c)
 		for _, u := range c.Definition.Unique {
 			out = append(out, Concern{Definition: u.Definition(), Mapping: storage.UniqueMapping(u.Index, &storage.Values{
@@ -214,10 +199,9 @@ func (a Application) Mappings() []storage.Mapping {
 	return out
 }
 
-// Complete adds to a platform file what follows from the application: consumers, and the
-// Concerns of unique fields, each like the Concern whose field it is. Every
-// platform file of an application has to pass through it before it is
-// published.
+// Complete adds the entries that the application implies to a platform file: change handlers, event
+// topics, and the index Concerns of unique fields, each configured like the Concern that it indexes.
+// Call it on every platform file before publishing it.
 func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, c := range a.Concerns {
 		for _, u := range c.Definition.Unique {

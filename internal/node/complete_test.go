@@ -58,9 +58,9 @@ func TestValidateRelations(t *testing.T) {
 	}{
 		"well":         {[]node.Concern{player, character}, ""},
 		"no parent":    {[]node.Concern{character}, `field player_id of Concern "character" refers to "player", which the application does not have`},
-		"no column":    {[]node.Concern{forgetful, character}, `Concern "character" refers to "player", whose mapping has no column for that; set Related`},
-		"twice":        {[]node.Concern{player, character, character}, `Concern "character" is there twice`},
-		"name of ours": {[]node.Concern{player, clash}, `Concern "player_username" is there twice`},
+		"no column":    {[]node.Concern{forgetful, character}, `Concern "character" refers to "player", whose mapping has no column for its children; set Mapping.Related`},
+		"twice":        {[]node.Concern{player, character, character}, `Concern "character" is listed twice`},
+		"name of ours": {[]node.Concern{player, clash}, `Concern "player_username" is listed twice`},
 	} {
 		err := node.Application{Name: "game", Concerns: c.concerns}.Validate()
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
@@ -68,17 +68,17 @@ func TestValidateRelations(t *testing.T) {
 		}
 	}
 	do := func(context.Context, *rkcyv1.Change) error { return nil }
-	mails := node.Consumer{Name: "mails", Message: "rpg.v1.Player", Do: do}
+	mails := node.ChangeHandler{Name: "mails", Message: "rpg.v1.Player", Do: do}
 	for _, c := range []struct {
-		consumers []node.Consumer
+		consumers []node.ChangeHandler
 		want      string
 	}{
-		{[]node.Consumer{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
-		{[]node.Consumer{mails, mails}, `consumer "mails" of rpg.v1.Player is there twice`},
-		{[]node.Consumer{{Name: "mails", Message: "rpg.v1.Item", Do: do}}, `consumer "mails" gets changes of rpg.v1.Item, which is the type of no Concern`},
-		{[]node.Consumer{{Name: "mails", Message: "rpg.v1.Player"}}, "a consumer needs a name and a function"},
+		{[]node.ChangeHandler{mails, {Name: "mails", Message: "rpg.v1.Character", Do: do}}, ""},
+		{[]node.ChangeHandler{mails, mails}, `change handler "mails" of rpg.v1.Player is listed twice`},
+		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Item", Do: do}}, `change handler "mails" handles changes to rpg.v1.Item, which is not the type of any Concern`},
+		{[]node.ChangeHandler{{Name: "mails", Message: "rpg.v1.Player"}}, "a change handler needs a name and a function"},
 	} {
-		err := node.Application{Name: "game", Concerns: []node.Concern{player, character}, Consumers: c.consumers}.Validate()
+		err := node.Application{Name: "game", Concerns: []node.Concern{player, character}, ChangeHandlers: c.consumers}.Validate()
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v, want %q", err, c.want)
 		}

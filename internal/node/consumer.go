@@ -26,7 +26,7 @@ func (r *storageRole) consumers(names topology.Names) (out []*storageWorker) {
 	return out
 }
 
-func (r *storageRole) newConsumer(names topology.Names, concern string, own Consumer) *storageWorker {
+func (r *storageRole) newConsumer(names topology.Names, concern string, own ChangeHandler) *storageWorker {
 	log := r.cfg.log()
 	published := func() (*rkcyv1.ConcernConfig, error) {
 		v, _, _ := r.moves.look()

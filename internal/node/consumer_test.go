@@ -59,8 +59,8 @@ func TestConsumer(t *testing.T) {
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address")}
 	app := application()
-	app.Consumers = []node.Consumer{platform.Consume("mails", m.take)}
-	app.Consumers[0].All = true
+	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", m.take)}
+	app.ChangeHandlers[0].All = true
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
 	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no consumer "mails" of character`) {
@@ -173,7 +173,7 @@ func TestConsumerIsKept(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	app := application()
-	app.Consumers = []node.Consumer{platform.Consume("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil })}
+	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("search", func(context.Context, platform.Change[*rpgv1.Player]) error { return nil })}
 	w.cfg = app.Complete(w.cfg)
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
 	if err != nil {

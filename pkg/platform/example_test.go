@@ -34,11 +34,11 @@ func greet(_ context.Context, id, name string) error {
 }
 
 // Greet each new player after the transaction has committed.
-func ExampleConsume() {
+func ExampleOnChange() {
 	_ = platform.Application{
 		Name: "game",
-		Consumers: []platform.Consumer{
-			platform.Consume("mails", func(ctx context.Context, c platform.Change[*rpgv1.Player]) error {
+		ChangeHandlers: []platform.ChangeHandler{
+			platform.OnChange("mails", func(ctx context.Context, c platform.Change[*rpgv1.Player]) error {
 				if c.Before != nil || c.After == nil {
 					return nil // only new players are greeted
 				}

@@ -21,7 +21,7 @@ import (
 // goroutine.
 type Builder struct {
 	// Router is set by the Runner. With it, a large transaction visits one partition after another.
-	Router txnplan.Router
+	Router Router
 
 	mode       rkcyv1.Mode
 	steps      []Step
@@ -36,6 +36,12 @@ type Builder struct {
 	versions     map[instanceName]uint64 // see Unchanged
 	faults       []error
 	used         bool
+}
+
+// Router locates instances. Only implementations of Runner need one.
+type Router interface {
+	// Route returns the process topic of a Concern and the partition of a key in it.
+	Route(concern, key string) (topic string, partition int32, err error)
 }
 
 // New returns an empty builder of an isolated transaction.

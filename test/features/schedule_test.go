@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -76,7 +77,7 @@ func TestSchedule(t *testing.T) {
 	app := (&world{}).application(nil)
 	app.PlatformFile = []byte(salary)
 	clock := platformtest.NewClock(time.Date(2026, 3, 27, 12, 0, 0, 0, time.UTC))
-	p := platformtest.Start(t, platformtest.Config{Application: app, Clock: clock})
+	p := platformtest.Start(t, platformtest.Config{Application: platform.Application(app), Clock: clock})
 	game, o := rpgv1.NewRpgServiceClient(p.Conn()), operator{t, adminv1.NewPlatformServiceClient(p.Conn())}
 	(&world{t: t}).cast(&peer{RpgServiceClient: game})
 	step := func(what string, by time.Duration, runs int, want string) {

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
@@ -36,7 +37,7 @@ func TestSource(t *testing.T) {
 	w := &world{t: t}
 	app := w.application(nil)
 	app.PlatformFile = []byte(wages)
-	p := platformtest.Start(t, platformtest.Config{Application: app, Clock: platformtest.NewClock(time.Time{})})
+	p := platformtest.Start(t, platformtest.Config{Application: platform.Application(app), Clock: platformtest.NewClock(time.Time{})})
 	game, o := rpgv1.NewRpgServiceClient(p.Conn()), operator{t, adminv1.NewPlatformServiceClient(p.Conn())}
 	w.cast(&peer{RpgServiceClient: game})
 	pay := func(id string, gold int) {

@@ -21,18 +21,18 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 	"github.com/rocketcycle/rocketcycle/examples/rpg/store"
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 )
 
 func TestMain(m *testing.M) { os.Exit(platformtest.Main(m)) }
 
-func application() node.Application {
-	return node.Application{
+func application() platform.Application {
+	return platform.Application{
 		ConfigConcerns: []concern.ConfigDefinition{rpgv1.NewLimitsConfig(logic.ValidateLimits)},
 		Name:           "game",
-		Concerns: []node.Concern{
+		Concerns: []platform.Concern{
 			{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: rpgv1.PlayerMapping()},
 			{Definition: rpgv1.NewCharacter(logic.Character{}), Mapping: store.CharacterMapping()},
 		},

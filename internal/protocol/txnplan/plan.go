@@ -42,7 +42,7 @@ type plannedVisit struct {
 //
 // after has the steps that were said to come before a step, by its index.
 // router, where there is one, is for large transactions.
-func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Router) []*rkcyv1.VisitPlan {
+func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkcyv1.VisitPlan {
 	if len(steps) == 1 {
 		return []*rkcyv1.VisitPlan{{Steps: []uint32{0}}}
 	}
@@ -189,12 +189,17 @@ func SourcesOf(s *rkcyv1.Step) []uint32 {
 // IsSaga reports whether every visit of a transaction commits at once.
 func IsSaga(t *rkcyv1.Transaction) bool { return t.GetMode() == rkcyv1.Mode_MODE_SAGA }
 
-// Router says where the instances of a Concern live. It is implemented by
-// pkg/platform. Safe for concurrent use.
-type Router interface {
+// Locator finds the partition of an instance. It has the same method as txn.Router.
+type Locator interface {
 	// Route returns the process topic of a Concern and the partition of a key
 	// in it. An unknown Concern is an Error with errcode.Unimplemented.
 	Route(concern, key string) (topic string, partition int32, err error)
+}
+
+// Router says where the instances of a Concern live. It is implemented by
+// pkg/platform. Safe for concurrent use.
+type Router interface {
+	Locator
 	// IdempotencyCoordinator returns the Concern whose partitions remember idempotency
 	// keys, those of all requests: one key has one home, whatever it is used for.
 	// It is the same as long as the platform exists.

@@ -9,14 +9,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
-	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 )
 
 // Config configures a Platform.
 type Config struct {
 	// Application is the application under test. Only the schedules and sources of its platform
 	// file are used.
-	Application node.Application
+	Application platform.Application
 	// Partitions is the number of partitions per Concern. Default 2.
 	Partitions int
 	// Processors is the number of separate processor nodes, which the test can freeze and kill. By

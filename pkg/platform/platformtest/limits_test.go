@@ -8,10 +8,10 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,8 +36,8 @@ func TestTransactionWithTooManyEventsIsRejected(t *testing.T) {
 	}
 	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
-	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: node.Application{
-		Name: "billing", Concerns: []node.Concern{{Definition: event.NewBill(noisyBills{}), Mapping: event.BillMapping()}},
+	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: platform.Application{
+		Name: "billing", Concerns: []platform.Concern{{Definition: event.NewBill(noisyBills{}), Mapping: event.BillMapping()}},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: append([]byte("-- +goose Up\n"), tables...)}},
 	}})
 	const all, legal = 150, 30

@@ -81,7 +81,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 		t: t, cfg: cfg, links: devbroker.NewLinks(), faults: faults{known: map[int]injected{}},
 		logger: slog.New(slog.NewTextHandler(output{t}, &slog.HandlerOptions{Level: level})),
 	}
-	p.application = p.faults.within(cfg.Application)
+	p.application = p.faults.within(node.Application(cfg.Application))
 	if cfg.DSN == "" {
 		p.memory = storagetest.NewMemory(cfg.Application.Mappings()...)
 		if cfg.Clock != nil {
@@ -132,7 +132,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 	if err := p.makeSources(ctx, cfg.GetSources()); err != nil {
 		return err
 	}
-	p.platform = p.cfg.Application.Complete(cfg)
+	p.platform = p.application.Complete(cfg)
 	if p.cfg.DSN != "" {
 		if _, err := pg.Migrate(ctx, p.cfg.DSN, p.cfg.Application.Migrations, nil); err != nil {
 			return fmt.Errorf("tables: %w", err)
@@ -150,7 +150,7 @@ func (p *Platform) publish(ctx context.Context, bootstrap string) error {
 		return fmt.Errorf("topics: %w", err)
 	}
 	p.router = topology.NewRouter(version.GetConfig())
-	p.admin = admin.New(admin.Config{Log: p.stream, Router: p.router, Types: p.cfg.Application.Types()})
+	p.admin = admin.New(admin.Config{Log: p.stream, Router: p.router, Types: p.application.Types()})
 	for _, d := range p.cfg.Application.ConfigConcerns {
 		if set := p.cfg.Configs[d.Name]; set != nil {
 			if err := p.configure(ctx, configset.Definition(d), set); err != nil {

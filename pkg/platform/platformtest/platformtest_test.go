@@ -13,11 +13,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/event"
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/saga"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/platform"
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -76,7 +76,7 @@ func (stocks) SendBack(concern.Call, *saga.Stock, *saga.Order) (*saga.Reservatio
 	return &saga.Reservation{}, nil
 }
 
-func application() node.Application {
+func application() platform.Application {
 	migration := []byte("-- +goose Up\n")
 	for _, name := range []string{"account/account", "saga/saga"} {
 		tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/" + name + ".rkcy.sql")
@@ -85,9 +85,9 @@ func application() node.Application {
 		}
 		migration = append(migration, tables...)
 	}
-	return node.Application{
+	return platform.Application{
 		Name: "bank",
-		Concerns: []node.Concern{
+		Concerns: []platform.Concern{
 			{Definition: account.NewAccount(rules{}), Mapping: account.AccountMapping()},
 			{Definition: saga.NewStock(stocks{}), Mapping: saga.StockMapping()},
 		},
@@ -446,8 +446,8 @@ func (bills) Show(_ concern.Context, b *event.Bill, _ *event.Payment) (*event.Bi
 func TestEvents(t *testing.T) {
 	tables, err := os.ReadFile("../../../internal/tool/codegen/testdata/golden/event/event.rkcy.sql")
 	must(t, err)
-	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: node.Application{
-		Name: "billing", Concerns: []node.Concern{{Definition: event.NewBill(bills{}), Mapping: event.BillMapping()}},
+	p := platformtest.Start(t, platformtest.Config{Processors: 2, Application: platform.Application{
+		Name: "billing", Concerns: []platform.Concern{{Definition: event.NewBill(bills{}), Mapping: event.BillMapping()}},
 		Migrations: fstest.MapFS{"00001_tables.sql": {Data: append([]byte("-- +goose Up\n"), tables...)}},
 	}})
 	const n, each = 4, 30

@@ -153,7 +153,7 @@ func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 
 func (p *Platform) definition(name string) concern.Definition {
 	p.t.Helper()
-	for _, c := range p.cfg.Application.AllConcerns() {
+	for _, c := range p.application.AllConcerns() {
 		if c.Definition.Name == name {
 			return c.Definition
 		}
@@ -261,7 +261,7 @@ func (p *Platform) Verify() {
 			p.t.Errorf("transaction %s %s %s %q, and nothing is in flight", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
 	}
-	for _, c := range p.cfg.Application.AllConcerns() {
+	for _, c := range p.application.AllConcerns() {
 		name := c.Definition.Name
 		committed, stored := p.Committed(name), p.Stored(name)
 		for key, want := range committed {

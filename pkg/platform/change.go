@@ -6,16 +6,27 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
-	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Consumer is a change handler for a Concern. Create one with Consume.
-type Consumer = node.Consumer
+// ChangeHandler reacts to the committed changes of one Concern. Create one with OnChange.
+type ChangeHandler = struct {
+	// Name identifies the handler among those of its Concern, and its position in the log. The name
+	// "events" is reserved.
+	Name string
+	// Message is the type of the Concern's instances.
+	Message protoreflect.FullName
+	// All makes a new handler start at the oldest change in the log, instead of the first change
+	// after it is published.
+	All bool
+	// Do handles one serialized change.
+	Do func(context.Context, *rkcyv1.Change) error
+}
 
 // Change is a committed change to an instance. A saga can change an instance several times.
 type Change[M proto.Message] struct {
@@ -36,10 +47,10 @@ type Change[M proto.Message] struct {
 	ID string
 }
 
-// Consume returns a change handler, for Application.Consumers, that calls do for each committed
+// OnChange returns a change handler, for Application.ChangeHandlers, that calls do for each committed
 // change to the Concern whose instances have type M:
 //
-//	platform.Consume("mails", func(ctx context.Context, c platform.Change[*shopv1.Order]) error {
+//	platform.OnChange("mails", func(ctx context.Context, c platform.Change[*shopv1.Order]) error {
 //		if c.After.GetState() != shopv1.State_PAID || c.Before.GetState() == shopv1.State_PAID {
 //			return nil
 //		}
@@ -53,7 +64,7 @@ type Change[M proto.Message] struct {
 //
 // A new change handler receives the changes committed after it is published. Set All on the result
 // to also receive the earlier changes that the log still retains.
-func Consume[M proto.Message](name string, do func(context.Context, Change[M]) error) Consumer {
+func OnChange[M proto.Message](name string, do func(context.Context, Change[M]) error) ChangeHandler {
 	var none M
 	message := none.ProtoReflect().Type()
 	decode := func(raw []byte, exists bool) (M, error) {
@@ -64,7 +75,7 @@ func Consume[M proto.Message](name string, do func(context.Context, Change[M]) e
 		err := proto.Unmarshal(raw, m)
 		return m.(M), err //nolint:forcetypeassert // created from the type of M
 	}
-	return Consumer{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
+	return ChangeHandler{Name: name, Message: message.Descriptor().FullName(), Do: func(ctx context.Context, c *rkcyv1.Change) (err error) {
 		id, err := protocol.IDFromBytes(c.GetTxnId())
 		if err != nil {
 			return err
