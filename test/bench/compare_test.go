@@ -66,10 +66,10 @@ func TestCompareReportsRegressions(t *testing.T) {
 		run   *result
 		worse string
 	}{
-		"the same":      {aRun(9000, 6*time.Millisecond), ""},
-		"better":        {aRun(12_000, 4*time.Millisecond), ""},
-		"within":        {aRun(8500, 6*time.Millisecond), ""},
-		"lower rate":    {aRun(6000, 6*time.Millisecond), "trade, 512 in flight: rate / " + sysTuned},
+		"the same":       {aRun(9000, 6*time.Millisecond), ""},
+		"better":         {aRun(12_000, 4*time.Millisecond), ""},
+		"within":         {aRun(8500, 6*time.Millisecond), ""},
+		"lower rate":     {aRun(6000, 6*time.Millisecond), "trade, 512 in flight: rate / " + sysTuned},
 		"higher latency": {aRun(9000, 9*time.Millisecond), "p50 / bare commit"},
 	} {
 		t.Run(name, func(t *testing.T) {

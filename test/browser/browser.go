@@ -1,10 +1,10 @@
-// Package browser runs Chromium for tests of pages:
+// Package browser runs Chromium for tests of web pages:
 //
 //	ctx := browser.New(t)
 //	err := chromedp.Do(ctx, chromedp.Navigate(url), chromedp.Click("#go"))
 //	text, err := chromedp.Run(ctx, chromedp.Text("#answer"))
 //
-// Where there is none, the test is skipped; .ci/setup installs it.
+// If Chromium is not installed, the test is skipped. .ci/setup installs it.
 package browser
 
 import (
@@ -20,20 +20,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/childproc"
 )
 
-// within is how long a browser lives at most.
+// within is the maximum lifetime of a browser.
 const within = 3 * time.Minute
 
-// New starts a browser with a window and a profile of its own, that ends with the
-// test. What a page throws, or writes to the console as an error, fails the test,
-// unless it has one of the expected texts.
+// New starts a browser with a fresh profile, which exits when the test ends. An uncaught exception
+// or console error fails the test, unless it contains one of the expected texts.
 func New(t testing.TB, expected ...string) context.Context {
 	t.Helper()
 	path := childproc.Need(t, "chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 	options := append(chromedp.DefaultExecAllocatorOptions[:],
 		chromedp.ExecPath(path), chromedp.WindowSize(1280, 900),
-		chromedp.NoSandbox, // root has none
+		chromedp.NoSandbox, // the sandbox does not work as root
 		chromedp.DisableGPU, chromedp.Flag("disable-dev-shm-usage", true),
-		// A busy machine is no failure.
+		// Allow for a busy machine.
 		chromedp.WSURLReadTimeout(time.Minute),
 	)
 	ctx, cancel := context.WithTimeout(context.Background(), within)

@@ -13,9 +13,8 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// A cancel and a retry of one transaction are in the audit log, with who, why and how
-// they ended. A reason may be left out; one that is too long is refused, and nothing is
-// done.
+// The audit log records the author, reason and outcome of a cancel or retry. The reason is
+// optional, but a request whose reason is too long is rejected without effect.
 func TestAuditOfOne(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -28,7 +27,7 @@ func TestAuditOfOne(t *testing.T) {
 	_, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: first, Reason: strings.Repeat("x", 1001)})
 	wantCode(t, err, codes.InvalidArgument)
 	if got := state(t, p, first); got != adminv1.TransactionStatus_STATE_DELAYED {
-		t.Errorf("a cancel that was refused made it %v", got)
+		t.Errorf("state after a rejected cancel is %v", got)
 	}
 	for id, reason := range map[string]string{first: "wrong amount", second: ""} {
 		s, err := p.txns.CancelTransaction(ctx, &adminv1.CancelTransactionRequest{Id: id, Reason: reason})
@@ -49,7 +48,7 @@ func TestAuditOfOne(t *testing.T) {
 			continue
 		}
 		if e.GetAuthor() == "" || e.GetTimeMs() == 0 {
-			t.Errorf("who and when: %v", e)
+			t.Errorf("entry lacks author or time: %v", e)
 		}
 		outcome, _, _ := strings.Cut(e.GetOutcome(), ":")
 		got = append(got, strings.Join([]string{e.GetAction(), e.GetSubject(), e.GetReason(), outcome}, "|"))

@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// reply is what came back over HTTP, beside the body.
+// reply holds the status and headers of an HTTP response.
 type reply struct {
 	StatusCode int
 	Header     http.Header
@@ -44,8 +44,8 @@ func (p *peer) send(t *testing.T, method, path, body string, headers ...string) 
 	return reply{resp.StatusCode, resp.Header}, string(text)
 }
 
-// Of those who read the same version one writes, through whichever edge: nothing
-// is added to what somebody else has changed meanwhile.
+// Of several clients that read the same version, only one can write, through any edge. No update is
+// lost.
 func TestIfMatch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -67,7 +67,7 @@ func TestIfMatch(t *testing.T) {
 				}
 				var gold int64
 				_, _ = fmt.Sscan(seen.Currency.Gold, &gold)
-				// What a client would do that works out the new state by itself.
+				// Compute the new value on the client.
 				resp, body = p.send(t, http.MethodPatch, "/v1/characters/c1", fmt.Sprintf(`{"currency":{"gold":%d}}`, gold+1), "If-Match", resp.Header.Get("ETag"))
 				switch resp.StatusCode {
 				case http.StatusOK:
@@ -82,11 +82,11 @@ func TestIfMatch(t *testing.T) {
 	}
 	all.Wait()
 	if won.Load() == 0 || lost.Load() == 0 {
-		t.Errorf("%d won, %d lost: they did not meet", won.Load(), lost.Load())
+		t.Errorf("%d won, %d lost: the writers did not conflict", won.Load(), lost.Load())
 	}
 	w.wantGold(two, 100+won.Load(), 100)
 
-	// Also where the instance is not the first that is visited, and of nothing.
+	// The condition also applies to an instance that is not visited first.
 	resp, _ := two.send(t, http.MethodGet, "/v1/characters/c1", "")
 	tag := resp.Header.Get("ETag")
 	if _, err := one.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "bert"}}); err != nil {
@@ -108,7 +108,7 @@ func TestIfMatch(t *testing.T) {
 		t.Errorf("%d %s", resp.StatusCode, body)
 	}
 
-	// The tag of a player changes with its characters, which are part of the answer.
+	// A player's ETag changes with its characters, which are part of the response.
 	resp, _ = one.send(t, http.MethodGet, "/v1/players/p", "")
 	player := resp.Header.Get("ETag")
 	if resp, _ := two.send(t, http.MethodGet, "/v1/players/p", "", "If-None-Match", player); resp.StatusCode != http.StatusNotModified {
@@ -124,8 +124,7 @@ func TestIfMatch(t *testing.T) {
 	}
 }
 
-// A client that does not wait learns the end at any edge, from the address that
-// it got.
+// An asynchronous client can fetch the outcome from the returned location, at any edge.
 func TestRespondAsync(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -159,7 +158,7 @@ func TestRespondAsync(t *testing.T) {
 	if code, status := two.ask(t, http.MethodGet, good); code != http.StatusOK || status["state"] != "STATE_COMMITTED" {
 		t.Errorf("%d %v", code, status)
 	}
-	// The result is what a repeat is answered with.
+	// A retry with the same key returns the result.
 	resp, body := two.send(t, http.MethodPost, "/v1/characters/c1:fund", `{"currency":{"gold":7}}`, "Idempotency-Key", "k1")
 	if resp.StatusCode != http.StatusOK || resp.Header.Get("Idempotent-Replayed") != "true" || !strings.Contains(strings.ReplaceAll(body, " ", ""), `"gold":"107"`) {
 		t.Errorf("%d %v %s", resp.StatusCode, resp.Header, body)

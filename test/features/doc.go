@@ -1,5 +1,4 @@
-// Package features has end-to-end tests of sagas, idempotency keys, cancels,
-// delayed starts and what can be asked about transactions: nodes that run the
-// role-playing game on real servers, asked over gRPC, HTTP and the command
-// line.
+// Package features contains end-to-end tests of sagas, idempotency keys, cancellation, delayed
+// starts and inspection. They run the rpg example on real servers, and use it over gRPC, HTTP and
+// the command line.
 package features

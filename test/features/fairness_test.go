@@ -23,8 +23,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// All edges go by the limits of callers that are published, without a restart, and each tells
-// who uses the others.
+// All edges apply published caller limits without a restart, and each reports the callers of the
+// others.
 func TestLimitsOfCallers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -51,7 +51,7 @@ func TestLimitsOfCallers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	eventually(t, "both edges are told of", func() bool {
+	eventually(t, "both edges are listed", func() bool {
 		out, err := adminv1.NewClusterServiceClient(conn).ListCallers(t.Context(), &adminv1.ListCallersRequest{})
 		edges := map[string]bool{}
 		for _, u := range out.GetCallers() {
@@ -63,7 +63,7 @@ func TestLimitsOfCallers(t *testing.T) {
 	})
 }
 
-// While far more callers than an edge takes want to change one instance, the others find room.
+// A flood of writes to one instance leaves capacity for other instances.
 func TestOneInstanceThatEverybodyWants(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -84,7 +84,7 @@ func TestOneInstanceThatEverybodyWants(t *testing.T) {
 					hot.Add(1)
 				case codes.ResourceExhausted:
 					refused.Add(1)
-					select { // as clients do that are told to wait
+					select { // back off, as a real client would
 					case <-ctx.Done():
 					case <-time.After(100*time.Millisecond + rand.N(200*time.Millisecond)):
 					}
@@ -97,7 +97,7 @@ func TestOneInstanceThatEverybodyWants(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "the flood is there", func() bool { return refused.Load() > 200 })
+	eventually(t, "the flood is being rejected", func() bool { return refused.Load() > 200 })
 	began, before := time.Now(), hot.Load()
 	done, shed := 0, 0
 	for done+shed < 40 {
@@ -111,8 +111,8 @@ func TestOneInstanceThatEverybodyWants(t *testing.T) {
 			t.Fatal(errors.Join(err, ctx.Err()))
 		}
 	}
-	t.Logf("beside %d of the flood: %d changes of another instance in %v, %d refused", hot.Load()-before, done, time.Since(began), shed)
+	t.Logf("during %d writes to the hot instance: %d writes to another in %v, %d rejected", hot.Load()-before, done, time.Since(began), shed)
 	if shed > done/4 {
-		t.Errorf("%d of another instance were refused, %d done", shed, done)
+		t.Errorf("%d writes to another instance were rejected, and %d succeeded", shed, done)
 	}
 }

@@ -21,7 +21,7 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// delayed submits a trade of 2 gold that starts at a time.
+// delayed submits a trade of 2 gold that starts at the given time.
 func delayed(t *testing.T, w *world, at time.Time) txn.ID {
 	t.Helper()
 	b := txn.New()
@@ -47,14 +47,14 @@ func state(t *testing.T, p *peer, id string) adminv1.TransactionStatus_State {
 	return s.GetState()
 }
 
-// await asks until a transaction is in a state.
+// await polls until a transaction is in the wanted state.
 func await(t *testing.T, p *peer, id string, want adminv1.TransactionStatus_State) {
 	t.Helper()
 	eventually(t, id+" is "+want.String(), func() bool { return state(t, p, id) == want })
 }
 
-// A transaction that starts later is seen through every edge, survives its
-// processor, can be cancelled, and is waited for.
+// A delayed transaction is visible through every edge, survives a takeover, and can be cancelled or
+// awaited.
 func TestDelayedStart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -78,7 +78,7 @@ func TestDelayedStart(t *testing.T) {
 		t.Errorf("wait: %d %v", code, answer)
 	}
 	w.wantGold(two, 98, 102)
-	// What the steps returned is told by type, if that is asked for.
+	// With steps=true, the response contains each step's decoded result.
 	code, answer = two.ask(t, "GET", "/v1/transactions/"+soon+"?steps=true")
 	steps, _ := answer["steps"].([]any)
 	if results, _ := answer["results"].([]any); code != 200 || len(steps) != 2 || len(results) != 0 {
@@ -89,7 +89,7 @@ func TestDelayedStart(t *testing.T) {
 	if currency, _ := funds["currency"].(map[string]any); first["command"] != "DebitFunds" || first["key"] != "c1" || currency["gold"] != "2" {
 		t.Errorf("a step: %v", first)
 	}
-	// It has ended: a cancel comes too late, and there is nothing to retry.
+	// After the commit, a cancel has no effect and a retry is rejected.
 	s, err := two.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: soon})
 	if err != nil || s.GetState() != adminv1.TransactionStatus_STATE_COMMITTED {
 		t.Errorf("%v, %v", s, err)
@@ -99,13 +99,13 @@ func TestDelayedStart(t *testing.T) {
 	w.wantGold(two, 98, 102)
 }
 
-// A client that stopped waiting asks later, through another edge.
+// A client that stopped waiting can fetch the outcome later, through another edge.
 func TestAskLater(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	one, two := w.start(node.Roles{Edge: true, Storage: true}), w.start(node.Roles{Edge: true})
-	// Nobody works on it yet. The caller leaves; the deadline of the transaction
-	// is not reached before a processor comes.
+	// No processor is running yet. The caller gives up, but a processor starts before the
+	// transaction's deadline.
 	b := txn.New()
 	txn.Add(b, rpgv1.PlayerCreate(&rpgv1.Player{Id: "p", Username: "anna"}))
 	waiting, stop := context.WithTimeout(t.Context(), time.Minute)
@@ -128,7 +128,7 @@ func TestAskLater(t *testing.T) {
 		t.Fatalf("%v", e)
 	}
 	if got := state(t, two, id); got != adminv1.TransactionStatus_STATE_UNKNOWN {
-		t.Errorf("nothing has happened, and it is %v", got)
+		t.Errorf("state without a processor is %v, want unknown", got)
 	}
 	w.start(node.Roles{Processor: true})
 	s, err := two.txns.WaitTransaction(t.Context(), &adminv1.WaitTransactionRequest{Id: id})
@@ -137,7 +137,7 @@ func TestAskLater(t *testing.T) {
 	}
 }
 
-// Ids that are none are refused, those that nobody knows are told as such.
+// Malformed ids are rejected, and unknown ones are reported as unknown.
 func TestIDs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -169,8 +169,8 @@ func TestIDs(t *testing.T) {
 	}
 }
 
-// Cancels race with commits: whatever the caller was told is what happened, and
-// what the canceller was told.
+// When a cancel races with the commit, the canceller and later queries see the same outcome, and it
+// matches the balances.
 func TestCancelRacesCommit(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -210,7 +210,7 @@ func TestCancelRacesCommit(t *testing.T) {
 	w.wantGold(p, 100-2*committed, 100+2*committed)
 }
 
-// The command line asks the same.
+// The command line supports the same operations.
 func TestCommandLine(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -250,7 +250,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// Operators list instances by what they are like, a page at a time.
+// Operators can list instances with a filter, page by page.
 func TestListInstances(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

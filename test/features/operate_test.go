@@ -40,20 +40,20 @@ func onConcern(name string) *adminv1.Scope {
 	return &adminv1.Scope{Concern: name}
 }
 
-// eventually looks again until a condition holds.
+// eventually polls until a condition holds.
 func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	end := time.Now().Add(time.Minute)
 	for !holds() {
 		if time.Now().After(end) {
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// A Concern that is paused is not worked on, also after a restart; others are. When
-// it goes on, nothing is lost.
+// A paused Concern stays paused across a restart, while other Concerns continue. Nothing is lost
+// when it resumes.
 func TestPauseOfAConcern(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -91,7 +91,7 @@ func TestPauseOfAConcern(t *testing.T) {
 	p = w.start(node.AllRoles())
 	o = p.operator(t)
 	if !refused(p) {
-		t.Error("it is worked on after a restart")
+		t.Error("the pause was lost in a restart")
 	}
 	s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
 	if err != nil || len(s.GetPauses()) != 1 || s.GetPauses()[0].GetScope().GetConcern() != "character" {
@@ -104,11 +104,11 @@ func TestPauseOfAConcern(t *testing.T) {
 			}
 		}
 	}
-	eventually(t, "a pause is no problem", func() bool { // storage workers join after the node is ready
+	eventually(t, "the status shows no problems", func() bool { // storage workers join after the node is ready
 		s, err := o.GetStatus(ctx, &adminv1.GetStatusRequest{})
 		return err == nil && len(s.GetProblems()) == 0
 	})
-	// What is accepted meanwhile waits.
+	// A request that is accepted during the pause waits.
 	done := make(chan error, 1)
 	long, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -120,7 +120,7 @@ func TestPauseOfAConcern(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {
-		t.Errorf("what waited: %v", err)
+		t.Errorf("waiting request: %v", err)
 	}
 	c, err := p.ReadCharacter(ctx, &rpgv1.ReadCharacterRequest{Id: "c1"})
 	if err != nil || c.GetCurrency().GetGold() < 1100 {
@@ -140,7 +140,8 @@ func TestPauseOfAConcern(t *testing.T) {
 	}
 }
 
-// awaitChanges waits until the log has n changes of an instance. They follow the answer.
+// awaitChanges waits until the log has n changes of an instance. Changes are written after the
+// response.
 func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key string, n int) {
 	t.Helper()
 	eventually(t, "the log has the changes of "+key, func() bool {
@@ -149,7 +150,7 @@ func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key st
 	})
 }
 
-// A storage target that is paused gets nothing until it goes on.
+// A paused storage target receives no changes until it is resumed.
 func TestPauseOfATarget(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -189,8 +190,8 @@ func TestPauseOfATarget(t *testing.T) {
 	}
 }
 
-// Every process acknowledges a version. An edge that ended without a word, and might
-// be asleep, is fenced: what it submits from then on is refused.
+// Every process acknowledges a new version. An edge that has disappeared, and might only be frozen,
+// is fenced, so that its later submissions are rejected.
 func TestAcknowledgementsAndFence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -256,14 +257,14 @@ func TestAcknowledgementsAndFence(t *testing.T) {
 		s := submit()
 		return s.GetState() == adminv1.TransactionStatus_STATE_ABORTED && s.GetError().GetCode() == errcode.Unavailable
 	})
-	// Others are not refused.
+	// Other edges are unaffected.
 	if _, err := p.FundCharacter(ctx, fund(1)); err != nil {
 		t.Error(err)
 	}
 }
 
-// Transactions are cancelled in bulk by a filter; what does not match goes on. A dry
-// run changes nothing, and what was done is in the audit log.
+// A bulk cancel affects only the transactions that match its filter, and is recorded in the audit
+// log. A dry run changes nothing.
 func TestBulkCancel(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -331,7 +332,7 @@ func TestBulkCancel(t *testing.T) {
 		t.Errorf("%v", e)
 	}
 
-	// The live view, over HTTP, too.
+	// The records show up in a watch. The HTTP endpoints work as well.
 	records, err := o.WatchRecords(ctx, &adminv1.WatchRecordsRequest{TxnId: first, Once: true, Details: true})
 	if err != nil {
 		t.Fatal(err)
@@ -361,8 +362,7 @@ func TestBulkCancel(t *testing.T) {
 	}
 }
 
-// Who interrupts a bulk operation leaves an entry in the audit log that tells how far
-// it came.
+// An interrupted bulk operation records its progress in the audit log.
 func TestBulkInterrupted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -384,7 +384,7 @@ func TestBulkInterrupted(t *testing.T) {
 		all, err := o.ListTransactions(ctx, filter)
 		return err == nil && all.GetTotal() == 2
 	})
-	// Nobody reads the cancels.
+	// Pause the Concern, so that the cancels are not processed.
 	if _, err := o.Pause(ctx, &adminv1.PauseRequest{Scope: onConcern("character"), Reason: "test"}); err != nil {
 		t.Fatal(err)
 	}
@@ -416,9 +416,9 @@ func TestBulkInterrupted(t *testing.T) {
 	eventually(t, "ended", func() bool { return strings.HasPrefix(entry().GetOutcome(), "0 done, ") })
 }
 
-// An edge takes transactions on a paused Concern until half of what may be in flight
-// is taken; then it says why it does not. The other half is left for others, and what
-// was taken in is done later.
+// An edge accepts transactions for a paused Concern until half of its in-flight limit is used, and
+// then rejects them with the reason for the pause. The other half stays available to other
+// Concerns, and the accepted transactions run after the resume.
 func TestPausedConcernAtTheEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -437,7 +437,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	for range waiting {
 		go func() {
 			for {
-				// One that was refused, since a probe had taken its place, tries again.
+				// Retry if the probe below took this request's slot.
 				if _, err := p.FundCharacter(long, fund(10)); status.Code(err) != codes.Unavailable {
 					done <- err
 					return
@@ -459,14 +459,14 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 	}
 	for range waiting {
 		if err := <-done; err != nil {
-			t.Errorf("what was taken in: %v", err)
+			t.Errorf("accepted request: %v", err)
 		}
 	}
 	w.wantGold(p, 140, 100)
 }
 
-// Quarantined records can be listed, read, and deleted before their time; records of
-// other topics cannot.
+// Dead letters can be listed, read, and purged before they expire. Records of other topics cannot
+// be purged early.
 func TestPurgeOfErrors(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -516,7 +516,7 @@ func TestPurgeOfErrors(t *testing.T) {
 	w.wantGold(p, 100, 100)
 }
 
-// reads reports whether a character can be read soon.
+// reads reports whether a character can be read within 300 ms.
 func (p *peer) reads(ctx context.Context, id string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()

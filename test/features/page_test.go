@@ -15,7 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/browser"
 )
 
-// playPage is the page of the game in a browser.
+// playPage is the game's web page in a browser.
 type playPage struct {
 	t   *testing.T
 	ctx context.Context
@@ -36,8 +36,8 @@ func (p playPage) do(steps ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// In a browser: two characters are made, one trade is committed and one refused,
-// and the page shows their steps, how they ended, and the gold of both.
+// The page creates two characters and runs one trade that commits and one that aborts. It shows
+// their steps, their outcomes and both balances.
 func TestPage(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -46,7 +46,7 @@ func TestPage(t *testing.T) {
 	until, do := p.until, p.do
 	const gold = `document.querySelector("#gold-lhs").textContent + " " + document.querySelector("#gold-rhs").textContent`
 	const outcome = `document.querySelector("#outcome").textContent`
-	do(chromedp.Navigate(edge.http)) // which leads to the only page that there is
+	do(chromedp.Navigate(edge.http)) // redirects to the only page
 	until("a connection", `document.querySelector("#connection").textContent === "connected"`)
 	do(chromedp.Click("#make"))
 	until("the gold of both", gold+` === "100 100"`)
@@ -58,7 +58,7 @@ func TestPage(t *testing.T) {
 	do(chromedp.SetValue("#gold", "1000"), chromedp.Click("#submit"))
 	until("a refusal", outcome+`.startsWith("aborted: ")`)
 	until("the gold after it", gold+` === "90 110"`)
-	// Changes that others make are seen, too.
+	// Changes by other clients also appear.
 	id, err := chromedp.Run(p.ctx, chromedp.Value("#lhs"))
 	if err != nil {
 		t.Fatal(err)
@@ -68,11 +68,11 @@ func TestPage(t *testing.T) {
 	}
 	until("what another client did", gold+` === "95 110"`)
 	until("still the refusal, whose request has been answered as well", outcome+`.startsWith("aborted: ")`)
-	do(chromedp.Navigate("about:blank")) // the page would find the edge gone
+	do(chromedp.Navigate("about:blank")) // otherwise the page would log a connection error
 	edge.stop()
 }
 
-// Where the edge asks for a key, the page does.
+// If the edge requires an API key, the page prompts for one.
 func TestPageWithKey(t *testing.T) {
 	key, line, err := auth.NewKey("anna", auth.Submitter)
 	if err != nil {

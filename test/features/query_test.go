@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// A query parameter that does not exist is refused: with "state" for "states" the
-// client would be told of everything. Both spellings of a name are known.
+// An unknown query parameter is rejected, because a misspelled filter would otherwise match
+// everything. Both snake_case and camelCase names are accepted.
 func TestUnknownQueryParameters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

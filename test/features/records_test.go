@@ -20,9 +20,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 )
 
-// The records of all topics are a lasting stream: it is there on a WebSocket and as
-// lines, has no deadline of its own, takes no place for requests, and ends with a word
-// when the edge stops.
+// WatchRecords is a lasting stream. It is available over WebSocket and as JSON lines over HTTP, and
+// ends with RECONNECT when the edge stops.
 func TestRecordsOnEveryWay(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -67,7 +66,7 @@ func TestRecordsOnEveryWay(t *testing.T) {
 		}
 		return f
 	}
-	// Of the characters, and what else their transactions have changed.
+	// Expect the characters, and the player that their transactions also changed.
 	check := func(keys []string) {
 		t.Helper()
 		slices.Sort(keys)
@@ -122,7 +121,7 @@ func TestRecordsOnEveryWay(t *testing.T) {
 	end()
 	check(keys)
 
-	// Live ones are told what comes, and that the edge stops.
+	// Live streams deliver new records, and report when the edge stops.
 	ask("2", false)
 	live, end := line(query)
 	defer end()

@@ -31,8 +31,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// give makes a transaction that takes gold from one character and gives it to
-// another.
+// give returns a transaction that moves gold from one character to another.
 func give(from, to string, gold int64) *txn.Builder {
 	b := &txn.Builder{}
 	funds := &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: gold}}
@@ -41,7 +40,7 @@ func give(from, to string, gold int64) *txn.Builder {
 	return b
 }
 
-// redriven are the outcomes, by offset.
+// redriven formats the offset and outcome of each item.
 func redriven(r *adminv1.RedriveResponse) string {
 	var out []string
 	for _, i := range r.GetItems() {
@@ -54,8 +53,8 @@ func redriven(r *adminv1.RedriveResponse) string {
 	return strings.Join(out, ", ")
 }
 
-// What a broken handler refused runs once it is mended: once, in order, as new
-// transactions; the rest says why not.
+// After a handler is fixed, its dead letters are redriven once, in order, as new transactions.
+// Skipped dead letters report the reason.
 func TestRedrive(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -63,7 +62,7 @@ func TestRedrive(t *testing.T) {
 	w.cast(p)
 	o, ctx := p.operator(t), t.Context()
 	w.broken.Store(true)
-	// The second takes what the first gives, so the order shows.
+	// The second trade spends the gold from the first, so it fails if they are reordered.
 	for _, b := range []*txn.Builder{give("c1", "c2", 50), give("c2", "c1", 150)} {
 		if _, err := p.runner.Run(ctx, b); txn.AsError(err).Code != errcode.Internal {
 			t.Fatal(err)
@@ -101,7 +100,8 @@ func TestRedrive(t *testing.T) {
 	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("record character %d is older", offsets[0])) {
 		t.Error(why)
 	}
-	// It is not mended yet: the first is quarantined again, and the second waits for it.
+	// The handler is still broken, so the first trade is dead-lettered again, and the second is
+	// postponed.
 	out = do(&adminv1.RedriveRequest{All: true, Reason: "mended?", Wait: true, Rate: 1000})
 	want(out, "%d redriven refused, %d held back", offsets[0], offsets[1])
 	again := out.GetItems()[0].GetTxnId()
@@ -147,8 +147,8 @@ func TestRedrive(t *testing.T) {
 	}
 }
 
-// What cannot be redriven, or is asked for in a wrong way, is refused; what was
-// discarded holds nobody back.
+// Invalid requests and dead letters that cannot be redriven are rejected. A discarded dead letter
+// no longer blocks later ones.
 func TestRedriveRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -218,7 +218,7 @@ func TestRedriveRefusals(t *testing.T) {
 	}
 }
 
-// Several that redrive the same records at the same time do it once.
+// Concurrent redrives of the same dead letters run each one once.
 func TestRedriveOnceByMany(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -271,8 +271,8 @@ func TestRedriveOnceByMany(t *testing.T) {
 	w.wantGold(p, 100-10*records, 100+10*records)
 }
 
-// Whoever redrives may end at any point: redriven again, a record runs once. The test is not
-// parallel, since fail points are global.
+// A redrive that is interrupted at any point and then repeated runs the transaction once. This test
+// is not parallel, because failpoints are global.
 func TestRedriveInterrupted(t *testing.T) {
 	w := newWorld(t)
 	p := w.start(node.AllRoles())
@@ -308,7 +308,7 @@ func TestRedriveInterrupted(t *testing.T) {
 	}
 }
 
-// older takes part in the processors' group, as an older processor does.
+// older imitates an older processor as a member of the processors' group.
 type older struct {
 	mu    sync.Mutex
 	owned map[record.TopicPartition]bool
@@ -324,8 +324,8 @@ func (o *older) Assigned(tps []record.TopicPartition) {
 
 func (o *older) Revoked([]record.TopicPartition, bool) {}
 
-// A marker that an older processor could not read leaves a hold, which stays until
-// the marker is redriven; then what it held for takes effect.
+// A marker that an older processor could not decode leaves a lock behind. Redriving the marker
+// releases the lock and applies its write intent.
 func TestRedriveOfAMarker(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -335,7 +335,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 	o, ctx := p.operator(t), t.Context()
 	p.stop()
 	names := w.cfg.Names()
-	// It holds the character, and has not come to the player yet.
+	// The transaction locks the character, and cannot reach the player yet.
 	b := &txn.Builder{}
 	txn.Add(b, rpgv1.CharacterFund("c1", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 10}}))
 	txn.Add(b, rpgv1.PlayerUpdate(&rpgv1.Player{Id: "p", Active: true}, "active"))
@@ -368,7 +368,7 @@ func TestRedriveOfAMarker(t *testing.T) {
 	if s, err := p.txns.GetTransaction(ctx, &adminv1.GetTransactionRequest{Id: id.String()}); err != nil {
 		t.Fatal(s, err)
 	}
-	// The older processor: it quarantines what it does not know.
+	// Act as the older processor, which dead-letters the marker.
 	process := record.TopicPartition{Topic: names.ProcessTopic("character"), Partition: at.Partition}
 	past := &older{owned: map[record.TopicPartition]bool{}}
 	group, err := kafka.NewGroup(w.stream, kafka.GroupConfig{Group: names.ProcessGroup(), Topics: []string{process.Topic}}, past)

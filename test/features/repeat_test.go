@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// Repeats of a request take effect once, whichever edge they come through and
-// whoever owns the partitions then, and all get one answer.
+// Retries of a request take effect once and get the same response, through any edge and after a
+// takeover.
 func TestRepeats(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -46,11 +46,11 @@ func TestRepeats(t *testing.T) {
 	wantCode(t, err, codes.InvalidArgument)
 	_, err = two.DeleteCharacter(keyed(t.Context(), "order-1"), &rpgv1.DeleteCharacterRequest{Id: "c1"})
 	wantCode(t, err, codes.InvalidArgument)
-	// A key has one home, whichever Concern a request begins in.
+	// A key has one coordinator partition, whichever Concern a request starts in.
 	_, err = two.CreatePlayer(keyed(t.Context(), "order-1"), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "q", Username: "other"}})
 	wantCode(t, err, codes.InvalidArgument)
 
-	// A refusal is an outcome, too.
+	// An error is also a stored outcome.
 	for range 2 {
 		_, err = one.Trade(keyed(t.Context(), "order-2"), trade(0, 1000))
 		wantCode(t, err, codes.FailedPrecondition)
@@ -68,8 +68,8 @@ func TestRepeats(t *testing.T) {
 	w.wantGold(two, 108, 100)
 }
 
-// Within the window a retry gets the first response, whatever the clocks of the nodes
-// say. After it, by the database's clock, the key is new again.
+// Within the window, a retry gets the original response regardless of the nodes' clocks. After the
+// window has passed on the database's clock, the key is new again.
 func TestRepeatAfterTheWindow(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -87,7 +87,7 @@ func TestRepeatAfterTheWindow(t *testing.T) {
 		status, _ := p.node.ProcessorStatus()
 		return status.Stats.KeyLookups
 	}
-	// age moves the latest record from memory to the database, and backdates all records.
+	// age evicts the latest record from memory, and backdates all records in the database.
 	age := func(records int, by time.Duration) {
 		t.Helper()
 		conn, err := pgx.Connect(t.Context(), w.cfg.GetStorage().GetTargets()[0].GetDsn())
@@ -95,7 +95,7 @@ func TestRepeatAfterTheWindow(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer func() { _ = conn.Close(t.Context()) }()
-		// A retry that is looked up in the database shows that the record has left memory.
+		// A retry that needs a database lookup shows that the record was evicted.
 		for before := lookups(); lookups() == before && !t.Failed(); {
 			w.ahead.Add(int64(time.Hour))
 			run(7, int64(100+7*records))
@@ -110,7 +110,7 @@ func TestRepeatAfterTheWindow(t *testing.T) {
 	age(1, 2*time.Hour)
 	run(7, 114)
 	w.wantGold(p, 114, 100)
-	age(2, 25*time.Hour) // a window of its own
-	run(8, 122)          // also with another request
+	age(2, 25*time.Hour) // the second use starts a new window
+	run(8, 122)          // an expired key can be used for a different request
 	w.wantGold(p, 122, 100)
 }

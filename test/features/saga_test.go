@@ -32,7 +32,7 @@ func TestSagaIsUndone(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.wantGold(p, 80, 120)
-	for range 5 { // c2 gives first, c1 has not enough
+	for range 5 { // c2 pays first, then c1 has too little
 		_, err := p.Trade(t.Context(), trade(1000, 20))
 		wantCode(t, err, codes.FailedPrecondition)
 		if !strings.Contains(err.Error(), `"c1" has 80 gold`) {
@@ -48,8 +48,7 @@ func TestSagaIsUndone(t *testing.T) {
 	w.wantGold(w.start(node.AllRoles()), 80, 120)
 }
 
-// A saga whose compensation is refused is stuck, in the sight of operators,
-// until one asks for a retry.
+// A saga whose compensation keeps failing is reported as stuck until an operator retries it.
 func TestStuckSagaIsRetried(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -69,7 +68,7 @@ func TestStuckSagaIsRetried(t *testing.T) {
 		t.Fatalf("the saga is not stuck: %v", err)
 	}
 	id := e.Details[errdetail.TxnID]
-	// A retry can come before the state topic shows the saga.
+	// A retry can arrive before the saga appears in the state topic.
 	if at, err := p.txns.RetryTransaction(ctx, &adminv1.RetryTransactionRequest{Id: id}); at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Fatalf("a retry at once: %v, %v", at, err)
 	}
@@ -80,7 +79,7 @@ func TestStuckSagaIsRetried(t *testing.T) {
 	if err != nil || at.GetState() != adminv1.TransactionStatus_STATE_STUCK || len(at.GetAt()) != 1 || at.GetAt()[0].GetKey() != "c1" {
 		t.Fatalf("%v, %v", at, err)
 	}
-	// What waits for a retry cannot be cancelled.
+	// A stuck saga cannot be cancelled.
 	if at, err = p.txns.CancelTransaction(t.Context(), &adminv1.CancelTransactionRequest{Id: id}); err != nil || at.GetState() != adminv1.TransactionStatus_STATE_STUCK {
 		t.Errorf("%v, %v", at, err)
 	}

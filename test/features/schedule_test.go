@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// salary gives a character a piece of gold each day.
+// salary is a platform file with a schedule that pays a character 1 gold a day.
 const salary = `
 name: game
 concerns: [{name: player}, {name: character}]
@@ -33,13 +33,13 @@ schedules:
     request: {id: c1, currency: {gold: 1}}
 `
 
-// operator calls what operators can do.
+// operator is a client of the platform service.
 type operator struct {
 	t *testing.T
 	adminv1.PlatformServiceClient
 }
 
-// await asks until a schedule is as it should be.
+// await polls until the schedule's status satisfies done.
 func (o operator) await(what string, done func(*adminv1.ScheduleStatus) bool) *adminv1.ScheduleStatus {
 	o.t.Helper()
 	ctx, cancel := context.WithTimeout(o.t.Context(), 2*time.Minute)
@@ -56,7 +56,7 @@ func (o operator) await(what string, done func(*adminv1.ScheduleStatus) bool) *a
 	}
 }
 
-// ended waits until so many runs have, and returns when they were planned for.
+// ended waits until n runs have ended, and returns their scheduled times.
 func (o operator) ended(n int) string {
 	o.t.Helper()
 	s := o.await("runs", func(s *adminv1.ScheduleStatus) bool {
@@ -122,8 +122,8 @@ func TestSchedule(t *testing.T) {
 	}
 }
 
-// A run goes on at another edge when its own goes, and takes effect once. One that nobody has
-// gone on with for so long that its key may be forgotten is not made again.
+// When its edge stops, a run continues at another edge and takes effect once. A run that is
+// abandoned until its idempotency key may have expired is not repeated.
 func TestScheduleIsTakenOver(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -154,7 +154,7 @@ func TestScheduleIsTakenOver(t *testing.T) {
 	o.ended(1)
 	w.wantGold(second, 101, 100)
 
-	// The process that began it died a day ago, and has not said so.
+	// Simulate a run whose process crashed a day ago.
 	old := time.Now().Add(-24 * time.Hour).UnixMilli()
 	dead := &rkcyv1.Member{Id: "dead", Roles: []string{"edge"}, StartedMs: old, Edge: 99}
 	if err := registry.Append(t.Context(), w.stream, w.cfg.Names(), "member", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Member{Member: dead}}); err != nil {

@@ -22,7 +22,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// wages are paid to characters with each record.
+// wages is a platform file with sources that pay a character for each record.
 const wages = `
 name: game
 concerns: [{name: player}, {name: character}]
@@ -31,7 +31,8 @@ sources:
   - {name: binary, topic: bank.binary, method: rpg.v1.RpgService/FundCharacter, format: protobuf, from: earliest}
 `
 
-// Each record is used once; what cannot be used is kept with the reason, and can be used later.
+// Each record takes effect once. Records that cannot be processed are dead-lettered with the
+// reason, and can be redriven.
 func TestSource(t *testing.T) {
 	t.Parallel()
 	w := &world{t: t}
@@ -43,12 +44,12 @@ func TestSource(t *testing.T) {
 	pay := func(id string, gold int) {
 		p.Send("bank.wages", id, fmt.Appendf(nil, `{"id": %q, "currency": {"gold": %d}}`, id, gold))
 	}
-	// More come than an edge takes in hand while nothing goes on.
+	// While the Concern is paused, send more records than an edge processes at once.
 	characters := &adminv1.PauseRequest{Scope: &adminv1.Scope{Concern: "character"}, Reason: "test"}
 	if _, err := o.Pause(t.Context(), characters); err != nil {
 		t.Fatal(err)
 	}
-	for i := range 400 { // records with the same key are used one after another, so there are several keys
+	for i := range 400 { // use several keys, because records with the same key are processed serially
 		p.Send("bank.wages", fmt.Sprint("a", i%10), []byte(`{"id": "c1", "currency": {"gold": 1}}`))
 		p.Send("bank.wages", fmt.Sprint("b", i%10), []byte(`{"id": "c2", "currency": {"gold": 2}}`))
 	}
@@ -58,7 +59,8 @@ func TestSource(t *testing.T) {
 	p.Idle()
 	w.wantGold(&peer{RpgServiceClient: game}, 500, 900)
 
-	// What clients of a schema registry write: JSON, and protobuf of a message that is the second of its file.
+	// Send records with schema registry framing: JSON, and protobuf with and without a message
+	// index.
 	binary, err := proto.Marshal(fund(1))
 	if err != nil {
 		t.Fatal(err)
@@ -98,7 +100,7 @@ func TestSource(t *testing.T) {
 		t.Fatal(reasons)
 	}
 
-	// Its character comes into being, and the wage is paid after all.
+	// Create the missing character, and redrive its payment.
 	if _, err := game.CreateCharacter(t.Context(), &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c3", PlayerId: "p", Fullname: "c3"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +125,7 @@ func TestSource(t *testing.T) {
 	}
 }
 
-// source publishes a source, whose topic it makes and fills.
+// source creates and fills a topic, and publishes a source for it.
 func (w *world) source(admin *kafka.Admin, fill func(topic string)) string {
 	w.t.Helper()
 	topic := kafkatest.Name("wages")
@@ -146,8 +148,8 @@ func (w *world) source(admin *kafka.Admin, fill func(topic string)) string {
 	return topic
 }
 
-// A record that was in use when its edge went is used once. One that was in use a day ago may
-// have taken effect, so it is not used again.
+// A record that was in progress when its edge stopped takes effect once. After a day, its outcome
+// is unknown, so it is dead-lettered instead.
 func TestSourceIsTakenOver(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -169,7 +171,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	topic = w.source(admin, func(t string) { topic = t; pay() }) // the first one is too early
+	topic = w.source(admin, func(t string) { topic = t; pay() }) // this record predates the source, and is skipped
 	conn, err := grpc.NewClient(game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
@@ -177,7 +179,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 	t.Cleanup(func() { _ = conn.Close() })
 	o := operator{t, adminv1.NewPlatformServiceClient(conn)}
 	group := w.cfg.Names().SourceGroup("wages")
-	// await waits until the position of the source is as it should be.
+	// await waits until the source's position satisfies done.
 	await := func(what string, done func(kafka.Position) bool) {
 		t.Helper()
 		tp := record.TopicPartition{Topic: topic}
@@ -217,7 +219,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 		groups, err := admin.DescribeGroups(t.Context(), []string{group})
 		return err == nil && len(groups[group].Members) == 0
 	}
-	must(o.Pause(t.Context(), source)) // which leaves the group, as an edge does that stops
+	must(o.Pause(t.Context(), source)) // the source leaves its group, as if the edge had stopped
 	await("gone", gone)
 	must(o.Resume(t.Context(), characters))
 	w.ahead.Add(int64(time.Hour))

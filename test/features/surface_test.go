@@ -33,7 +33,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// rawBytes is a codec that sends and takes bytes as they are.
+// rawBytes is a gRPC codec that passes bytes through unchanged.
 type rawBytes struct{}
 
 func (rawBytes) Name() string                  { return "proto" }
@@ -43,7 +43,7 @@ func (rawBytes) Unmarshal(data []byte, v any) error {
 	return nil
 }
 
-// surface returns every method that edges serve, by its descriptor.
+// surface returns the descriptors of all methods that edges serve.
 func surface() (out []protoreflect.MethodDescriptor) {
 	protoregistry.GlobalFiles.RangeFiles(func(fd protoreflect.FileDescriptor) bool {
 		if p := fd.Package(); p != "rpg.v1" && p != "rkcy.admin.v1" && p != "rkcy.edge.v1" {
@@ -62,11 +62,10 @@ func surface() (out []protoreflect.MethodDescriptor) {
 	return out
 }
 
-// words are what a random text is now and then, so that more than the first check is
-// reached.
+// words lists values for string fields. Many are valid, so that requests get past the first check.
 var words = []string{"", "c1", "c2", "p", "character", "player", "main", "why", "prepared", "dead-letter", "1", "-1", "%", "..", "a/b", strings.Repeat("x", 600), "\u0000", "ü\u202e"}
 
-// anyMessage makes a message up.
+// anyMessage returns a random message of type d.
 func anyMessage(rng *rand.Rand, d protoreflect.MessageDescriptor, depth int) *dynamicpb.Message {
 	m := dynamicpb.NewMessage(d)
 	for i := range d.Fields().Len() {
@@ -118,12 +117,11 @@ func anyValue(rng *rand.Rand, fd protoreflect.FieldDescriptor, depth int) protor
 	}
 }
 
-// strange are the codes that say that the fault is ours.
+// strange lists the codes that indicate a server bug.
 var strange = []codes.Code{codes.Internal, codes.Unknown, codes.DataLoss}
 
-// FuzzSurface calls every method of every service with made-up messages and with
-// bytes that are none, over gRPC and HTTP: whatever comes is answered in a way that
-// its caller understands, and never as a fault of ours.
+// FuzzSurface calls every method with random and corrupted messages, over gRPC and HTTP. Every
+// response must be well formed, and none may be an internal error.
 func FuzzSurface(f *testing.F) {
 	methods := surface()
 	if len(methods) < 20 {
@@ -141,14 +139,14 @@ func FuzzSurface(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Cleanup(func() { _ = conn.Close() })
-	f.Cleanup(func() { // it works still
+	f.Cleanup(func() { // the platform must still work
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if _, err := p.CreateCharacter(ctx, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "last", PlayerId: "p", Fullname: "last"}}); err != nil {
 			f.Error(err)
 		}
 	})
-	// Those that are there; a fuzzing process has only some of the seeds.
+	// Track which methods are served. A fuzzing process runs only some of the seeds.
 	there, calls := map[protoreflect.FullName]bool{}, 0
 	f.Cleanup(func() {
 		if calls >= 2*len(methods) && len(there) < len(methods)/2 {
@@ -177,7 +175,7 @@ func FuzzSurface(f *testing.F) {
 	})
 }
 
-// callRaw calls a method with bytes, and returns the code of the answer.
+// callRaw calls a method with a raw request, and returns the status code.
 func callRaw(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor, raw []byte) codes.Code {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -205,15 +203,14 @@ func callRaw(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescripto
 			return s.Code()
 		}
 		if err := proto.Unmarshal(out, dynamicpb.NewMessage(m.Output())); err != nil {
-			t.Errorf("%s answers with no %s: %v", name, m.Output().FullName(), err)
+			t.Errorf("%s response is not a valid %s: %v", name, m.Output().FullName(), err)
 		}
 	}
 }
 
 var pathField = regexp.MustCompile(`\{[^}]*\}`)
 
-// callHTTP calls a method by its path, with the message as JSON, or something that
-// only looks like it.
+// callHTTP calls a method over HTTP, with the message as possibly corrupted JSON.
 func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto.Message, rng *rand.Rand, flips uint8) {
 	t.Helper()
 	rule, ok := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule)
@@ -236,7 +233,7 @@ func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto
 	})
 	body, err := protojson.Marshal(in)
 	if err != nil {
-		body = []byte(`{"` + err.Error() + `":1}`) // a NaN in a Value, say
+		body = []byte(`{"` + err.Error() + `":1}`) // for example, a NaN in a Value
 	}
 	for range flips {
 		if len(body) > 0 {
@@ -264,14 +261,14 @@ func callHTTP(t *testing.T, at string, m protoreflect.MethodDescriptor, in proto
 	defer func() { _ = resp.Body.Close() }()
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return // it streams, and its time is over
+		return // a stream reached its timeout
 	}
 	if resp.StatusCode >= 500 && resp.StatusCode != http.StatusServiceUnavailable && resp.StatusCode != http.StatusGatewayTimeout && resp.StatusCode != http.StatusNotImplemented {
 		t.Errorf("%s %s with %s: %d %s", verb, path, body, resp.StatusCode, text)
 	}
 	for line := range bytes.Lines(text) {
 		if len(text) < 1<<20 && !json.Valid(text) && !json.Valid(line) {
-			t.Errorf("%s %s: the answer is no JSON: %.300s", verb, path, text)
+			t.Errorf("%s %s: the response is not JSON: %.300s", verb, path, text)
 			break
 		}
 	}

@@ -15,17 +15,17 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// observe has what the docker stack asks of a platform.
+// observe is the directory with the dashboards and alert rules.
 const observe = "../../docker/compose/kafka_pg/observe"
 
-// query is one that a panel or an alert makes.
+// query is the query of a dashboard panel or an alert.
 type query struct {
 	where, expr string
-	// named are the labels that texts about the result name.
+	// named lists the labels that its legend or summary refers to.
 	named []string
 }
 
-// queries returns those of all dashboards and alerts.
+// queries returns the queries of all dashboards and alerts.
 func queries(t *testing.T) (out []query) {
 	t.Helper()
 	label := regexp.MustCompile(`{{\s*(?:\$labels\.)?([a-z_]+)\s*}}`)
@@ -87,7 +87,7 @@ func queries(t *testing.T) (out []query) {
 			out = append(out, query{"alert " + r.Alert, r.Expr, named(r.Annotations["summary"])})
 			page, err := os.ReadFile(filepath.Join("../..", r.Annotations["runbook"]))
 			if err != nil || !strings.Contains(string(page), r.Alert) {
-				t.Errorf("alert %s: its runbook %q does not tell of it: %v", r.Alert, r.Annotations["runbook"], err)
+				t.Errorf("alert %s: its runbook %q does not mention it: %v", r.Alert, r.Annotations["runbook"], err)
 			}
 		}
 	}
@@ -97,7 +97,7 @@ func queries(t *testing.T) (out []query) {
 	return out
 }
 
-// labelsOf returns the labels of a series that Prometheus would have of families.
+// labelsOf returns the labels that Prometheus would store for a series.
 func labelsOf(families map[string]*dto.MetricFamily, series string) (labels []string, ok bool) {
 	f := families[series]
 	if f == nil {
@@ -114,7 +114,7 @@ func labelsOf(families map[string]*dto.MetricFamily, series string) (labels []st
 			return nil, false
 		}
 	} else if f.GetType() == dto.MetricType_HISTOGRAM {
-		return nil, false // only its parts exist
+		return nil, false // a histogram exists only as its _bucket, _sum and _count series
 	}
 	for _, sample := range f.GetMetric() {
 		for _, l := range sample.GetLabel() {
@@ -126,7 +126,7 @@ func labelsOf(families map[string]*dto.MetricFamily, series string) (labels []st
 	return append(labels, "instance", "job"), true // Prometheus adds them
 }
 
-// faultsOf returns what a query asks for that does not exist.
+// faultsOf returns an error message for each unknown metric or label in a query.
 func faultsOf(q query, families map[string]*dto.MetricFamily) (faults []string) {
 	e, err := metricsql.Parse(q.expr)
 	if err != nil {
@@ -180,7 +180,7 @@ func checkQueries(t *testing.T, families map[string]*dto.MetricFamily) {
 			t.Errorf("%s: %s\n%s", q.where, fault, q.expr)
 		}
 	}
-	// Each kind of fault is found.
+	// Check that each kind of error is detected.
 	for expr, want := range map[string]string{
 		"rate(rkcy_nothing_total[1m])":                      "no metric rkcy_nothing_total",
 		`rkcy_storage_lag_seconds{partition="1"}`:           "no label partition",
@@ -195,6 +195,6 @@ func checkQueries(t *testing.T, families map[string]*dto.MetricFamily) {
 		}
 	}
 	if faults := faultsOf(query{expr: "rkcy_locks", named: []string{"concern"}}, families); len(faults) == 0 {
-		t.Error("a text that names what is not there is let through")
+		t.Error("an unknown label in a legend was not reported")
 	}
 }

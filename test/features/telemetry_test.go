@@ -26,7 +26,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/provider"
 )
 
-// scrape asks for metrics as Prometheus does.
+// scrape fetches metrics as Prometheus does.
 func scrape(t *testing.T, addr string) map[string]*dto.MetricFamily {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addr+"/metrics", nil)
@@ -47,8 +47,7 @@ func scrape(t *testing.T, addr string) map[string]*dto.MetricFamily {
 	return families
 }
 
-// measured is a platform that runs with metrics and traces, and has done all
-// kinds of work.
+// measured starts a platform with metrics and traces, and runs several kinds of requests.
 func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, request trace.TraceID, answer metadata.MD) {
 	t.Helper()
 	w := newWorld(t)
@@ -79,7 +78,7 @@ func measured(t *testing.T) (addr string, spans *tracetest.InMemoryExporter, req
 		}
 	}
 	if _, err := c.CreatePlayer(ctx, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "secret-one", Username: "x"}}); err == nil {
-		t.Fatal("a player was made twice")
+		t.Fatal("a duplicate player was created")
 	}
 	request = trace.TraceID{0xab, 1}
 	traced := metadata.AppendToOutgoingContext(ctx, txnctx.HeaderTraceparent, "00-"+request.String()+"-0200000000000000-01")
@@ -94,7 +93,7 @@ func TestTelemetry(t *testing.T) {
 	addr, spans, request, answer := measured(t)
 	t.Run("one trace per transaction", func(t *testing.T) {
 		if got := answer.Get(txnctx.HeaderTraceparent); len(got) != 1 || !strings.Contains(got[0], request.String()) {
-			t.Errorf("the client is told of the traces %q", got)
+			t.Errorf("the response has traceparent %q", got)
 		}
 		want := []string{"rpg.v1.RpgService/CreateCharacter", "commit", "character.create", "apply", "store"}
 		names := func() map[string]int {
@@ -102,7 +101,7 @@ func TestTelemetry(t *testing.T) {
 			for _, s := range spans.GetSpans() {
 				out[s.Name]++
 				if s.SpanContext.TraceID() != request {
-					t.Errorf("%s is in a trace that nobody sampled", s.Name)
+					t.Errorf("%s is in an unsampled trace", s.Name)
 				}
 			}
 			return out
@@ -114,7 +113,7 @@ func TestTelemetry(t *testing.T) {
 		t.Log(names())
 	})
 	families := map[string]*dto.MetricFamily{}
-	// These come with the first call of another service and the first limit, of which there are none here.
+	// These appear only after an external call or a limited caller, which this test lacks.
 	others := []string{"rkcy.call.duration", "rkcy.edge.limited"}
 	eventually(t, "all metrics", func() bool {
 		families = scrape(t, addr)
@@ -159,7 +158,7 @@ func checkCatalogue(t *testing.T, families map[string]*dto.MetricFamily) {
 	}
 }
 
-// bounds are what the values of labels may be.
+// bounds maps each label to a pattern for its allowed values.
 var bounds = map[string]*regexp.Regexp{
 	telemetry.LabelMethod:    regexp.MustCompile(`^(rpg|rkcy|grpc)\.[a-zA-Z0-9.]+/[A-Za-z]+$`),
 	telemetry.LabelStatus:    regexp.MustCompile(`^[A-Z_]+$`),

@@ -45,22 +45,21 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// world is a published platform with topics and tables, and nodes on it.
+// world is a published platform with its topics, tables and nodes.
 type world struct {
 	t      testing.TB
 	cfg    platformfile.Config
 	stream kafka.Config
-	// client submits what the game's edge cannot.
+	// client submits transactions that the game's edge does not offer.
 	client *txnclient.Client
-	// closed makes the characters refuse what they are given, 10 s later each time, so
-	// that nobody waits for the pauses of a compensation; broken makes them panic.
+	// closed makes CreditFunds fail. Each failure advances the clock by 10 s, to skip the backoff
+	// of a compensation. broken makes it panic.
 	closed, broken atomic.Bool
-	// ahead is by how much the clock of all nodes is wrong, in ns.
+	// ahead is the offset of all nodes' clocks, in nanoseconds.
 	ahead atomic.Int64
 }
 
-// gate are the rules of the game, with characters that may refuse to be given
-// something.
+// gate wraps the character logic to inject failures into CreditFunds.
 type gate struct {
 	logic.Character
 	world *world
@@ -90,7 +89,7 @@ func newWorld(t testing.TB) *world {
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(3))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
-		// It gives c1 a piece of gold when a test asks for it.
+		// The schedule runs only when a test triggers it, and pays c1 one gold.
 		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter"), Request: gold}},
 	}})
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
@@ -115,7 +114,7 @@ func newWorld(t testing.TB) *world {
 	return w
 }
 
-// application is the game; a runner of its edge is put into runner.
+// application returns the game. If runner is not nil, it receives the edge's runner.
 func (w *world) application(runner *txn.Runner) node.Application {
 	return node.Application{
 		Name: "game",
@@ -133,7 +132,7 @@ func (w *world) application(runner *txn.Runner) node.Application {
 	}
 }
 
-// peer is a node that runs, and its clients.
+// peer is a running node and its clients.
 type peer struct {
 	rpgv1.RpgServiceClient
 	txns   adminv1.TransactionServiceClient
@@ -195,7 +194,7 @@ func (w *world) startConfig(cfg node.Config) *peer {
 	return p
 }
 
-// cast makes two characters with 100 gold each.
+// cast creates two characters with 100 gold each.
 func (w *world) cast(p *peer) {
 	w.t.Helper()
 	if _, err := audit.Call(w.t.Context(), p.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
@@ -223,7 +222,7 @@ func (w *world) wantGold(p *peer, want ...int64) {
 	}
 }
 
-// keyed returns a context of a request with an idempotency key.
+// keyed returns a request context with an idempotency key.
 func keyed(ctx context.Context, key string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "idempotency-key", key)
 }
@@ -239,7 +238,7 @@ func wantCode(t *testing.T, err error, want codes.Code) {
 	}
 }
 
-// ask sends a request over HTTP and returns the status code and the answer.
+// ask sends an HTTP request, and returns the status code and the decoded body.
 func (p *peer) ask(t *testing.T, method, path string) (int, map[string]any) {
 	t.Helper()
 	var body io.Reader

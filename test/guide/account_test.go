@@ -23,7 +23,7 @@ var (
 	AccountCredit = account.AccountCredit
 )
 
-// Accounts are the rules of the README's example.
+// Accounts implements the commands of the README's example.
 type Accounts struct{}
 
 var _ account.AccountHandler = Accounts{}
@@ -53,7 +53,7 @@ func transfer(ctx context.Context, runner txn.Runner, amount *Amount) (*Account,
 	return credit.Result(result)
 }
 
-// planned says what a transaction would be, and runs nothing.
+// planned is a runner that records a transaction's number of visits without running it.
 type planned struct{ visits int }
 
 func (p *planned) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
@@ -82,7 +82,7 @@ func TestAccount(t *testing.T) {
 	}
 }
 
-// The platform file that the guide shows is one.
+// The platform file shown in the guide is valid.
 func TestTargetsFile(t *testing.T) {
 	cfg, err := platformfile.Load(filepath.Join(root, "docs", "guide", "targets.yaml"), func(string) string { return "" })
 	if err != nil || len(cfg.GetStorage().GetTargets()) != 2 || cfg.GetStorage().GetTargets()[1].GetRole() != "secondary" {

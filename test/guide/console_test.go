@@ -26,20 +26,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/platform/platformtest"
 )
 
-// game is "rpg run --embedded", or another example, and a shell beside it.
+// game is a running example, such as "rpg run --embedded", and a shell for commands against it.
 type game struct {
 	t     *testing.T
-	dir   string            // where commands are run: beside build/bin/rpg and examples
-	names map[string]string // what pages call servers, and where these are
+	dir   string            // working directory for commands; contains build/bin/rpg and examples
+	names map[string]string // maps the addresses in the docs to the real ones
 	env   []string
 }
 
-// run starts the real program of an example on free ports, in a folder where the README's
-// paths are right.
+// run starts an example's binary on free ports, in a directory laid out as the README expects.
 func run(t *testing.T, example string, env ...string) *game {
 	t.Helper()
 	dir := t.TempDir()
-	// PostgreSQL runs as another user, who has to come by.
+	// PostgreSQL runs as another user, which needs to traverse this directory.
 	if err := os.Chmod(filepath.Dir(dir), 0o711); err != nil { //nolint:gosec // a test's folder
 		t.Fatal(err)
 	}
@@ -76,7 +75,7 @@ func run(t *testing.T, example string, env ...string) *game {
 			}
 		case <-time.After(time.Minute):
 			_ = cmd.Process.Kill()
-			t.Error("rpg run does not end")
+			t.Error("rpg run did not exit")
 		}
 	})
 	var at struct{ HTTP, GRPC, Kafka, Postgres string }
@@ -102,7 +101,7 @@ func run(t *testing.T, example string, env ...string) *game {
 		"PATH="+filepath.Dir(program)+string(filepath.ListSeparator)+os.Getenv("PATH"))}
 }
 
-// shopDatabase has the tables that docs/guide/import.md imports.
+// shopDatabase creates the tables that docs/guide/import.md imports.
 func shopDatabase(t *testing.T) (dsn string) {
 	t.Helper()
 	tables, err := os.ReadFile(filepath.Join(root, "internal", "tool", "importer", "testdata", "shop.sql"))
@@ -126,13 +125,13 @@ func shopDatabase(t *testing.T) (dsn string) {
 	return dsn
 }
 
-// shell runs a command and returns what it writes, and its exit code.
+// shell runs a command and returns its output and exit code.
 func (g *game) shell(command string) (string, int) {
 	g.t.Helper()
 	for name, real := range g.names {
 		command = strings.ReplaceAll(command, name, real)
 	}
-	if url, ok := strings.CutPrefix(command, "curl -s "); ok && !strings.HasPrefix(url, "-") { // not everybody has it
+	if url, ok := strings.CutPrefix(command, "curl -s "); ok && !strings.HasPrefix(url, "-") { // curl may not be installed
 		return g.get(strings.Trim(url, "'\"")), 0
 	}
 	ctx, cancel := context.WithTimeout(g.t.Context(), time.Minute)
@@ -166,8 +165,9 @@ func (g *game) get(url string) string {
 
 var id = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}`)
 
-// answers reports whether got is what a page shows: the same lines, where "…"
-// is anything, on a line of its own any number of lines, and ids are those that ids says or, once, may become.
+// answers reports whether got matches the output shown in a page. "…" matches any text, and on a
+// line by itself any number of lines. A UUID matches any UUID the first time, which is recorded in
+// ids, and must match the same one afterwards.
 func answers(shown []string, got string, ids map[string]string) bool {
 	var pattern strings.Builder
 	var named []string
@@ -186,7 +186,7 @@ func answers(shown []string, got string, ids map[string]string) bool {
 			continue
 		}
 		if rest, ok := strings.CutPrefix(text[at:], "…\n"); ok && (at == 0 || text[at-1] == '\n') {
-			pattern.WriteString(`(?:.*\n)??`) // lines, or none
+			pattern.WriteString(`(?:.*\n)??`) // zero or more lines
 			at = len(text) - len(rest)
 			continue
 		}
@@ -208,12 +208,12 @@ func answers(shown []string, got string, ids map[string]string) bool {
 	return found != nil
 }
 
-// exits is the comment behind a command that is refused.
+// exits matches the comment that gives a command's expected exit code.
 var exits = regexp.MustCompile(` +# exit ([0-9]+)$`)
 
 var blankLines = regexp.MustCompile(`\n(\s*\n)+`)
 
-// console types what a page shows, and compares the answers.
+// console runs the commands of a console block and checks their output.
 func console(t *testing.T, f fence, ids map[string]string, shell func(string) (string, int)) (commands int) {
 	t.Helper()
 	for i := 0; i < len(f.text); i++ {
@@ -244,7 +244,7 @@ func console(t *testing.T, f fence, ids map[string]string, shell func(string) (s
 	return commands
 }
 
-// The README of the shop, with its payment provider.
+// The commands in the shop's README work, with its fake payment provider.
 func TestShop(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip(err)
@@ -260,12 +260,12 @@ func TestShop(t *testing.T) {
 		}
 	}
 	if n < 10 {
-		t.Errorf("%d commands only", n)
+		t.Errorf("ran only %d commands", n)
 	}
 }
 
-// What the pages type is answered as they show it. The README is first, so the
-// guide finds what it has made.
+// The console blocks produce the output that they show. The README runs first, because the guides
+// use the instances that it creates.
 func TestConsole(t *testing.T) {
 	g := run(t, "rpg")
 	g.names["postgres://shop@127.0.0.1/shop"] = "'" + shopDatabase(t) + "'"
@@ -279,12 +279,12 @@ func TestConsole(t *testing.T) {
 		}
 	}
 	if n < 20 {
-		t.Errorf("%d commands only", n)
+		t.Errorf("ran only %d commands", n)
 	}
 	ids := map[string]string{}
 	const one, two = "01a21087-63e2-78b8-ae7b-ab96c9fa1e37", "01a210d3-315d-72fd-97d6-f1c1a6bb905b"
 	if !answers([]string{"id: " + one, "name: …"}, "id: "+two+"\nname: x\n", ids) || ids[one] != two ||
 		answers([]string{"id: " + one}, "id: "+one, ids) || answers([]string{"name: a"}, "name: b", ids) {
-		t.Error("answers are not told apart")
+		t.Error("answers misjudges a known output")
 	}
 }

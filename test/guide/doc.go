@@ -1,13 +1,12 @@
-// Package guide tests the guide: what docs/guide and the README show is what
-// the repository has, compiles, and answers.
+// Package guide checks that the code and output in the README, the guides and the tutorial match
+// the repository.
 //
-//   - A fence with a path behind its language is an excerpt of that file, letter
-//     by letter but for the indentation. The files are compiled and tested.
-//   - A fence of YAML without a path is a piece of a platform file, one of proto of
-//     a .proto file.
-//   - What a "console" fence shows is typed into a shell, on a game that runs;
-//     what it shows as answers must be answered. "…" stands for anything.
-//   - What docs/tutorial.md types and changes is typed and changed, from the first
-//     command to the last.
-//   - The functions in transactions_test.go are run on a platform of their own.
+//   - A code block with a path after its language must be an exact excerpt of that file,
+//     apart from indentation. Those files are compiled and tested.
+//   - A YAML block without a path must be a valid fragment of a platform file, and a proto
+//     block a valid fragment of a .proto file.
+//   - The commands in a "console" block are run against the rpg example, and must produce
+//     the output shown. "…" matches any text.
+//   - Every command and edit in docs/tutorial.md is performed, in order.
+//   - The functions in transactions_test.go run on a separate platform.
 package guide

@@ -15,10 +15,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/compile"
 )
 
-// root of the repository.
+// root is the repository's root directory.
 const root = "../.."
 
-// fence is a block of code in a page.
+// fence is a fenced code block in a page.
 type fence struct {
 	page     string
 	line     int
@@ -29,7 +29,7 @@ type fence struct {
 
 func (f fence) String() string { return fmt.Sprintf("%s:%d", f.page, f.line) }
 
-// fences returns those of a page.
+// fences returns the code blocks of a page.
 func fences(t *testing.T, page string) (out []fence) {
 	t.Helper()
 	file, err := os.Open(filepath.Join(root, page))
@@ -59,7 +59,7 @@ func fences(t *testing.T, page string) (out []fence) {
 	return out
 }
 
-// pages are the README and the guide.
+// pages returns the paths of the README and the guides.
 func pages(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(root, "docs", "guide", "*.md"))
@@ -73,7 +73,7 @@ func pages(t *testing.T) []string {
 	return out
 }
 
-// trimmed takes the common indentation away. Tabs of Go count like any.
+// trimmed removes the common indentation from lines. A tab counts as one character.
 func trimmed(lines []string) string {
 	indent := -1
 	for _, l := range lines {
@@ -91,7 +91,7 @@ func trimmed(lines []string) string {
 	return strings.Join(out, "\n")
 }
 
-// isExcerpt reports whether lines are somewhere in a text, one after the other.
+// isExcerpt reports whether text contains lines consecutively, ignoring indentation.
 func isExcerpt(lines []string, text string) bool {
 	want, all := trimmed(lines), strings.Split(text, "\n")
 	for i := range all {
@@ -102,8 +102,8 @@ func isExcerpt(lines []string, text string) bool {
 	return false
 }
 
-// Code in the README and the guide is an excerpt of a file that is compiled, or
-// used, and tested; or a piece of a platform file or a .proto file, which is read.
+// Each code block in the README and the guides is an excerpt of a file in the repository, or a
+// valid fragment of a platform file or .proto file.
 func TestCodeIsOfTheRepository(t *testing.T) {
 	n := 0
 	for _, page := range pages(t) {
@@ -121,7 +121,7 @@ func TestCodeIsOfTheRepository(t *testing.T) {
 				n++
 			case f.language == "go" || f.language == "proto" || f.language == "sql" || f.language == "yaml" || f.language == "text" && f.path != "":
 				if f.path == "" {
-					t.Errorf("%v: which file is it from?", f)
+					t.Errorf("%v: the block must name its source file after the language", f)
 					continue
 				}
 				raw, err := os.ReadFile(filepath.Join(root, f.path))
@@ -132,25 +132,25 @@ func TestCodeIsOfTheRepository(t *testing.T) {
 				}
 				n++
 			case f.path != "":
-				t.Errorf("%v: what is %s %s?", f, f.language, f.path)
+				t.Errorf("%v: unsupported block: %s %s", f, f.language, f.path)
 			}
 		}
 	}
 	if n < 20 {
-		t.Errorf("%d excerpts only", n)
+		t.Errorf("found only %d excerpts", n)
 	}
 	if ofPlatformFile([]string{"edge:", "  https: 1"}) == nil || ofPlatformFile([]string{"concerns: [{name: other}]"}) != nil {
-		t.Error("what is a piece of a platform file is not told")
+		t.Error("ofPlatformFile misjudges a known fragment")
 	}
 	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).secret = true];"}) == nil || ofProtoFile(t, []string{"string a = 2;"}) != nil {
-		t.Error("what is a piece of a .proto file is not told")
+		t.Error("ofProtoFile misjudges a known fragment")
 	}
 	if isExcerpt([]string{"func TestCodeIsOfTheRepositry"}, "func TestCodeIsOfTheRepository") {
-		t.Error("an excerpt with a mistake was taken")
+		t.Error("isExcerpt accepted a misspelled excerpt")
 	}
 }
 
-// ofPlatformFile returns an error unless lines can stand in a platform file.
+// ofPlatformFile returns an error unless lines are a valid fragment of a platform file.
 func ofPlatformFile(lines []string) error {
 	text := strings.Join(lines, "\n") + "\n"
 	for _, needed := range []string{"name: guide\n", "concerns: [{name: guide}]\n", "storage: {targets: [{name: main}]}\n"} {
@@ -162,11 +162,11 @@ func ofPlatformFile(lines []string) error {
 	return err
 }
 
-// rpcTypes are the messages of an rpc.
+// rpcTypes matches the request and response types of an rpc.
 var rpcTypes = regexp.MustCompile(`rpc \w+\((?:stream )?(\w+)\) returns \((?:stream )?(\w+)\)`)
 
-// ofProtoFile returns an error unless lines are what the options allow: fields of a
-// message that is a Concern, or methods of a service.
+// ofProtoFile returns an error unless lines compile as fields of a Concern or as methods of a
+// service.
 func ofProtoFile(t *testing.T, lines []string) error {
 	text := strings.Join(lines, "\n")
 	head := `syntax = "proto3"; package guide; option go_package = "example.com/guide";
@@ -210,7 +210,7 @@ func hasSection(page, anchor string) bool {
 	return false
 }
 
-// What the pages link to exists, sections included.
+// All relative links point to existing files and sections.
 func TestLinks(t *testing.T) {
 	all := pages(t)
 	for _, folder := range []string{"docs", "docs/adr", "docs/design", "docs/runbooks"} {
@@ -246,18 +246,18 @@ func TestLinks(t *testing.T) {
 		}
 	}
 	if !hasSection("# One\n## Size, & more\n", "size--more") || hasSection("# One\n", "two") {
-		t.Error("sections are not found")
+		t.Error("hasSection misjudges a known anchor")
 	}
 }
 
 var (
-	// stop is a row of the table in docs/design.md that follows a trade.
+	// stop matches a row of the "Follow one trade" table in docs/design.md.
 	stop = regexp.MustCompile(`(?m)^\| \d+ \| \[([^]]+)\]\([^)]+\) \| (.*) \|$`)
 	name = regexp.MustCompile("`([A-Za-z]+)`")
 )
 
-// A reader can follow a trade through at most 12 files, and finds the functions there
-// that docs/design.md names.
+// docs/design.md follows a trade through at most 12 files, and each contains the functions that the
+// page names.
 func TestDesignFollowsATrade(t *testing.T) {
 	raw, err := os.ReadFile(filepath.Join(root, "docs", "design.md"))
 	if err != nil {
@@ -285,7 +285,7 @@ func TestDesignFollowsATrade(t *testing.T) {
 	}
 }
 
-// testName is a test in docs/guarantees.md: package and name.
+// testName matches a package and test name in docs/guarantees.md.
 var testName = regexp.MustCompile("`([a-z/]+)` (?:`?)((?:Test|Fuzz)[A-Za-z0-9_]+)")
 
 // The tests that docs/guarantees.md names exist.
@@ -317,14 +317,14 @@ func TestGuaranteesNameTests(t *testing.T) {
 	}
 }
 
-// The lines of docs/guarantees.md that break the source still find what they change.
+// Each sed command in docs/guarantees.md still changes its source file.
 func TestBreaksFindTheirPlace(t *testing.T) {
 	n := 0
 	for _, f := range fences(t, filepath.Join("docs", "guarantees.md")) {
 		for _, line := range f.text {
 			part := regexp.MustCompile(`^sed -i '([^']+)' ([a-z_./]+) +# `).FindStringSubmatch(line)
 			if part == nil {
-				t.Errorf("%v: what is %q?", f, line)
+				t.Errorf("%v: %q is not a sed command with a comment", f, line)
 				continue
 			}
 			raw, err := os.ReadFile(filepath.Join(root, part[2]))

@@ -26,7 +26,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// What docs/guide/import.md shows: a shop whose tables are moved while customers buy.
+// This file contains the code of docs/guide/import.md: a shop migrates its tables while customers
+// are buying.
 
 const (
 	products, customers = 5, 20
@@ -41,14 +42,14 @@ INSERT INTO wallet SELECT n, 1000000 FROM generate_series(1, 20) AS n;
 INSERT INTO visit SELECT id FROM wallet;
 RESET search_path`
 
-	// shape is what pg_dump would show of the tables.
+	// shape is a query that summarizes the tables' schema.
 	shape = `SELECT string_agg(concat_ws(' ', c.relname, a.attname, a.atttypid::regtype, a.attnotnull, pg_get_expr(d.adbin, d.adrelid)), ', ' ORDER BY c.relname, a.attnum) ||
  (SELECT count(*) FROM pg_trigger WHERE NOT tgisinternal) || (SELECT string_agg(conrelid::regclass || ' ' || pg_get_constraintdef(oid), ', ' ORDER BY 1) FROM pg_constraint WHERE connamespace = 'shop'::regnamespace)
 FROM pg_class AS c JOIN pg_attribute AS a ON a.attrelid = c.oid AND a.attnum > 0 LEFT JOIN pg_attrdef AS d ON d.adrelid = c.oid AND d.adnum = a.attnum
 WHERE c.relnamespace = 'shop'::regnamespace AND c.relkind = 'r'`
 )
 
-// buyBefore is how the shop sold until now.
+// buyBefore is the shop's original SQL implementation of a purchase.
 func buyBefore(ctx context.Context, db *pgxpool.Pool, customer, product, pieces int) error {
 	_, err := db.Exec(ctx, fmt.Sprintf("BEGIN; UPDATE shop.stock SET amount = amount - %d WHERE id = %d; UPDATE shop.wallet SET cents = cents - %d WHERE id = %d; COMMIT",
 		pieces, product, 10*pieces, customer))
@@ -78,7 +79,7 @@ func (shopWallets) Pay(_ concern.Context, w *shop.Wallet, in *shop.Order) (*shop
 	return w, nil
 }
 
-// others is an admin tool that sets prices, and adds a product, while customers buy.
+// others acts as an admin tool that sets prices and adds a product while customers are buying.
 func others(t *testing.T, db *pgxpool.Pool, p *platformtest.Platform) {
 	t.Helper()
 	price := func(product string) (*shop.Stock, error) { return txn.Do(t.Context(), p, shop.StockRead(product)) }
@@ -109,7 +110,7 @@ func others(t *testing.T, db *pgxpool.Pool, p *platformtest.Platform) {
 	}
 }
 
-// newCustomer makes a wallet, whose number nobody has had.
+// newCustomer creates a wallet with a key from the sequence.
 func newCustomer(ctx context.Context, runner txn.Runner, numbers *postgres.Sequence) error {
 	b := txn.New()
 	id, err := b.KeyFrom(ctx, numbers)
@@ -121,7 +122,7 @@ func newCustomer(ctx context.Context, runner txn.Runner, numbers *postgres.Seque
 	return err
 }
 
-// fromSQL is a program that sells two pieces in a transaction of the database.
+// fromSQL sells two pieces through the inbox, in a database transaction.
 func fromSQL(t *testing.T, db *pgxpool.Pool) {
 	t.Helper()
 	sale, err := os.ReadFile("testdata/inbox.sql")
@@ -157,7 +158,8 @@ func TestImportedShop(t *testing.T) {
 	}
 	before := ask(shape)
 
-	// Customers buy all the time. A purchase holds the lock for reading, the cut-over for writing.
+	// Customers buy continuously. A purchase holds the read lock, and the cutover takes the write
+	// lock.
 	var (
 		cutOver sync.RWMutex
 		runner  txn.Runner
@@ -195,7 +197,7 @@ func TestImportedShop(t *testing.T) {
 			}
 		})
 	}
-	// everybody waits until each customer has bought something a few times.
+	// everybody waits until each customer has made five more purchases.
 	everybody := func() {
 		t.Helper()
 		for times := map[int]int{}; len(times) < customers || slices.Min(slices.Collect(maps.Values(times))) < 5; {
@@ -233,7 +235,7 @@ func TestImportedShop(t *testing.T) {
 	runner = p
 	cutOver.Unlock()
 	if err := buyBefore(t.Context(), db, 1, 1, 1); err == nil || !strings.Contains(err.Error(), "UPDATE of table stock is reserved for the Concern shop_stock") {
-		t.Errorf("a program that was forgotten: %v", err)
+		t.Errorf("the old code was not blocked by the guard: %v", err)
 	}
 	for _, statement := range []string{"DELETE FROM shop.wallet", "INSERT INTO shop.wallet VALUES (77, 1)", "DELETE FROM shop.stock", "TRUNCATE shop.visit, shop.wallet"} {
 		if _, err := db.Exec(t.Context(), statement); err == nil {
@@ -252,11 +254,11 @@ func TestImportedShop(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer numbers.Close()
-	p.StopStorage() // the shop goes on without PostgreSQL
+	p.StopStorage() // the shop continues without PostgreSQL
 	everybody()
 	for range 3 {
 		if err := newCustomer(t.Context(), p, numbers); err != nil {
-			t.Errorf("a new customer while the database is away: %v", err)
+			t.Errorf("a new customer while the database is down: %v", err)
 		}
 	}
 	p.StartStorage()

@@ -28,8 +28,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// platformOf runs the game in this process, with two characters, and returns
-// what runs transactions on it.
+// platformOf runs the game in this process, creates two characters, and returns a runner.
 func platformOf(t *testing.T) txn.Runner {
 	t.Helper()
 	var runner txn.Runner

@@ -20,12 +20,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
-// comment is what stands behind a command.
+// comment matches a trailing shell comment.
 var comment = regexp.MustCompile(`\s+# .*$`)
 
-// What the README types besides its console, on servers of one's own: a broker and
-// a database that are not the program's. Targets of make are looked at only: they
-// run this test.
+// The README's sh blocks work against an external broker and database. Make targets get only a dry
+// run, because they would run this test again.
 func TestReadmeCommands(t *testing.T) {
 	broker, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{})
 	if err != nil {
@@ -50,7 +49,7 @@ func TestReadmeCommands(t *testing.T) {
 				for _, assignment := range strings.Fields(rest) {
 					name, value, _ := strings.Cut(assignment, "=")
 					if name == "PATH" && strings.Contains(value, "/build/bin:") {
-						continue // where make puts what was built here
+						continue // the test has already put its own binary in PATH
 					}
 					if own[name] == "" || value == "" {
 						t.Errorf("%v: %s names no server", f, assignment)
@@ -68,7 +67,7 @@ func TestReadmeCommands(t *testing.T) {
 				continue
 			}
 			want := 0
-			if strings.HasSuffix(command, " ID") { // of a transaction that there never was
+			if strings.HasSuffix(command, " ID") { // substitute the id of a transaction that does not exist
 				command, want = strings.TrimSuffix(command, "ID")+txn.NewID().String(), 3
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -89,8 +88,7 @@ func TestReadmeCommands(t *testing.T) {
 	}
 }
 
-// runOn starts "rpg run" on free ports, and returns where it serves gRPC, and what
-// ends it.
+// runOn starts "rpg run" on free ports, and returns its gRPC address and a function that stops it.
 func runOn(t *testing.T, program string, env []string) (grpc string, stop func()) {
 	t.Helper()
 	ready := filepath.Join(t.TempDir(), "ready.json")

@@ -12,9 +12,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// What docs/guide/transactions.md shows. Each function runs on a platform of its
-// own, where the characters brock and thora have 100 gold each, and says how
-// much they have to have afterwards.
+// This file contains the code of docs/guide/transactions.md. The functions run in order on one
+// platform, where the characters brock and thora start with 100 gold each. TestTransactions checks
+// the balances after each.
 
 func gold(n int64) *rpgv1.Funds { return &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: n}} }
 
@@ -24,7 +24,7 @@ func isolated(ctx context.Context, runner txn.Runner) error {
 	got := txn.Add(b, rpgv1.CharacterCreditFunds("thora", gold(5)))
 	result, err := runner.Run(ctx, b)
 	if err != nil {
-		return err // coded: txn.CodeOf(err), txn.AsError(err).Details
+		return err // inspect it with txn.CodeOf(err) and txn.AsError(err).Details
 	}
 	thora, err := got.Result(result)
 	fmt.Println(thora.GetCurrency().GetGold())
@@ -40,11 +40,11 @@ func refused(ctx context.Context, runner txn.Runner) error {
 	if e == nil || e.Code != errcode.FailedPrecondition || e.Details[errdetail.Key] != "thora" {
 		return fmt.Errorf("it should have been refused by thora: %w", err)
 	}
-	return nil // and brock has what he had
+	return nil // brock's balance is unchanged
 }
 
-// Thora gets exactly what was taken from Brock: items as they were there, not as
-// the request describes them.
+// Thora receives exactly what was taken from Brock: the stored items, not the request's description
+// of them.
 func dataFlow(ctx context.Context, runner txn.Runner) error {
 	b := txn.New()
 	taken := txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(7)))
@@ -54,8 +54,7 @@ func dataFlow(ctx context.Context, runner txn.Runner) error {
 	return err
 }
 
-// A field that does not fit is refused when the transaction is built, before
-// anything is sent.
+// Binding fields of different types fails when the transaction is built, before anything is sent.
 func dataFlowIsChecked(ctx context.Context, runner txn.Runner) error {
 	b := txn.New()
 	taken := txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(7)))
@@ -77,7 +76,7 @@ func condition(ctx context.Context, runner txn.Runner) error {
 	return err
 }
 
-// Everybody wants something of Brock, so Thora pays before he is held.
+// Brock is a hot instance, so Thora pays before he is locked.
 func order(ctx context.Context, runner txn.Runner) error {
 	b := txn.New()
 	paid := txn.Add(b, rpgv1.CharacterDebitFunds("thora", gold(1)))
@@ -89,9 +88,9 @@ func order(ctx context.Context, runner txn.Runner) error {
 
 func saga(ctx context.Context, runner txn.Runner) error {
 	b := txn.Saga()
-	taken := txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(20))) // undone by CreditFunds, as its option says
+	taken := txn.Add(b, rpgv1.CharacterDebitFunds("brock", gold(20))) // its compensation is CreditFunds
 	given := txn.Add(b, rpgv1.CharacterCreditFunds("thora", &rpgv1.Funds{}))
-	txn.Bind(b, taken, "", given, "") // so it is taken first
+	txn.Bind(b, taken, "", given, "") // the binding makes the debit run first
 	_, err := runner.Run(ctx, b)
 	return err
 }
@@ -107,8 +106,8 @@ func sagaIsUndone(ctx context.Context, runner txn.Runner) error {
 	return nil
 }
 
-// A step that nobody could undo is refused when the saga is built, unless it
-// says that it needs no undoing.
+// A saga with a step that has no compensation fails to build, unless the step declares that it
+// needs none.
 func sagaIsChecked(ctx context.Context, runner txn.Runner) error {
 	brock := &rpgv1.Character{Id: "brock", Active: true}
 	b := txn.Saga()
@@ -147,7 +146,7 @@ func deadline(ctx context.Context, runner txn.Runner) error {
 	defer cancel()
 	_, err := txn.Do(ctx, runner, rpgv1.CharacterFund("brock", gold(10)))
 	if e := txn.AsError(err); e != nil && e.Details[errdetail.Outcome] == errdetail.OutcomeUnknown {
-		fmt.Println("ask later what became of", e.Details[errdetail.TxnID]) // rpg txn wait ID
+		fmt.Println("outcome unknown; check later:", e.Details[errdetail.TxnID]) // rpg txn wait ID
 	}
 	return err
 }
@@ -190,7 +189,7 @@ func TestTransactions(t *testing.T) {
 	for _, c := range []struct {
 		name         string
 		run          func(context.Context, txn.Runner) error
-		brock, thora int64 // what they get
+		brock, thora int64 // expected change in gold
 	}{
 		{"isolated", isolated, -5, 5},
 		{"refused", refused, 0, 0},

@@ -16,20 +16,20 @@ import (
 	"time"
 )
 
-// apprentice is somebody who does what the tutorial says, in a home of their own.
+// apprentice follows the tutorial in a temporary home directory.
 type apprentice struct {
 	t    *testing.T
 	home string
-	dir  string // where the shell is
+	dir  string // the shell's working directory
 	env  []string
-	game *game // what "make run" has started; its shell goes where this one does
+	game *game // the application started by "make run"
 	stop func()
 }
 
 func newApprentice(t *testing.T) *apprentice {
 	t.Helper()
 	home := t.TempDir()
-	// PostgreSQL runs as another user, who has to come by.
+	// PostgreSQL runs as another user, which needs to traverse these directories.
 	for at := home; at != os.TempDir() && at != "/"; at = filepath.Dir(at) {
 		if err := os.Chmod(at, 0o711); err != nil { //nolint:gosec // a test's folder
 			t.Fatal(err)
@@ -58,7 +58,7 @@ func newApprentice(t *testing.T) *apprentice {
 	return a
 }
 
-// shell runs a command and returns what it writes, and its exit code.
+// shell runs a command and returns its output and exit code.
 func (a *apprentice) shell(command string) (string, int) {
 	a.t.Helper()
 	switch {
@@ -74,7 +74,7 @@ func (a *apprentice) shell(command string) (string, int) {
 	}
 	ctx, cancel := context.WithTimeout(a.t.Context(), 10*time.Minute)
 	defer cancel()
-	// The checkout in the apprentice's home has its programs only.
+	// The checkout in the temporary home contains only binaries, so use the real one.
 	command = strings.ReplaceAll(command, "--replace ~/rocketcycle", "--replace "+must(filepath.Abs(root)))
 	cmd := exec.CommandContext(ctx, "sh", "-c", command)
 	cmd.Dir, cmd.Env = a.dir, a.env
@@ -85,7 +85,7 @@ func (a *apprentice) shell(command string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// beside starts a command that goes on until the test ends, and returns its first line.
+// beside starts a command that runs until the test ends, and returns its first line of output.
 func (a *apprentice) beside(command string) string {
 	a.t.Helper()
 	cmd := exec.Command("sh", "-c", "exec "+command) //nolint:gosec,noctx // of our own page; interrupted below
@@ -100,7 +100,7 @@ func (a *apprentice) beside(command string) string {
 			a.t.Errorf("%s: %v", command, err)
 		}
 	})
-	line, err := bufio.NewReader(out).ReadString('\n') // it says nothing else
+	line, err := bufio.NewReader(out).ReadString('\n') // it prints nothing else
 	if err != nil {
 		a.t.Errorf("%s: %v", command, err)
 	}
@@ -114,7 +114,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// run does what "make run" does, on free ports, and ends the one before.
+// run does the equivalent of "make run" on free ports, after stopping any previous run.
 func (a *apprentice) run() (string, int) {
 	a.t.Helper()
 	if a.stop != nil {
@@ -172,25 +172,25 @@ func (a *apprentice) run() (string, int) {
 			a.t.Fatalf("%s run is not ready", name)
 		}
 	}
-	// The other servers are found by commands themselves.
+	// Commands find the other servers by themselves.
 	a.env = append(a.env, strings.ToUpper(name)+"_EDGE="+at.GRPC)
 	a.game = &game{t: a.t, dir: a.dir, names: map[string]string{"localhost:11370": at.HTTP}, env: a.env}
 	return "ready http=" + at.HTTP, 0
 }
 
-// write makes a file of the project what a page shows.
+// write creates a project file with the contents of a code block.
 func (a *apprentice) write(f fence) {
 	a.t.Helper()
 	path := filepath.Join(a.dir, f.path)
 	if _, err := os.Stat(path); err == nil {
-		a.t.Errorf("%v: %s is there already", f, f.path)
+		a.t.Errorf("%v: %s already exists", f, f.path)
 	}
 	if err := os.WriteFile(path, []byte(strings.Join(f.text, "\n")+"\n"), 0o600); err != nil {
 		a.t.Fatal(err)
 	}
 }
 
-// patch changes a file of the project as a page shows.
+// patch applies a diff block to a project file.
 func (a *apprentice) patch(f fence) {
 	a.t.Helper()
 	path := filepath.Join(a.dir, f.path)
@@ -207,16 +207,16 @@ func (a *apprentice) patch(f fence) {
 	}
 }
 
-// patched applies changes to a text: lines with a + are added, those with a - are
-// removed, the others say where. A line of @@ begins another change.
+// patched applies a diff to text. Lines that start with + are added, lines with - are removed, and
+// the others are context. A line "@@" starts the next hunk.
 func patched(text string, diff []string) (string, error) {
 	var before, after []string
 	flush := func() error {
 		old := strings.Join(before, "\n") + "\n"
 		if first := strings.Index("\n"+text, "\n"+old); first < 0 {
-			return fmt.Errorf("this is not there:\n%s", old)
+			return fmt.Errorf("hunk not found:\n%s", old)
 		} else if strings.Contains(("\n" + text)[first+1:], "\n"+old) {
-			return fmt.Errorf("this is there more than once:\n%s", old)
+			return fmt.Errorf("hunk matches more than once:\n%s", old)
 		}
 		text = strings.TrimPrefix(strings.Replace("\n"+text, "\n"+old, "\n"+strings.Join(after, "\n")+"\n", 1), "\n")
 		before, after = nil, nil
@@ -245,7 +245,7 @@ func withoutEmptyLines(s string) string {
 	return strings.Join(lines, "\n")
 }
 
-// The tutorial does what it says, from the first command to the last.
+// The tutorial works from the first command to the last.
 func TestTutorial(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds a project twice; left out with -short")
@@ -265,14 +265,14 @@ func TestTutorial(t *testing.T) {
 		case "diff":
 			a.patch(f)
 		default:
-			t.Errorf("%v: nobody executes %q", f, f.language)
+			t.Errorf("%v: unsupported block language %q", f, f.language)
 		}
 		if t.Failed() {
-			t.FailNow() // what follows depends on it
+			t.FailNow() // later steps depend on this one
 		}
 	}
 	if n < 30 {
-		t.Errorf("%d commands only", n)
+		t.Errorf("ran only %d commands", n)
 	}
 }
 
@@ -287,6 +287,6 @@ func TestPatched(t *testing.T) {
 		}
 	}
 	if got, err := patched("a\na\n", []string{"-a"}); err == nil {
-		t.Errorf("a line that is there twice: %q", got)
+		t.Errorf("ambiguous hunk was applied: %q", got)
 	}
 }

@@ -2,7 +2,7 @@ package integration
 
 import "testing"
 
-// trades returns how many trades a test makes.
+// trades returns the number of trades for a test, which is smaller with -short.
 func trades(t testing.TB, full int) int {
 	if testing.Short() {
 		t.Logf("short: %d trades instead of %d", full/10, full)
@@ -11,7 +11,7 @@ func trades(t testing.TB, full int) int {
 	return full
 }
 
-// Random trades, the process killed in the middle and started again.
+// Random trades take effect once although the process is killed and restarted midway.
 
 func TestEmbeddedKillUnderLoad(t *testing.T) {
 	t.Parallel()

@@ -14,8 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// The database goes away and comes back: what is cached answers meanwhile, and
-// every row appears.
+// Cached instances are served during a database outage, and all rows are written afterwards.
 
 func TestServersDatabaseShutdown(t *testing.T) {
 	t.Parallel()
@@ -42,7 +41,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	if err := away(s.database); err != nil {
 		t.Fatal(err)
 	}
-	// Cached: reads and writes go on as if nothing had happened.
+	// Reads and writes of cached instances continue normally.
 	for i := range n {
 		revise(t, c, id(i), "second")
 		revise(t, c, id(i), "third")
@@ -50,7 +49,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 			t.Fatalf("%s is %q", id(i), got)
 		}
 	}
-	// Not cached: refused, soon, and for what it is.
+	// Uncached instances fail quickly with UNAVAILABLE.
 	refused := func(err error) {
 		t.Helper()
 		if code := status.Code(err); code != codes.Unavailable {
@@ -86,8 +85,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 	p.stop()
 }
 
-// The process dies while the database is away: what was acknowledged is in the
-// log only, and must be found again there.
+// If the process dies during a database outage, acknowledged changes are recovered from the log.
 func TestServersKillWhileDatabaseAway(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
@@ -100,7 +98,7 @@ func TestServersKillWhileDatabaseAway(t *testing.T) {
 	revise(t, p.client(), "p1", "second")
 	p.kill()
 
-	p = s.start() // the database is still away
+	p = s.start() // the database is still down
 	if got := revision(t, p.client(), "p1"); got != "second" {
 		t.Fatalf("after the restart p1 is %q", got)
 	}
@@ -112,7 +110,7 @@ func TestServersKillWhileDatabaseAway(t *testing.T) {
 	p.stop()
 }
 
-// A process starts although the database is away, and works once it is up.
+// A process starts while the database is down, and works once it is up.
 func TestServersDatabaseDownAtStart(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
@@ -124,11 +122,11 @@ func TestServersDatabaseDownAtStart(t *testing.T) {
 	if status.Code(err) != codes.Unavailable {
 		t.Errorf("error %v, want %v", err, codes.Unavailable)
 	}
-	// What the database's client says, with address and user, is for the log.
-	// Whoever was asked through the log names the instance, too.
+	// The driver's error contains an address and a user name, so it must appear only in the log. If
+	// the read went through the log, the processor's message names the instance.
 	processor := `"player \"p1\" is not in memory, and the database is away`
 	if _, body := p.do("GET", "/v1/players/p1", ""); strings.Contains(body, "connect") || !strings.Contains(body, `"the database `) && !strings.Contains(body, processor) {
-		t.Errorf("the caller is told %s", body)
+		t.Errorf("unexpected error body: %s", body)
 	} else if _, rest, _ := strings.Cut(body, `"error_id":"`); len(rest) < 36 || !strings.Contains(p.log(), rest[:36]) {
 		t.Errorf("the log does not have the id in %s", body)
 	}

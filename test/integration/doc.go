@@ -1,15 +1,13 @@
-// Package integration tests the rpg program as its users have it: processes of
-// the real binary, driven over gRPC, HTTP and the command line, with a real
-// PostgreSQL, and killed without warning.
+// Package integration tests the real rpg binary with a real PostgreSQL. The tests use it over gRPC,
+// HTTP and the command line, and kill it without warning.
 //
-// Every case runs on a broker of one of two kinds:
+// Each test uses one of two kinds of broker:
 //
-//   - TestEmbedded…: the one that "rpg run --embedded" brings along, which dies
-//     with the process and comes back on its data directory;
-//   - TestServers…: the Apache Kafka that RKCY_TEST_KAFKA names. Where it is
-//     unset, an embedded broker in the test process stands in, so that a plain
-//     "go test" runs the same cases.
+//   - TestEmbedded…: the broker inside "rpg run --embedded", which dies with the process
+//     and recovers from its data directory.
+//   - TestServers…: the Apache Kafka named by RKCY_TEST_KAFKA. If that is unset, an
+//     embedded broker in the test process replaces it, so that a plain "go test" runs
+//     the same cases.
 //
-// Both run in turn, see test/run. A test has a platform name of its own, so
-// that tests share a broker.
+// test/run runs both variants. Each test has a unique platform name, so tests can share a broker.
 package integration

@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// change is one record of the change feed of characters.
+// change is one record of the character change feed.
 type change struct {
 	key           string
 	version       uint64
@@ -21,15 +21,14 @@ type change struct {
 	before, after *rpgv1.Currency // before is nil for a new instance
 }
 
-// feed is all that the storage topic of characters has.
+// feed summarizes the character storage topic.
 type feed struct {
 	byTxn map[txn.ID][]change
 	last  map[string]change
 }
 
-// readFeed reads the change feed, and checks that the versions of each instance
-// are 1, 2, 3 and so on, without gap or repetition, and that no balance is
-// negative.
+// readFeed reads the change feed. It checks that the versions of each instance are consecutive from
+// 1, and that no balance is negative.
 func readFeed(s *system) *feed {
 	s.t.Helper()
 	f := &feed{byTxn: map[txn.ID][]change{}, last: map[string]change{}}
@@ -48,7 +47,7 @@ func readFeed(s *system) *feed {
 		}
 		before := f.last[c.GetKey()]
 		if got, want := c.GetAfter().GetVersion(), before.version+1; got != want {
-			s.t.Errorf("%s: version %d follows on %d", at, got, before.version)
+			s.t.Errorf("%s: version %d follows %d", at, got, before.version)
 		}
 		after := &rpgv1.Character{}
 		if err := proto.Unmarshal(c.GetAfter().GetValue(), after); err != nil {
@@ -75,8 +74,8 @@ func (s *system) readAll(topic string, fn func(record.Record) error) {
 	}
 }
 
-// openHolds returns how many holds and parked visits the state topics have.
-// Once all is done there are none.
+// openHolds returns the number of locks and waiters in the state topics. It is zero once all
+// transactions have ended.
 func openHolds(s *system) int {
 	s.t.Helper()
 	sum := 0
@@ -90,8 +89,8 @@ func openHolds(s *system) int {
 	return sum
 }
 
-// undone returns how many offsets of process topics are not done with. What follows from
-// the others is in the feed.
+// undone returns the number of unprocessed offsets in the process topics. The changes of all
+// processed ones are in the feed.
 func undone(s *system) int64 {
 	s.t.Helper()
 	sum := int64(0)
@@ -115,7 +114,7 @@ func (s *system) topicsOf(kind topology.Kind) (out []string) {
 	return out
 }
 
-// quarantined returns the records of a Concern's error topic.
+// quarantined returns a Concern's dead letters.
 func quarantined(s *system, concern string) []*rkcyv1.DeadLetter {
 	s.t.Helper()
 	var out []*rkcyv1.DeadLetter

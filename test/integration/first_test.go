@@ -13,8 +13,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 )
 
-// The README's first screen: a player is created on the command line, answered,
-// and in the database.
+// As at the start of the README, a player is created on the command line and appears in the
+// database.
 
 func TestEmbeddedFirstScreen(t *testing.T) {
 	t.Parallel()
@@ -66,7 +66,7 @@ func between(dsn, from, to string) string {
 	return text
 }
 
-// The whole of the game on the command line.
+// Every request of the game works on the command line.
 func TestServersCommandLine(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -99,8 +99,7 @@ func TestServersCommandLine(t *testing.T) {
 		}
 		return err
 	})
-	// What exists is left alone when the file is used again; what was deleted
-	// is made again.
+	// Applying the seed file again leaves existing players unchanged, and recreates deleted ones.
 	p.stop()
 	p = s.start("--seed-file", seeds)
 	edge("read", "player", "id=p1").want(t, 0, "active:     true")
@@ -109,7 +108,7 @@ func TestServersCommandLine(t *testing.T) {
 	edge("read", "player", "id=p1").want(t, 4, "UNAVAILABLE", p.at.GRPC, "--edge")
 }
 
-// create makes a player in revision "first".
+// create creates a player with revision "first".
 func create(t testing.TB, c rpgv1.RpgServiceClient, id string) {
 	t.Helper()
 	if _, err := audit.Call(t.Context(), c.CreatePlayer, player(id)); err != nil {
@@ -121,8 +120,7 @@ func player(id string) *rpgv1.CreatePlayerRequest {
 	return &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: id, Username: "name of " + id, LimitsId: "first"}}
 }
 
-// revise changes a player. The field that tells the revisions apart is one that
-// nothing depends on.
+// revise sets a player's revision, which is stored in a field that nothing else depends on.
 func revise(t testing.TB, c rpgv1.RpgServiceClient, id, revision string) {
 	t.Helper()
 	in := &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: id, LimitsId: revision}, UpdateMask: &fieldmaskpb.FieldMask{Paths: []string{"limits_id"}}}
@@ -131,7 +129,7 @@ func revise(t testing.TB, c rpgv1.RpgServiceClient, id, revision string) {
 	}
 }
 
-// revision reads which one a player is in.
+// revision reads a player's revision.
 func revision(t testing.TB, c rpgv1.RpgServiceClient, id string) string {
 	t.Helper()
 	p, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: id})
@@ -144,7 +142,7 @@ func revision(t testing.TB, c rpgv1.RpgServiceClient, id string) string {
 	return p.GetLimitsId()
 }
 
-// awaitPlayer waits until a row is as it must be.
+// awaitPlayer waits until a player's row has the given revision and version.
 func (s *system) awaitPlayer(id, revision string, version int64) {
 	s.t.Helper()
 	eventually(s.t, "row of "+id, func() error {

@@ -23,10 +23,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 )
 
-// maxRequest is the largest request, by default.
+// maxRequest is the default request size limit.
 const maxRequest = 1 << 20
 
-// answer is what came back, over either protocol.
+// answer is the status of a gRPC or HTTP response.
 type answer struct {
 	code    codes.Code
 	http    int // 0 over gRPC
@@ -61,7 +61,7 @@ func (p *process) do(method, path, body string) (answer, string) {
 	return answer{s.Code, response.StatusCode, s.Message}, string(text)
 }
 
-// raw is a codec that sends bytes as they are.
+// raw is a gRPC codec that passes bytes through unchanged.
 type raw struct{}
 
 func (raw) Name() string { return "proto" }
@@ -83,8 +83,7 @@ func (p *process) call(ctx context.Context, rpc string, request []byte) answer {
 	var response []byte
 	err := p.conn.Invoke(ctx, "/rpg.v1.RpgService/"+rpc, request, &response, grpc.ForceCodecV2(raw{}))
 	s := status.Convert(err)
-	// Of an rpc that there is not, and of a request over the limit, the service
-	// is not told: gRPC itself answers.
+	// gRPC itself rejects unknown methods and oversized requests, so these errors have no reason.
 	if err != nil && s.Code() != codes.Unimplemented && s.Code() != codes.ResourceExhausted {
 		if !slices.ContainsFunc(s.Details(), func(d any) bool {
 			i, is := d.(*errdetails.ErrorInfo)
@@ -134,13 +133,13 @@ func TestServersBadInput(t *testing.T) {
 	}
 	invalid, missing, exists, precondition := codes.InvalidArgument, codes.NotFound, codes.AlreadyExists, codes.FailedPrecondition
 	for name, c := range map[string]struct {
-		method, path, body string // over HTTP; no path: cannot be said there
-		rpc                string // over gRPC; "": cannot be said there
+		method, path, body string // the HTTP request; path is empty if HTTP cannot express it
+		rpc                string // the gRPC method; empty if gRPC cannot express it
 		request            proto.Message
 		args               []string // on the command line
 		code               codes.Code
 		http, exit         int
-		words              []string // of every message
+		words              []string // text that every error message must contain
 	}{
 		"unknown field": {
 			"POST", "/v1/players", `{"usernam":"x"}`, "", nil, []string{"create", "player", "usernam=x"},
@@ -214,7 +213,7 @@ func TestServersBadInput(t *testing.T) {
 				a, _ := p.do(c.method, c.path, c.body)
 				code := c.code
 				if name == "no such rpc" {
-					code = a.code // what HTTP calls a path that there is not
+					code = a.code // HTTP has its own code for an unknown path
 				}
 				a.want(t, code, c.http, c.words...)
 			}
@@ -247,13 +246,13 @@ func TestServersBadInput(t *testing.T) {
 	p.stop()
 }
 
-// TestServersRequestSize is about the limit of a request and one byte more.
+// A request at the size limit is accepted, and one more byte is rejected.
 func TestServersRequestSize(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
 	p := s.start()
 	create(t, p.client(), "p1")
-	// character returns a request that has size bytes.
+	// character returns a request of exactly size bytes.
 	character := func(id string, size int) *rpgv1.CreateCharacterRequest {
 		in := &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{
 			Id: id, PlayerId: "p1", Fullname: "heavy", Currency: &rpgv1.Currency{}, Items: []*rpgv1.Item{{Id: "i"}},
@@ -264,8 +263,7 @@ func TestServersRequestSize(t *testing.T) {
 		}
 		return in
 	}
-	// What fits a request need not fit an instance that is as large, with what
-	// the platform adds; it must work or be refused for that.
+	// A request of the maximum size must succeed, despite the metadata that the platform adds.
 	at := wire(t, character("c1", maxRequest))
 	p.call(t.Context(), "CreateCharacter", at).want(t, codes.OK, 0)
 	eventually(t, "the row", func() error {
@@ -297,7 +295,7 @@ func TestServersRequestSize(t *testing.T) {
 	p.stop()
 }
 
-// Every rpc is served on its path and on the one of older clients.
+// Every rpc is served on both of its HTTP paths.
 func TestServersPaths(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -340,7 +338,7 @@ func TestServersPaths(t *testing.T) {
 		a, _ := p.do("GET", path, "")
 		a.want(t, codes.NotFound, 404, path[len(path)-2:])
 	}
-	// The document names them all.
+	// The OpenAPI document lists them all.
 	_, text := p.do("GET", "/openapi.json", "")
 	var document struct {
 		Paths map[string]map[string]any

@@ -11,7 +11,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// built is the program under test, looked at once per test process.
+// built caches the path of the program under test.
 var built struct {
 	once sync.Once
 	path string

@@ -11,8 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Records that nobody can read go to the error topic, with the reason, and
-// hold nothing up, also after a restart.
+// Undecodable records are dead-lettered with the reason and do not block the partition, even after
+// a restart.
 func TestServersUndecodableRecord(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)

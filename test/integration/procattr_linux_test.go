@@ -2,8 +2,7 @@ package integration
 
 import "syscall"
 
-// endWithTest makes the kernel end a process when the test process ends,
-// however that happens.
+// endWithTest returns attributes that make the kernel kill a child when the test process exits.
 func endWithTest() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

@@ -20,8 +20,7 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// patience bounds every wait for something that must happen. No test measures
-// how long it takes.
+// patience is the timeout for every condition that must eventually hold.
 const patience = 2 * time.Minute
 
 // addresses is the content of a ready file.
@@ -37,13 +36,13 @@ type process struct {
 	readyFile string
 	logFile   string
 	at        addresses
-	done      chan struct{} // closed when it has ended
+	done      chan struct{} // closed when the process has exited
 	conn      *grpc.ClientConn
-	rpc       rpgv1.RpgServiceClient // on conn; edges are told apart by it
+	rpc       rpgv1.RpgServiceClient // uses conn; also identifies the edge
 }
 
-// launch starts "rpg run" with the arguments and does not wait until it serves.
-// When the test fails, the end of the log is shown.
+// launch starts "rpg run" with the arguments, without waiting until it is ready. If the test fails,
+// it prints the end of the process's log.
 func launch(t testing.TB, env []string, args ...string) *process {
 	t.Helper()
 	dir := t.TempDir()
@@ -63,7 +62,7 @@ func launch(t testing.TB, env []string, args ...string) *process {
 		t.Fatal(err)
 	}
 	go func() {
-		_ = p.cmd.Wait() // its exit code is what counts
+		_ = p.cmd.Wait() // the exit code is in ProcessState
 		_ = log.Close()
 		close(p.done)
 	}()
@@ -101,10 +100,10 @@ func (p *process) cleanup() {
 	p.t.Logf("log of rpg, pid %d, %v:\n%s", p.cmd.Process.Pid, p.cmd.ProcessState, log[max(0, len(log)-most):])
 }
 
-// crashed finds where a process says that it goes down, or has a data race.
+// crashed matches log lines that report a crash or a data race.
 var crashed = regexp.MustCompile(`(?m)^(panic: |fatal error: |SIG[A-Z]+: |WARNING: DATA RACE)|Assertion .* failed`)
 
-// log returns what the process has written.
+// log returns the process's output.
 func (p *process) log() string {
 	text, err := os.ReadFile(p.logFile)
 	if err != nil {
@@ -122,7 +121,7 @@ func (p *process) ended() bool {
 	}
 }
 
-// awaitReady returns once the process serves.
+// awaitReady waits until the process is serving.
 func (p *process) awaitReady() *process {
 	p.t.Helper()
 	eventually(p.t, "rpg is ready", func() error {
@@ -141,7 +140,7 @@ func (p *process) awaitReady() *process {
 	return p
 }
 
-// client returns a client of the process' gRPC edge.
+// client returns a client of the process's gRPC edge.
 func (p *process) client() rpgv1.RpgServiceClient {
 	p.t.Helper()
 	if p.conn == nil {
@@ -164,14 +163,13 @@ func (p *process) signal(s syscall.Signal) {
 
 func (p *process) interrupt() { p.signal(syscall.SIGINT) }
 
-// kill ends the process as a crash does, and returns when it is gone.
+// kill sends SIGKILL to the process and waits for it to exit.
 func (p *process) kill() {
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
-// exit waits until the process ends by itself and returns its exit code, -1 if
-// a signal ended it.
+// exit waits for the process to exit and returns its exit code, or -1 if a signal killed it.
 func (p *process) exit() int {
 	p.t.Helper()
 	select {
@@ -182,7 +180,7 @@ func (p *process) exit() int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// stop interrupts the process and expects it to end in order.
+// stop interrupts the process and expects a graceful exit.
 func (p *process) stop() {
 	p.t.Helper()
 	p.interrupt()
@@ -191,13 +189,13 @@ func (p *process) stop() {
 	}
 }
 
-// result is what a command has left.
+// result holds a command's exit code and output.
 type result struct {
 	code           int
 	stdout, stderr string
 }
 
-// rpg runs a command to its end.
+// rpg runs a command to completion.
 func rpg(t testing.TB, env []string, args ...string) result {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), program(t), args...)
@@ -212,7 +210,7 @@ func rpg(t testing.TB, env []string, args ...string) result {
 	return result{cmd.ProcessState.ExitCode(), out.String(), errOut.String()}
 }
 
-// want checks the exit code, and that the output has every word.
+// want checks the exit code, and that the output contains all the words.
 func (r result) want(t testing.TB, code int, words ...string) result {
 	t.Helper()
 	if r.code != code {
@@ -226,7 +224,7 @@ func (r result) want(t testing.TB, code int, words ...string) result {
 	return r
 }
 
-// eventually tries until check returns nil.
+// eventually calls check until it returns nil, and fails the test after patience.
 func eventually(t testing.TB, what string, check func() error) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)

@@ -2,6 +2,6 @@
 
 package integration
 
-// raceEnabled says whether the test runs with the race detector. The program
-// under test is then built with it, too.
+// raceEnabled reports whether the tests run with the race detector. If so, the program under test
+// is also built with it.
 const raceEnabled = true

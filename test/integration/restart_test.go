@@ -18,8 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 )
 
-// A second start on the same data directory finds everything again, whichever
-// way the first one ended.
+// A restart on the same data directory recovers all data, after either a graceful stop or a kill.
 func TestEmbeddedRestart(t *testing.T) {
 	t.Parallel()
 	s := newEmbedded(t)
@@ -47,7 +46,7 @@ func TestEmbeddedRestart(t *testing.T) {
 	p.stop()
 }
 
-// A data directory is for one process.
+// Only one process at a time can use a data directory.
 func TestEmbeddedDirectoryInUse(t *testing.T) {
 	t.Parallel()
 	s := newEmbedded(t)
@@ -68,7 +67,7 @@ func TestEmbeddedDirectoryInUse(t *testing.T) {
 	p.stop()
 }
 
-// No process outlives rpg, however it ends.
+// No child process outlives rpg, however it exits.
 func TestEmbeddedNoOrphans(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*process){"interrupt": (*process).stop, "kill": (*process).kill} {
@@ -105,9 +104,8 @@ func (s *system) postmaster() int {
 	return pid
 }
 
-// held starts a request that cannot be answered yet: the Concern's storage has
-// to be asked, and the database does not answer. It returns once the edge has
-// it.
+// held freezes the database and starts a read that misses the cache, so that the request blocks.
+// The returned channel receives its result.
 func held(t *testing.T, s *system, p *process) <-chan error {
 	t.Helper()
 	if err := s.database.Pause(); err != nil {
@@ -121,7 +119,7 @@ func held(t *testing.T, s *system, p *process) <-chan error {
 	return answer
 }
 
-// The first interrupt lets requests under way finish.
+// The first interrupt lets in-flight requests finish.
 func TestServersInterruptDrains(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
@@ -131,7 +129,7 @@ func TestServersInterruptDrains(t *testing.T) {
 	p.interrupt()
 	select {
 	case err := <-answer:
-		// The database was waited for, as long as a read may take.
+		// The processor waited for the database until its read timeout.
 		if !audit.Slow(err) {
 			t.Errorf("the request under way got %v, want the processor's own answer", err)
 		}
@@ -146,14 +144,15 @@ func TestServersInterruptDrains(t *testing.T) {
 	}
 }
 
-// A second interrupt ends it at once.
+// A second interrupt stops the process immediately.
 func TestServersInterruptTwice(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	p := s.start()
 	answer := held(t, s, p)
 	eventually(t, "the request is under way", func() error { return s.processed("player", 1) })
-	// One that comes before the first is taken notice of counts as the first.
+	// Keep interrupting, because a signal that arrives before the first is handled is merged with
+	// it.
 	eventually(t, "it ends", func() error {
 		p.interrupt()
 		if !p.ended() {

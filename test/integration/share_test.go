@@ -9,8 +9,8 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// share returns how many partitions each worker of a process was given last;
-// -1 if that has not happened.
+// share returns the number of partitions in the process's latest assignment to a worker, or -1 if
+// there was none.
 func (p *process) share() int {
 	share := -1
 	for line := range strings.Lines(p.log()) {
@@ -30,7 +30,7 @@ func TestServersTakeover(t *testing.T) {
 	s := newServers(t)
 	n := trades(t, 3_000)
 	first := s.start()
-	all := 0 // what each of its workers has now
+	all := 0 // partitions per worker while there is one process
 	eventually(t, "the first process has all", func() error {
 		if all = first.share(); all < 2*partitions/2 {
 			return fmt.Errorf("a worker has %d", all)
@@ -47,7 +47,7 @@ func TestServersTakeover(t *testing.T) {
 		})
 	}
 	w := newWorkload(t, first.client(), 40, n)
-	// Both edges answer for every key, whoever owns it.
+	// Both edges serve every key, whichever process owns it.
 	for _, p := range []*process{first, second} {
 		for _, id := range w.ids {
 			if _, err := p.client().ReadCharacter(t.Context(), &rpgv1.ReadCharacterRequest{Id: id}); err != nil {
@@ -61,8 +61,8 @@ func TestServersTakeover(t *testing.T) {
 	w.after(n / 3)
 	w.edges.remove(first.client())
 	first.kill()
-	w.after(2 * n / 3) // the survivor does all of it
-	third := s.start() // and gets help
+	w.after(2 * n / 3) // the survivor owns all partitions
+	third := s.start() // until a third process joins
 	w.edges.add(third.client())
 	if err := <-done; err != nil {
 		t.Fatal(err)
@@ -73,9 +73,8 @@ func TestServersTakeover(t *testing.T) {
 	third.stop()
 }
 
-// A process that was stopped for longer than its session, and so has lost its
-// partitions to another, goes on as if nothing had happened. It must not do any
-// harm, and works again.
+// A process that is frozen for longer than its session loses its partitions. When it resumes, it
+// must not corrupt anything, and must rejoin.
 func TestServersZombie(t *testing.T) {
 	t.Parallel()
 	s := newServers(t)
@@ -89,10 +88,10 @@ func TestServersZombie(t *testing.T) {
 
 	w.edges.remove(owner.client())
 	owner.signal(syscall.SIGSTOP)
-	heir := s.start() // ready once it serves its share, which is all
+	heir := s.start() // ready once it serves all partitions
 	w.edges.add(heir.client())
-	// Not for minutes, on however slow a machine: who does not acknowledge the
-	// configuration for so long is fenced, and ends.
+	// Keep the freeze short even on a slow machine, because a process that does not acknowledge the
+	// configuration for minutes is fenced and exits.
 	w.after(int(w.done.Load()) + n/20)
 	owner.signal(syscall.SIGCONT)
 	w.after(3 * n / 4)

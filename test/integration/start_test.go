@@ -13,12 +13,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// silent is an address where nobody listens. Test servers get none of the ports below
-// 1024, as they might one that was free a moment ago.
+// silent is an address at which nothing listens. Unlike a recently freed port, a port below 1024 is
+// never assigned to another test's server.
 const silent = "127.0.0.1:9"
 
-// refusedStart starts a process that must end by itself, with an exit code and
-// an explanation that has every word.
+// refusedStart starts a process, and expects it to exit with the given code and a message that
+// contains all the words.
 func (s *system) refusedStart(code int, words ...string) {
 	s.t.Helper()
 	p := s.launch()
@@ -58,7 +58,7 @@ func TestServersTablesMissing(t *testing.T) {
 	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 0)
 	s.refusedStart(3, "player", "character", "db migrate")
 	rpg(t, s.env(), "db", "status", "-f", s.file).want(t, 3, "player", "character", "db migrate")
-	// The script of the example makes them, and more than once.
+	// The example's script creates the tables, and is idempotent.
 	script := filepath.Join("..", "..", "examples", "rpg", "db", "init.sh")
 	for range 2 {
 		cmd := exec.CommandContext(t.Context(), script, "-f", s.file, "--postgres", s.dsn)
@@ -71,7 +71,7 @@ func TestServersTablesMissing(t *testing.T) {
 	s.start().stop()
 }
 
-// "run --update" does both.
+// "run --update" publishes the platform and creates the tables.
 func TestServersRunUpdate(t *testing.T) {
 	t.Parallel()
 	s := newBareServers(t)
@@ -107,7 +107,7 @@ processor:
 	rpg(t, s.env(), "run", "-f", filepath.Join(t.TempDir(), "nowhere.yaml")).want(t, 2, "nowhere.yaml", "does not exist")
 }
 
-// A published platform that does not fit the program.
+// A process does not start if the published platform does not match the program.
 func TestServersOtherApplication(t *testing.T) {
 	t.Parallel()
 	s := newBareServers(t)
@@ -115,7 +115,7 @@ func TestServersOtherApplication(t *testing.T) {
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}, {name: monster}]\nstorage: {targets: [{name: main}]}\n", s.name))
 	rpg(t, s.env(), "platform", "update", "-f", s.file).want(t, 2, `has no Concern "monster"`, "there is no character")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 3, "no configuration")
-	// Another program has it.
+	// Publish it as another program would.
 	cfg, err := platformfile.Load(s.file, func(string) string { return "" })
 	if err != nil {
 		t.Fatal(err)
@@ -138,7 +138,7 @@ func TestServersPlatformUpdate(t *testing.T) {
 		return rpg(t, s.env(), append([]string{"platform", "update", "-f", s.file}, args...)...)
 	}
 	topic := s.names().ProcessTopic("player")
-	for range 2 { // a dry run does nothing, so a second one tells the same
+	for range 2 { // a dry run changes nothing, so a second one prints the same
 		update("--dry-run").want(t, 0, "create topic "+topic+" (partitions 4", "publish version 1", "nothing was done")
 	}
 	update().want(t, 0, "create topic "+topic, "done: version 1 of "+s.name)
@@ -146,10 +146,10 @@ func TestServersPlatformUpdate(t *testing.T) {
 	update("--dry-run").want(t, 0, "nothing to do")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, s.name+" in dev, version 1", "player", "character", "4 partitions", "generation 0001")
 	rpg(t, s.env(), "platform", "show", "-f", s.file, "--json").want(t, 0, `"version"`, s.name)
-	// The flag goes before the variable, which goes before the file.
+	// The flag overrides the environment variable, which overrides the file.
 	rpg(t, []string{"RKCY_KAFKA_BOOTSTRAP=" + silent}, "platform", "show", "-f", s.file, "--kafka", s.kafka).want(t, 0, s.name)
 	rpg(t, nil, "platform", "show", "-f", s.file).want(t, 2, "kafka.bootstrap", "RKCY_KAFKA_BOOTSTRAP")
-	// What cannot be done is said, and nothing is done.
+	// An invalid update is reported and changes nothing.
 	s.write(fmt.Sprintf("name: %s\nconcerns: [{name: player}]\nstorage: {targets: [{name: main}]}\n", s.name))
 	update().want(t, 2, "there is no character, which rpg has")
 	rpg(t, s.env(), "platform", "show", "-f", s.file).want(t, 0, "version 1")

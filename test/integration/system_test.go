@@ -20,19 +20,19 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// partitions of each Concern.
+// partitions is the number of partitions per Concern.
 const partitions = 4
 
-// system is a platform of its own: what outlives the processes that work on it.
+// system is a test's platform: the servers and files that outlive its processes.
 type system struct {
 	t     testing.TB
 	name  string
 	file  string // platform file
-	kafka string // "" with embedded servers, until they run
+	kafka string // with embedded servers, empty until they are running
 	dsn   string
-	// dataDir is "" with servers.
+	// dataDir is the data directory of the embedded servers, or empty with external ones.
 	dataDir string
-	// database is the server of one's own, if it is.
+	// database is the test's private server, or nil if it uses the shared one.
 	database *devpostgres.Server
 }
 
@@ -62,7 +62,7 @@ func (s *system) write(platformFile string) {
 	}
 }
 
-// newEmbedded returns a system on the servers that rpg brings along.
+// newEmbedded returns a system that uses rpg's embedded servers.
 func newEmbedded(t testing.TB) *system {
 	t.Helper()
 	s := newSystem(t)
@@ -70,8 +70,7 @@ func newEmbedded(t testing.TB) *system {
 	return s
 }
 
-// reachableDir returns a folder that the unprivileged user of PostgreSQL can
-// pass through to.
+// reachableDir returns a directory that PostgreSQL's unprivileged user can reach.
 func reachableDir(t testing.TB) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -81,8 +80,7 @@ func reachableDir(t testing.TB) string {
 	return filepath.Join(dir, "data")
 }
 
-// newServers returns a system on servers that outlive its processes, with
-// topics and tables made.
+// newServers returns a system on external servers, with its topics and tables created.
 func newServers(t testing.TB) *system {
 	t.Helper()
 	s := newBareServers(t)
@@ -101,7 +99,7 @@ func newServersOwnDatabase(t testing.TB) *system {
 	return s
 }
 
-// newBareServers has a broker and nothing on it, and no database.
+// newBareServers returns a system with an external broker, but no topics and no database.
 func newBareServers(t testing.TB) *system {
 	t.Helper()
 	s := newSystem(t)
@@ -115,7 +113,7 @@ func (s *system) prepare() {
 	rpg(s.t, s.env(), "db", "migrate", "-f", s.file).want(s.t, 0)
 }
 
-// env names the servers to a program.
+// env returns the environment variables with the servers' addresses.
 func (s *system) env() []string {
 	if s.dataDir != "" {
 		return nil
@@ -145,7 +143,7 @@ func (s *system) start(args ...string) *process {
 	return p
 }
 
-// names returns the topics of the system.
+// names returns the system's topic and group names.
 func (s *system) names() topology.Names {
 	return platformfile.Config{File: &platformv1.File{Name: new(s.name), Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}}}}.Names()
 }
@@ -164,7 +162,7 @@ func (s *system) query(sql string, args ...any) (pgx.Rows, func(), error) {
 	return rows, func() { _ = conn.Close(s.t.Context()) }, err
 }
 
-// value returns the one value of a query.
+// value returns the single value of a query.
 func value[T any](s *system, sql string, args ...any) (T, error) {
 	rows, done, err := s.query(sql, args...)
 	defer done()
@@ -175,7 +173,7 @@ func value[T any](s *system, sql string, args ...any) (T, error) {
 	return pgx.CollectExactlyOneRow(rows, pgx.RowTo[T])
 }
 
-// ends returns how many records a topic has, those of Kafka itself included.
+// ends returns the sum of a topic's end offsets.
 func (s *system) ends(topic string) (int, error) {
 	admin, err := kafka.NewAdmin(s.stream())
 	if err != nil {
@@ -194,7 +192,7 @@ func (s *system) ends(topic string) (int, error) {
 	return n, err
 }
 
-// topics returns the topics of the broker, with their partitions.
+// topics returns the broker's topics and their partition counts.
 func (s *system) topics() map[string]int {
 	s.t.Helper()
 	admin, err := kafka.NewAdmin(s.stream())

@@ -9,8 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 )
 
-// A platform file with two databases: both get every row, also what was written
-// while one of them was away and the program was started without it.
+// Both targets receive every row, including rows written while one was down, even across a restart.
 func TestServersTwoTargets(t *testing.T) {
 	t.Parallel()
 	s := newBareServers(t)

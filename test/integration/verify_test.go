@@ -10,40 +10,37 @@ import (
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
 )
 
-// balance is what counts of a character.
+// balance holds a character's two currencies.
 type balance struct{ gold, faction int64 }
 
 func balanceOf(c *rpgv1.Currency) balance { return balance{c.GetGold(), c.GetFaction_0()} }
 
-// row is a character as the database has it.
+// row is a character's state in the database.
 type row struct {
 	balance
 	version uint64
 }
 
-// verify checks everything that a workload must leave behind, whatever was
-// killed meanwhile:
+// verify checks the invariants that must hold after a workload, whichever processes were killed:
 //
-//   - in the change feed, every acknowledged trade is found once, every unknown
-//     one at most once, a refused one never, and nothing else;
-//   - a trade is two changes, which took and gave the same, and the answer told
-//     what they made;
-//   - a model of the balances, the feed, what every edge reads and the rows of
-//     the database agree;
-//   - nothing is held any more.
+//   - The change feed contains each acknowledged trade once, each unknown one at most
+//     once, no failed one, and nothing else.
+//   - Each trade consists of two balancing changes, which match its response.
+//   - A model of the balances, the feed, reads through every edge and the database agree.
+//   - No locks remain.
 //
 // At least want trades must have succeeded.
 func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient) {
 	t := w.t
 	t.Helper()
-	// Changes are sent behind the answers, and unknown trades may still be under way: they
-	// end when their holds have.
-	eventually(t, "every hold ends", func() error {
+	// Changes are written after the responses, and unknown trades may still be running. Wait until
+	// all input is processed and all locks are released.
+	eventually(t, "all locks are released", func() error {
 		if n := undone(s); n > 0 {
 			return fmt.Errorf("%d offsets are left", n)
 		}
 		if n := openHolds(s); n > 0 {
-			return fmt.Errorf("%d holds or parked visits are left", n)
+			return fmt.Errorf("%d locks or waiters are left", n)
 		}
 		return nil
 	})
@@ -63,7 +60,7 @@ func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient
 		case o.outcome == ok && !found:
 			t.Errorf("trade %d %+v was acknowledged and is lost", i, o.trade)
 		case o.outcome == failed && found:
-			t.Errorf("trade %d %+v was refused (%v) and took effect all the same", i, o.trade, o.err)
+			t.Errorf("trade %d %+v was refused (%v) but took effect", i, o.trade, o.err)
 		case o.outcome == notTried:
 			t.Errorf("trade %d was not tried", i)
 		case o.outcome == unknown && found:
@@ -84,7 +81,7 @@ func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient
 		model[o.rhs] = balance{r.gold + o.gold, r.faction - o.faction}
 	}
 	for extra := range committed {
-		t.Errorf("the feed has a trade that nobody asked for: %+v", extra)
+		t.Errorf("the feed has a trade that no client sent: %+v", extra)
 	}
 	t.Logf("%d trades acknowledged, %d refused, %d unknown, of which %d took effect", counts[ok], counts[failed], counts[unknown], applied)
 	if counts[ok] < want {
@@ -118,7 +115,7 @@ func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient
 	if want := (balance{n, n}); total != want {
 		t.Errorf("all characters together have %v, want %v", total, want)
 	}
-	eventually(t, "the rows are what the cache has", func() error {
+	eventually(t, "the database matches the model", func() error {
 		got, err := s.characters()
 		if err == nil && !maps.Equal(got, rows) {
 			err = fmt.Errorf("%d of %d rows differ, e.g. %s", differences(got, rows), len(rows), example(got, rows))
@@ -127,8 +124,7 @@ func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient
 	})
 }
 
-// committed returns the trades that the feed has, each with its changes by
-// character.
+// committed returns the trades in the feed, each with its changes by character.
 func (w *workload) committed(f *feed) map[trade]map[string]change {
 	w.t.Helper()
 	out := map[trade]map[string]change{}
@@ -147,7 +143,7 @@ func (w *workload) committed(f *feed) map[trade]map[string]change {
 			gold, faction = -gold, -faction
 		}
 		if r.after.GetGold()-r.before.GetGold() != gold || r.before.GetFaction_0()-r.after.GetFaction_0() != faction {
-			w.t.Errorf("transaction %v has not given what it took: %v", id, changes)
+			w.t.Errorf("transaction %v credited a different amount than it debited: %v", id, changes)
 		}
 		key := trade{l.key, r.key, gold, faction}
 		if out[key] != nil {

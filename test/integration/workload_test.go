@@ -20,18 +20,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/isolation"
 )
 
-var seed = flag.Uint64("seed", rand.Uint64(), "decides which trades there are")
+var seed = flag.Uint64("seed", rand.Uint64(), "random seed for the trades")
 
 const (
-	// purse is what each character starts with, of gold and of faction_0. It is small enough that
-	// a few hundred trades bring overdrafts.
+	// purse is each character's opening balance of gold and faction_0. It is small enough that a
+	// few hundred trades cause overdrafts.
 	purse = 500
-	// inFlight is how many trades are under way at a time.
+	// inFlight is the number of concurrent trades.
 	inFlight = 64
 )
 
-// trade is one exchange. No two trades of a workload are the same, so that each
-// can be recognized in the change feed.
+// trade is one exchange. The trades of a workload are distinct, so that each can be identified in
+// the change feed.
 type trade struct {
 	lhs, rhs      string
 	gold, faction int64
@@ -44,13 +44,13 @@ func (t trade) request() *rpgv1.TradeRequest {
 	}
 }
 
-// outcome is what the client knows of a trade.
+// outcome is the result of a trade, as the client knows it.
 type outcome int
 
 const (
 	notTried outcome = iota
 	ok               // acknowledged
-	failed           // refused: it must have had no effect
+	failed           // rejected; must have had no effect
 	unknown          // may or may not have happened
 )
 
@@ -61,8 +61,7 @@ type op struct {
 	err     error
 }
 
-// workload is a number of random trades among characters. The client repeats
-// nothing.
+// workload is a list of random trades between characters. The client never retries.
 type workload struct {
 	t     testing.TB
 	ids   []string
@@ -71,7 +70,7 @@ type workload struct {
 	done  atomic.Int64 // ops that have ended
 }
 
-// newWorkload creates the characters and draws the trades.
+// newWorkload creates the characters and generates the trades.
 func newWorkload(t testing.TB, c rpgv1.RpgServiceClient, characters, trades int) *workload {
 	t.Helper()
 	t.Logf("-seed=%d", *seed)
@@ -107,7 +106,7 @@ func newWorkload(t testing.TB, c rpgv1.RpgServiceClient, characters, trades int)
 	drawn := map[trade]bool{}
 	for len(w.ops) < trades {
 		a, b := random.IntN(characters), random.IntN(characters)
-		// The square makes balances run low, so that some trades are refused.
+		// Skewed amounts make balances run low, so that some trades fail.
 		next := trade{w.ids[a], w.ids[b], random.Int64N(21) * random.Int64N(21), random.Int64N(21) * random.Int64N(21)}
 		if a == b || next.gold+next.faction == 0 || drawn[next] {
 			continue
@@ -118,8 +117,8 @@ func newWorkload(t testing.TB, c rpgv1.RpgServiceClient, characters, trades int)
 	return w
 }
 
-// run sends the trades from index from to index to, inFlight at a time, to
-// whatever edge is there; while there is none it waits.
+// run sends the trades with indices in [from, to) to any available edge, inFlight at a time. It
+// waits while no edge is available.
 func (w *workload) run(from, to int) error {
 	var group errgroup.Group
 	next := atomic.Int64{}
@@ -158,33 +157,32 @@ func (w *workload) one(i int) error {
 		w.t.Logf("trade %d: %v", i, o.err)
 	}
 	if status.Code(o.err) == codes.Unavailable && o.outcome == unknown {
-		w.edges.remove(c) // until somebody says that it is back
+		w.edges.remove(c) // until the test adds it again
 	}
 	return nil
 }
 
-// classify tells what an answer means. An error says that it may not come at
-// all.
+// classify converts a trade's error to an outcome. It returns an error if a trade should never fail
+// in that way.
 func classify(err error) (outcome, error) {
 	o, err := isolation.OutcomeOf(err)
 	return map[isolation.Outcome]outcome{isolation.OK: ok, isolation.Failed: failed, isolation.Unknown: unknown}[o], err
 }
 
-// after returns when n trades have ended, however slow the machine is, unless they
-// stand still.
+// after waits until n trades have ended. It fails only if they stop making progress.
 func (w *workload) after(n int) {
 	w.t.Helper()
 	for got := w.done.Load(); got < int64(n); got = w.done.Load() {
-		eventually(w.t, fmt.Sprintf("%d trades have ended, %d are to; one more", got, n), func() error {
+		eventually(w.t, fmt.Sprintf("another trade ends (%d of %d done)", got, n), func() error {
 			if w.done.Load() == got {
-				return errors.New("they stand still")
+				return errors.New("no progress")
 			}
 			return nil
 		})
 	}
 }
 
-// edges are the clients that can be used at a time.
+// edges is the set of currently usable clients.
 type edges struct {
 	mu      *sync.Mutex
 	clients []rpgv1.RpgServiceClient
@@ -213,7 +211,7 @@ func (e *edges) remove(c rpgv1.RpgServiceClient) {
 	e.clients = keep
 }
 
-// pick returns the i-th client, and waits while there is none.
+// pick returns a client chosen by i, and waits while there is none.
 func (e *edges) pick(ctx context.Context, i int) (rpgv1.RpgServiceClient, error) {
 	end := time.After(patience)
 	for {

@@ -43,8 +43,8 @@ func application() platform.Application {
 	}
 }
 
-// tools returns a folder of Python packages, which is filled once for each version
-// of requirements.txt.
+// tools returns a directory of Python packages, which is installed once per version of
+// requirements.txt.
 func tools(t *testing.T) string {
 	t.Helper()
 	if testing.Short() {
@@ -72,7 +72,7 @@ func tools(t *testing.T) string {
 	}
 	python(t, "", "-m", "pip", "--quiet", "--disable-pip-version-check", "install", "--root-user-action=ignore", "--no-deps", "--only-binary", ":all:",
 		"--target", half, "-r", "requirements.txt")
-	if err := os.Rename(half, dir); err != nil { // another test may have been first
+	if err := os.Rename(half, dir); err != nil { // another test may have created it first
 		if _, err := os.Stat(dir); err != nil {
 			t.Fatal(err)
 		}
@@ -83,7 +83,7 @@ func tools(t *testing.T) string {
 	return dir
 }
 
-// python runs python3 with the packages of a folder and returns what it says.
+// python runs python3 with the given PYTHONPATH and returns its output.
 func python(t *testing.T, path string, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -131,7 +131,7 @@ func TestGeneratedClient(t *testing.T) {
 	p.Verify()
 }
 
-// The checker finds what is wrong; else it would prove nothing.
+// Negative control: the checker reports the errors in an invalid document.
 func TestCheckerFindsFaults(t *testing.T) {
 	lib := tools(t)
 	answer := func(media string) string {

@@ -1,4 +1,4 @@
-// Package openapiclient has a test that others can work with the OpenAPI document
-// that edges serve: it is valid, so are its examples, and a client in Python that
-// is generated from it plays the game against a running platform.
+// Package openapiclient tests the OpenAPI document that edges serve. The document and its examples
+// must be valid, and a Python client generated from it must be able to play the game against a
+// running platform.
 package openapiclient

@@ -1,4 +1,3 @@
-// Package portaltest has the tests of the web portal's pages, in Chromium, on a
-// running platform. With -screenshots FOLDER they leave pictures of the pages, as
-// docs/guide/portal.md shows them.
+// Package portaltest tests the web portal in Chromium, against a running platform. With
+// -screenshots DIR, the tests save the screenshots for docs/guide/portal.md.
 package portaltest

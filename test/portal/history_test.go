@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 )
 
-// "A player says that his sword is gone since yesterday evening." Whoever helps him knows his name, and
-// nothing else.
+// A player reports that a sword has been missing since yesterday. Support can find the trade from
+// the player's name alone.
 func TestTheSwordIsGone(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(10)
@@ -36,7 +36,7 @@ func TestTheSwordIsGone(t *testing.T) {
 	p.shows("Transactions")
 	p.key("g")
 	p.key("h")
-	// Ended transactions get there within seconds, and the page does not look again by itself.
+	// The history lags by a few seconds, and the page does not refresh by itself.
 	p.await("the history is there", `(() => {
 		if (document.querySelector('.page.history tbody tr')) return true;
 		if (!document.querySelector('[aria-busy]')) document.querySelector('.page.history .search-form')?.requestSubmit();
@@ -65,7 +65,7 @@ func TestTheSwordIsGone(t *testing.T) {
 	p.shows("Trade, asked by 127.0.0.1, took effect on 2 instances.", "DebitFunds", "done")
 	p.await("it shows who has the sword", "[...document.querySelectorAll('.diff td.is')].some((td) => td.innerText.includes('Balmung'))")
 	p.accessible("what happened")
-	// From there to the instance, and back to its transactions.
+	// Navigate to the instance, and from there to its transactions.
 	p.visit("#/instances/character/" + own + "/history")
 	p.await("the change is there", "[...document.querySelectorAll('.changes .diff td.was')].some((td) => td.innerText.includes('Balmung'))")
 	eval[string](p, "[...document.querySelectorAll('main a')].find((a) => a.textContent.includes('Its transactions')).click(); ''")

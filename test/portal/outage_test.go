@@ -7,8 +7,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// refuse makes the server answer 503 to what the page asks of a path;
-// allow ends that.
+// refuse makes the page's requests for a path fail with 503, until allow is called.
 func (p *page) refuse(path string) {
 	p.t.Helper()
 	eval[string](p, `window.asked ??= fetch; window.refused = 0; window.fetch = (url, o) => {
@@ -23,8 +22,7 @@ func (p *page) allow() {
 	eval[string](p, "window.fetch = asked; ''")
 }
 
-// While the log cannot be read, a transaction's page keeps what it shows, and goes on
-// asking.
+// While the log is unavailable, a transaction's page keeps its content and keeps polling.
 func TestTransactionWhileNothingCanBeRead(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(1)
@@ -40,10 +38,10 @@ func TestTransactionWhileNothingCanBeRead(t *testing.T) {
 	p.allow()
 	p.shows("Steps", "delayed")
 	p.refuse("/v1/activity/transactions/")
-	p.await("it asks again and again", "refused > 1")
+	p.await("it keeps polling", "refused > 1")
 	p.shows("Steps", "delayed", "As of ")
 	p.allow()
-	p.await("it is of now again", "!document.querySelector('main .stale')")
+	p.await("the data is current again", "!document.querySelector('main .stale')")
 	p.button("main", "Cancel…")
 	p.reason("enough")
 	p.await("it is cancelled", "document.querySelector('main .badge').innerText.includes('aborted')")
@@ -52,7 +50,7 @@ func TestTransactionWhileNothingCanBeRead(t *testing.T) {
 	}
 }
 
-// What cannot be read now is not shown as if it were of now.
+// Data that cannot be refreshed is marked as stale.
 func TestStatusWhileNothingCanBeRead(t *testing.T) {
 	w := newWorld(t, false)
 	p := w.open(t)
@@ -66,23 +64,23 @@ func TestStatusWhileNothingCanBeRead(t *testing.T) {
 		p.key("r")
 		p.await("it asks again", "refused > 1")
 		if n := eval[int](p, "document.querySelectorAll('main .stale').length"); n != 1 {
-			t.Errorf("%s says so %d times", hash, n)
+			t.Errorf("%s has %d stale notices, want 1", hash, n)
 		}
 		p.allow()
 		p.key("r")
-		p.await("it is of now again", "!document.querySelector('main .stale') && document.querySelector('main').innerText.includes("+quote(text)+")")
+		p.await("the data is current again", "!document.querySelector('main .stale') && document.querySelector('main').innerText.includes("+quote(text)+")")
 	}
 }
 
-// The history of an instance can be long: it is read once, and again when that is asked
-// for. Timers are let run at once, so that whoever asks by the clock shows.
+// An instance's history can be long, so it is read once, and again only on request. The test makes
+// timers fire immediately, to expose any polling.
 func TestHistoryIsReadOnce(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(1)
 	w.characters(heroes...)
 	p := w.open(t)
 	p.shows("Transactions", "create")
-	p.visit("#/concerns") // no timer of the first page is left
+	p.visit("#/concerns") // leave the first page, which stops its timers
 	eval[string](p, `window.asked = fetch; window.histories = 0; window.fetch = (url, o) => { if (url.includes('/history')) histories++; return asked(url, o); };
 		const later = setTimeout; window.setTimeout = (run, ms) => later(run, 0); ''`)
 	p.visit("#/instances/character/" + heroes[0] + "/history")

@@ -11,8 +11,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Records that share an offset are rows of their own: one is chosen at a time, and j goes
-// on from it.
+// Records that share an offset get separate rows, which j selects one at a time.
 func TestMessagesThatShareAnOffset(t *testing.T) {
 	w := newWorld(t, false)
 	producer, err := kafka.NewProducer(kafka.Config{Bootstrap: w.cfg.GetKafka().GetBootstrap()})

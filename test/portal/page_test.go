@@ -22,14 +22,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/test/browser"
 )
 
-// page is a tab of a browser with the portal.
+// page is a browser tab that shows the portal.
 type page struct {
 	t     *testing.T
 	ctx   context.Context
 	world *world
 }
 
-// open opens the portal. Errors with an expected text are none.
+// open opens the portal. Console errors that contain an expected text are ignored.
 func (w *world) open(t *testing.T, expected ...string) *page {
 	t.Helper()
 	p := &page{t: t, ctx: browser.New(t, expected...), world: w}
@@ -45,7 +45,7 @@ func (p *page) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// eval runs JavaScript, and returns what it gives.
+// eval evaluates JavaScript and returns the result.
 func eval[T any](p *page, js string) T {
 	p.t.Helper()
 	out, err := chromedp.Run(p.ctx, chromedp.Evaluate[T](js, chromedp.EvalAwaitPromise))
@@ -55,7 +55,7 @@ func eval[T any](p *page, js string) T {
 	return out
 }
 
-// await waits until JavaScript says true. What it says last is part of the failure.
+// await waits until a JavaScript expression is true. On a timeout, it fails with the page's state.
 func (p *page) await(what, js string) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
@@ -67,7 +67,7 @@ func (p *page) await(what, js string) {
 		}
 		if ctx.Err() != nil {
 			state, _ := chromedp.Run(p.ctx, chromedp.Evaluate[string](stateScript))
-			p.t.Fatalf("never: %s (%v). The page is %s", what, err, state)
+			p.t.Fatalf("timed out waiting for: %s (%v). The page is %s", what, err, state)
 		}
 		select {
 		case <-ctx.Done():
@@ -76,11 +76,11 @@ func (p *page) await(what, js string) {
 	}
 }
 
-// stateScript tells where a page is, and the beginning of what it says.
+// stateScript returns the page's location, focus and the beginning of its text.
 const stateScript = `location.hash + '; focus: ' + document.activeElement?.outerHTML.slice(0, 120) + '; chosen: ' +
 	document.querySelector('.chosen')?.outerHTML.slice(0, 200) + '\n' + document.body.innerText.replace(/\s+/g, ' ').slice(0, 1500)`
 
-// shows waits until the main part of the page has a text.
+// shows waits until the main element contains all the texts.
 func (p *page) shows(texts ...string) {
 	p.t.Helper()
 	for _, text := range texts {
@@ -89,19 +89,18 @@ func (p *page) shows(texts ...string) {
 }
 
 func quote(s string) string {
-	raw, _ := json.Marshal(s) // texts always can
+	raw, _ := json.Marshal(s) // cannot fail for a string
 	return string(raw)
 }
 
-// visit goes to a page of the portal.
+// visit navigates to a page of the portal.
 func (p *page) visit(hash string) {
 	p.t.Helper()
 	eval[string](p, "location.hash = "+quote(hash)+"; ''")
 	p.await("the page is "+hash, "decodeURIComponent(location.hash) === decodeURIComponent("+quote(hash)+") && document.querySelector('main .page')")
 }
 
-// key sends a key that means something here, and that is not typed then. Press
-// types it in any case.
+// key sends a keyboard shortcut without inserting its character. Use press to type text.
 func (p *page) key(key string) {
 	p.t.Helper()
 	p.do(chromedp.Func(func(ctx context.Context, t *chromedp.Target) error {
@@ -114,13 +113,13 @@ func (p *page) key(key string) {
 	}))
 }
 
-// press sends keys to what has the focus.
+// press types keys into the focused element.
 func (p *page) press(keys string) {
 	p.t.Helper()
 	p.do(chromedp.KeyEvent(keys))
 }
 
-// button clicks the first one in a place whose text begins so.
+// button clicks the first button within the selector place whose label starts with text.
 func (p *page) button(place, text string) {
 	p.t.Helper()
 	find := "[...document.querySelectorAll(" + quote(place+" button") + ")].find((b) => b.textContent.trim().startsWith(" + quote(text) + "))"
@@ -128,7 +127,7 @@ func (p *page) button(place, text string) {
 	eval[string](p, find+".click(); ''")
 }
 
-// reason gives the reason that a dialog asks for, and without which it does nothing.
+// reason checks that a dialog requires a reason, then enters text and submits it.
 func (p *page) reason(text string) {
 	p.t.Helper()
 	p.await("it asks for a reason", "document.querySelector('dialog #reason')")
@@ -138,7 +137,7 @@ func (p *page) reason(text string) {
 	p.press(kb.Enter)
 }
 
-// scheme sets what the system prefers.
+// scheme sets the system's preferred color scheme.
 func (p *page) scheme(name string) {
 	p.t.Helper()
 	p.do(chromedp.Func(func(ctx context.Context, t *chromedp.Target) error {
@@ -149,7 +148,8 @@ func (p *page) scheme(name string) {
 	}))
 }
 
-// accessible reports what people who do not see the page could not use.
+// accessible checks that controls have accessible names, that there is one main heading, and that
+// text has enough contrast.
 func (p *page) accessible(name string) {
 	p.t.Helper()
 	unnamed := eval[[]string](p, `[...document.querySelectorAll('button, a[href], input, select, textarea, summary, table, [role=table], [role=img], nav, dialog')]
@@ -167,7 +167,7 @@ func (p *page) accessible(name string) {
 	}
 }
 
-// narrow reports what has no room on a telephone, or no name there.
+// narrow checks that the page fits a phone's screen and is still accessible.
 func (p *page) narrow(name string) {
 	p.t.Helper()
 	p.do(chromedp.EmulateViewport(390, 800))
@@ -182,8 +182,7 @@ func (p *page) narrow(name string) {
 	p.do(chromedp.EmulateViewport(1280, 860))
 }
 
-// contrastScript lists texts whose contrast to what is behind them is below 4.5.
-// What cannot be used may be fainter.
+// contrastScript lists texts whose contrast ratio is below 4.5. Disabled controls are exempt.
 const contrastScript = `(() => {
 	const canvas = new OffscreenCanvas(1, 1), pen = canvas.getContext('2d', {willReadFrequently: true});
 	const rgba = (c) => { pen.clearRect(0, 0, 1, 1); pen.fillStyle = c; pen.fillRect(0, 0, 1, 1); const d = pen.getImageData(0, 0, 1, 1).data; return [d[0], d[1], d[2], d[3] / 255]; };
@@ -203,7 +202,7 @@ const contrastScript = `(() => {
 	return [...new Set(found)].slice(0, 8);
 })()`
 
-// picture keeps what the page looks like, if pictures are wanted.
+// picture saves a screenshot if -screenshots is set.
 func (p *page) picture(name string) {
 	p.t.Helper()
 	if *screenshots == "" {
@@ -223,8 +222,7 @@ func (p *page) picture(name string) {
 
 func distance(a, b uint8) int { return max(int(a), int(b)) - min(int(a), int(b)) }
 
-// smaller reduces a picture to 256 colours: those that it has most of, of which
-// no two look alike.
+// smaller reduces a PNG to its 256 most frequent, visibly distinct colors.
 func smaller(raw []byte) ([]byte, error) {
 	from, err := png.Decode(bytes.NewReader(raw))
 	if err != nil {
@@ -244,7 +242,7 @@ func smaller(raw []byte) ([]byte, error) {
 	}
 	slices.SortFunc(all, func(a, b color.RGBA) int { return counts[b] - counts[a] })
 	var palette color.Palette
-	for _, least := range []int{7, 2} { // then what is left is for shades
+	for _, least := range []int{7, 2} { // fill the rest of the palette with finer shades
 		for _, c := range all {
 			near := func(own color.Color) bool {
 				o, _ := own.(color.RGBA)

@@ -16,14 +16,13 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Every page shows what there is, can be read by everybody, in light and in dark,
-// and does what its buttons say.
+// Every page shows its data, is accessible in light and dark mode, and has working buttons.
 func TestPages(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(12)
 	w.characters(heroes...)
 	w.load(400, heroes...)
-	if *screenshots != "" { // so that there are curves to be seen
+	if *screenshots != "" { // generate traffic for the charts
 		for i := range 40 {
 			w.load(60+30*(i%7), heroes...)
 			time.Sleep(time.Second)
@@ -37,7 +36,7 @@ func TestPages(t *testing.T) {
 		t.Fatal("a handler that panics answered")
 	}
 	w.broken.Store(false)
-	// An instance that there is not, and a platform file that is refused.
+	// Expect errors for a missing instance and an invalid platform file.
 	p := w.open(t, "status of 404", "status of 400")
 	p.scheme("light")
 
@@ -55,7 +54,7 @@ func TestPages(t *testing.T) {
 	p.button("main", "Clear the filter")
 	p.shows("DebitFunds")
 
-	// The trade of 42, step by step.
+	// Inspect the trade of 42 gold.
 	p.visit("#/instances/character/" + heroes[1] + "/history")
 	p.await("changes are listed, the newest first", "document.querySelector('.changes > li .diff td.is')")
 	trade := eval[string](p, "document.querySelector('.changes > li a').textContent")
@@ -176,14 +175,14 @@ func TestPages(t *testing.T) {
 	p.picture("platform-audit")
 
 	p.visit("#/messages?since=")
-	p.button("main", "Look at the last hour") // nothing is written just now
+	p.button("main", "Look at the last hour") // nothing is being written right now
 	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
 	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
 	}
 	written := "[...document.querySelectorAll('.vrow')].find((r) => r.innerText.includes('visit') && r.innerText.includes('late'))"
 	p.await("a record that is written appears", written)
-	// Others that have come since may have moved it.
+	// Newer records may have moved the row.
 	p.await("it is decoded", "("+written+"?.click(), document.querySelector('.detail .tree'))")
 	p.accessible("messages")
 	p.picture("messages")
@@ -201,7 +200,7 @@ func TestPages(t *testing.T) {
 		p.narrow(hash)
 	}
 
-	// What is old is deleted, once it was shown what that is.
+	// A purge shows a preview, and then deletes the old records.
 	p.scheme("light")
 	p.visit("#/platform")
 	p.button("main", "Purge")
@@ -219,7 +218,7 @@ func TestPages(t *testing.T) {
 	p.shows("purge", "they were looked at")
 }
 
-// The list has every one of ten thousand transactions, and the document a few.
+// The list scrolls through ten thousand transactions while rendering only a few rows.
 func TestTenThousand(t *testing.T) {
 	const n = 10_000
 	w := newWorld(t, false)
@@ -235,7 +234,7 @@ func TestTenThousand(t *testing.T) {
 	p.await("the first ones are drawn", rows+" > 10 && !document.querySelector('.vrow.waiting')")
 	first := eval[int](p, "Number(document.querySelector('[role=table]').getAttribute('aria-rowcount'))")
 
-	// To the end and back: what is seen is loaded, what is not seen is not drawn.
+	// Scroll to the end and back. Visible rows are loaded, and others are not rendered.
 	for _, at := range []string{"1", "0.5", "0.83", "1"} {
 		eval[string](p, "{ const s = document.querySelector('.vscroll'); s.scrollTop = (s.scrollHeight - s.clientHeight) * "+at+"; } ''")
 		p.await("the rows at "+at+" are loaded", fmt.Sprintf(
@@ -243,7 +242,7 @@ func TestTenThousand(t *testing.T) {
 	}
 	p.await("the oldest transaction is the last row", fmt.Sprintf("[...document.querySelectorAll('.vrow')].at(-1) && [...document.querySelectorAll('.vrow')].some((r) => Number(r.getAttribute('aria-rowindex')) === %d && r.innerText.includes('create'))", first))
 
-	// What comes meanwhile does not move what is read.
+	// New transactions do not shift the visible rows.
 	seen := eval[string](p, "[...document.querySelectorAll('.vrow')].map((r) => r.innerText).join('|')")
 	if err := w.fund(heroes[0], 1); err != nil {
 		t.Fatal(err)
@@ -255,7 +254,7 @@ func TestTenThousand(t *testing.T) {
 	eval[string](p, "document.querySelector('.newer').click(); ''")
 	p.await("it is on top", total(first+1)+" && document.querySelector('.vscroll').scrollTop === 0 && document.querySelector('.newer').hidden")
 
-	// A filter is applied to all of them.
+	// A filter applies to all transactions, not only the rendered ones.
 	p.key("/")
 	p.press(heroes[7])
 	p.await("a key is found", "document.querySelector('.page-head').innerText.includes('match') && !document.querySelector('.vrow.waiting') && "+
@@ -263,7 +262,7 @@ func TestTenThousand(t *testing.T) {
 	p.await("it is in the address", "location.hash.includes('key="+heroes[7]+"')")
 }
 
-// Everything can be reached by keyboard.
+// Every page can be used with the keyboard.
 func TestKeyboard(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(4)
@@ -274,7 +273,7 @@ func TestKeyboard(t *testing.T) {
 	chosen := func(row int) string {
 		return fmt.Sprintf("document.querySelector('.vrow.chosen')?.getAttribute('aria-rowindex') === '%d' && document.querySelector('.vscroll').getAttribute('aria-activedescendant') === document.querySelector('.vrow.chosen').id", row)
 	}
-	p.key(" ") // nothing new comes between
+	p.key(" ") // pause live updates
 	p.await("it is stopped", "document.querySelector('main').innerText.includes('Stopped')")
 	p.key("j")
 	p.await("j chooses the first row", chosen(1))
@@ -313,7 +312,7 @@ func TestKeyboard(t *testing.T) {
 	p.await("Esc leaves it", "!document.activeElement.matches('input')")
 }
 
-// The theme is the system's, until one is chosen, which stays.
+// The theme follows the system until the user chooses one, which is then remembered.
 func TestTheme(t *testing.T) {
 	w := newWorld(t, false)
 	p := w.open(t)
@@ -333,8 +332,8 @@ func TestTheme(t *testing.T) {
 	p.await("d is light", "!"+dark)
 }
 
-// Who may only look sees all, and can do nothing: neither by the buttons nor
-// without them. Who may act gives a reason.
+// A viewer can see everything but change nothing, either through the buttons or through the API. An
+// operator must give a reason for each action.
 func TestRoles(t *testing.T) {
 	w := newWorld(t, true)
 	heroes := ids(2)
@@ -396,14 +395,14 @@ func TestRoles(t *testing.T) {
 		t.Errorf("a rollback by an operator: %d", code)
 	}
 
-	// A filter that nothing of can be cancelled does not cancel everything.
+	// A filter that matches no cancellable state must not cancel everything.
 	for _, query := range []string{"state=aborted", "age=n600000"} {
 		p.visit("#/transactions?" + query)
 		p.button("main", "Cancel many")
 		p.await("it is not with "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not with this filter') && !document.querySelector('dialog #reason')")
 		p.press(kb.Escape)
 	}
-	// One transaction is cancelled: that needs a reason, too.
+	// Cancelling a single transaction also requires a reason.
 	ended := w.later(heroes[0], 5)
 	p.visit("#/transactions?state=delayed")
 	p.await("it waits", "document.querySelector('.vrow .commands')")
@@ -416,7 +415,7 @@ func TestRoles(t *testing.T) {
 	if err := <-ended; txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("it ended with %v", err)
 	}
-	// And all that a filter names, once it has shown them.
+	// A bulk cancel first shows the matching transactions.
 	ended = w.later(heroes[1], 5)
 	p.visit("#/transactions?state=delayed")
 	p.await("it waits", "document.querySelector('.vrow .commands')")

@@ -38,14 +38,14 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-var screenshots = flag.String("screenshots", "", "leave pictures of the pages in this folder")
+var screenshots = flag.String("screenshots", "", "save screenshots of the pages in this directory")
 
 func TestMain(m *testing.M) {
 	flag.Parse()
 	os.Exit(devpostgres.Main(m))
 }
 
-// clumsy are the rules of the game; while broken, characters cannot be funded.
+// clumsy wraps the character logic. While broken is set, Fund panics.
 type clumsy struct {
 	logic.Character
 	broken *atomic.Bool
@@ -66,7 +66,7 @@ type world struct {
 	node   *node.Node
 	game   rpgv1.RpgServiceClient
 	runner txn.Runner
-	// keys are API keys by role, if the platform asks who somebody is.
+	// keys holds an API key for each role, if authentication is enabled.
 	keys map[auth.Role]string
 }
 
@@ -90,7 +90,8 @@ func newWorld(t *testing.T, authenticated bool) *world {
 		Concerns: []*platformv1.Concern{{Name: new("player"), Partitions: new(int32(2))}, {Name: new("character"), Partitions: new(int32(4))}},
 		Storage:  &platformv1.Storage{Targets: []*platformv1.Target{{Name: new("main"), Dsn: new(devpostgres.Test(t).NewDatabase(t))}}},
 		Edge:     &platformv1.Edge{Http: new("127.0.0.1:0"), Grpc: new("127.0.0.1:0")},
-		// It runs when a test says so, and fails: there is no such character.
+		// The schedule runs only when a test triggers it, and then fails because it names no
+		// character.
 		Schedules: []*platformv1.Schedule{{Name: new("salary"), Cron: new(audit.DistantCron()), Method: new("rpg.v1.RpgService/FundCharacter")}},
 	}})
 	if *screenshots != "" {
@@ -130,7 +131,7 @@ func newWorld(t *testing.T, authenticated bool) *world {
 	return w
 }
 
-// keyFile makes a key of each role.
+// keyFile creates a key for each role, and returns the path of the key file.
 func (w *world) keyFile() string {
 	var lines strings.Builder
 	for r := auth.Viewer; r <= auth.Admin; r++ {
@@ -180,7 +181,7 @@ func (w *world) url() string { return "http://" + w.node.PortalAddr() + "/" }
 
 func gold(n int64) *rpgv1.Currency { return &rpgv1.Currency{Gold: n} }
 
-// characters makes them, five of each player.
+// characters creates the characters, five per player.
 func (w *world) characters(ids ...string) {
 	w.t.Helper()
 	for i, id := range ids {
@@ -211,7 +212,7 @@ func (w *world) fund(id string, amount int64) error {
 	return err
 }
 
-// later funds a character in five minutes. What is returned gives how that ended.
+// later funds a character after five minutes. The returned channel receives the outcome.
 func (w *world) later(id string, amount int64) <-chan error {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), 9*time.Minute)
@@ -227,7 +228,7 @@ func (w *world) later(id string, amount int64) <-chan error {
 	return done
 }
 
-// load sends so many requests, many at a time.
+// load sends n requests, 64 at a time.
 func (w *world) load(n int, ids ...string) {
 	w.t.Helper()
 	next := make(chan int)
@@ -246,7 +247,7 @@ func (w *world) load(n int, ids ...string) {
 					_, err = w.game.ReadCharacter(w.t.Context(), &rpgv1.ReadCharacterRequest{Id: a})
 				default:
 					if err = w.trade(a, b, 1_000_000); status.Code(err) == codes.FailedPrecondition {
-						err = nil // nobody has that much
+						err = nil // this trade is meant to fail
 					}
 				}
 				if err != nil {

@@ -13,8 +13,8 @@ import (
 	"strings"
 )
 
-// accepted are faults that are known here: ID, module, version that mends it, and why
-// it is not mended; # begins a comment.
+// accepted lists the accepted vulnerabilities, one per line: ID, module, fixed version, and why it
+// is not fixed here. # starts a comment.
 //
 //go:embed accepted.txt
 var accepted string
@@ -31,17 +31,17 @@ func readAccepted(text string) (map[string]acceptance, error) {
 		}
 		f := strings.Fields(line)
 		if len(f) < 4 || out[f[0]].why != "" {
-			return nil, fmt.Errorf("accepted.txt: %q: want ID, module, version that mends it (or -) and why, each ID once", line)
+			return nil, fmt.Errorf("accepted.txt: %q: want ID, module, fixed version (or -) and a reason, with each ID listed once", line)
 		}
 		out[f[0]] = acceptance{f[1], f[2], strings.Join(f[3:], " ")}
 	}
 	return out, nil
 }
 
-// fault is one that is called.
+// fault is a vulnerability in reachable code.
 type fault struct{ id, module, version, fixed, summary, example string }
 
-// message is what govulncheck writes with -format json, as far as it is needed.
+// message holds the relevant fields of govulncheck's JSON output.
 type message struct {
 	OSV *struct {
 		ID      string `json:"id"`
@@ -59,21 +59,21 @@ type message struct {
 	} `json:"finding"`
 }
 
-// check runs govulncheck, and returns an error if something is called that has a fault
-// which is not in the list.
+// check runs govulncheck, and returns an error if it finds a reachable vulnerability that is not in
+// list.
 func check(out io.Writer, list map[string]acceptance, program, database string, patterns ...string) error {
 	faults, err := find("", program, database, patterns...)
 	if err != nil {
 		return err
 	}
 	if bad := judge(out, list, faults); bad > 0 {
-		return fmt.Errorf("%d faults of dependencies are called; upgrade what has them, or put them into test/vulndb/accepted.txt with a reason. "+
+		return fmt.Errorf("%d reachable vulnerabilities; upgrade the affected modules, or add them to test/vulndb/accepted.txt with a reason. "+
 			"All traces: %s -show traces -db %s %s", bad, program, database, strings.Join(patterns, " "))
 	}
 	return nil
 }
 
-// find runs govulncheck in a folder.
+// find runs govulncheck in dir and returns the reachable vulnerabilities.
 func find(dir, program, database string, patterns ...string) ([]fault, error) {
 	cmd := exec.Command(program, append([]string{"-format", "json", "-db", database}, patterns...)...)
 	cmd.Dir = dir
@@ -90,21 +90,21 @@ func find(dir, program, database string, patterns ...string) ([]fault, error) {
 	return faults, nil
 }
 
-// judge tells the faults, and returns how many are not accepted.
+// judge prints the vulnerabilities, and returns how many are not accepted.
 func judge(out io.Writer, list map[string]acceptance, faults []fault) (bad int) {
 	for _, f := range faults {
 		a, known := list[f.id]
 		if known && a.module == f.module && a.fixed == f.fixed {
-			_, _ = fmt.Fprintf(out, "%s in %s@%s, mended in %s, is accepted: %s (%s)\n", f.id, f.module, f.version, f.fixed, a.why, f.summary)
+			_, _ = fmt.Fprintf(out, "%s in %s@%s, fixed in %s, is accepted: %s (%s)\n", f.id, f.module, f.version, f.fixed, a.why, f.summary)
 			continue
 		}
 		bad++
-		_, _ = fmt.Fprintf(out, "%s in %s@%s, mended in %s, called by %s: %s\n", f.id, f.module, f.version, f.fixed, f.example, f.summary)
+		_, _ = fmt.Fprintf(out, "%s in %s@%s, fixed in %s, called by %s: %s\n", f.id, f.module, f.version, f.fixed, f.example, f.summary)
 	}
 	return bad
 }
 
-// called returns the faults in what govulncheck has found that are called, by ID.
+// called returns the reachable vulnerabilities in govulncheck's output, sorted by ID.
 func called(raw []byte) ([]fault, error) {
 	summaries, faults := map[string]string{}, map[string]fault{}
 	for d := json.NewDecoder(bytes.NewReader(raw)); ; {
@@ -118,7 +118,7 @@ func called(raw []byte) ([]fault, error) {
 			summaries[m.OSV.ID] = m.OSV.Summary
 		}
 		if m.Finding == nil || len(m.Finding.Trace) == 0 || m.Finding.Trace[0].Function == "" {
-			continue // of a package or a module that is there
+			continue // the package or module is used, but not the vulnerable function
 		}
 		at, from := m.Finding.Trace[0], m.Finding.Trace[len(m.Finding.Trace)-1]
 		faults[m.Finding.OSV] = fault{

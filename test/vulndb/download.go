@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// downloaded is what "go mod download -json" tells.
+// downloaded is the output of "go mod download -json".
 type downloaded struct {
 	Version, Dir, Info, Sum, Error string
 }
 
-// download brings a module into the module cache, if it is not there yet.
+// download ensures that a module version is in the module cache.
 func download(module, version string) (*downloaded, error) {
 	cmd := exec.Command("go", "mod", "download", "-json", module+"@"+version)
-	cmd.Dir = os.TempDir() // in no module
+	cmd.Dir = os.TempDir() // outside any module
 	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=mod")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
@@ -38,7 +38,7 @@ func download(module, version string) (*downloaded, error) {
 	return d, nil
 }
 
-// time returns when the version was made.
+// time returns the version's timestamp.
 func (d *downloaded) time() (time.Time, error) {
 	raw, err := os.ReadFile(d.Info)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// entry is what the index has of an entry of the database.
+// entry holds the fields of a database entry that the index needs.
 type entry struct {
 	ID       string    `json:"id"`
 	Modified time.Time `json:"modified"`
@@ -23,7 +23,7 @@ type entry struct {
 	} `json:"affected"`
 }
 
-// module and vuln are of index/modules.json.
+// module and vuln are the elements of index/modules.json.
 type module struct {
 	Path  string `json:"path"`
 	Vulns []vuln `json:"vulns"`
@@ -34,10 +34,10 @@ type vuln struct {
 	Modified time.Time `json:"modified"`
 }
 
-// layOut replaces a folder by a database that has the entries of the module's data/osv,
-// as of a time, and returns how many there are:
+// layOut replaces folder with a database built from the module's data/osv, dated taken, and returns
+// the number of entries. The layout is:
 //
-//	index/db.json       when it was changed
+//	index/db.json       the modification time
 //	index/modules.json  the entries of each module
 //	ID/GO-….json        an entry
 func layOut(source fs.FS, taken time.Time, folder string) (int, error) {
@@ -67,7 +67,7 @@ func layOut(source fs.FS, taken time.Time, folder string) (int, error) {
 			return 0, fmt.Errorf("%s: it has the ID %q and %d modules", file, e.ID, len(e.Affected))
 		}
 		if e.Modified.Before(time.Unix(0, 0)) {
-			e.Modified = taken // the source leaves that to its history
+			e.Modified = taken // the source records the time only in its git history
 		}
 		for _, a := range e.Affected {
 			m := modules[a.Package.Name]

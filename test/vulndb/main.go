@@ -1,13 +1,13 @@
-// Command vulndb says whether known faults of dependencies are called, by
-// govulncheck. It lays the Go vulnerability database out as a folder that govulncheck
-// reads, from the module golang.org/x/vulndb, so that CI goes by a pinned version and
-// needs the module proxy only.
+// Command vulndb uses govulncheck to find reachable vulnerabilities in dependencies. It builds the
+// Go vulnerability database from the module golang.org/x/vulndb, so that CI uses a pinned version
+// and needs only the module proxy.
 //
-//	vulndb make FOLDER                    the version in pin.txt
-//	vulndb -version latest make FOLDER    another, and what to put into pin.txt
+//	vulndb make DIR                    the version in pin.txt
+//	vulndb -version latest make DIR    another version; prints its pin.txt line
 //	vulndb check PROGRAM URL PATTERN...   run govulncheck with a database
 //
-// Faults that are in accepted.txt, each with its reason, are told and do not fail.
+// Vulnerabilities that are listed in accepted.txt, with a reason, are reported but do not fail the
+// check.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 	"strings"
 )
 
-// pin is a line as in go.sum: module, version and sum.
+// pin is a line in the format of go.sum: module, version and checksum.
 //
 //go:embed pin.txt
 var pin string
@@ -33,7 +33,7 @@ func main() {
 
 func run(args []string) error {
 	flags := flag.NewFlagSet("vulndb", flag.ContinueOnError)
-	version := flags.String("version", "", "of golang.org/x/vulndb; latest for the newest (default: the one in pin.txt)")
+	version := flags.String("version", "", "version of golang.org/x/vulndb, or latest (default: the one in pin.txt)")
 	if err := flags.Parse(args); errors.Is(err, flag.ErrHelp) {
 		return nil
 	} else if err != nil {
@@ -49,14 +49,14 @@ func run(args []string) error {
 		}
 		return check(os.Stdout, list, flags.Arg(1), flags.Arg(2), flags.Args()[3:]...)
 	default:
-		return errors.New("usage: vulndb [-version VERSION] make FOLDER | check PROGRAM URL PATTERN, which may be repeated")
+		return errors.New("usage: vulndb [-version VERSION] make DIR | check PROGRAM URL PATTERN, which may be repeated")
 	}
 }
 
 func makeDatabase(version, folder string) error {
 	fields := strings.Fields(pin)
 	if len(fields) != 3 {
-		return errors.New("pin.txt has not module, version and sum")
+		return errors.New("pin.txt must contain a module, a version and a checksum")
 	}
 	module, wanted, sum := fields[0], fields[1], fields[2]
 	if version != "" && version != wanted {
@@ -69,7 +69,7 @@ func makeDatabase(version, folder string) error {
 	if sum == "" {
 		fmt.Printf("%s %s %s\n", module, d.Version, d.Sum)
 	} else if d.Sum != sum {
-		return fmt.Errorf("%s@%s has the sum %s, and %s is pinned: it is not what it was", module, wanted, d.Sum, sum)
+		return fmt.Errorf("%s@%s has checksum %s, but pin.txt has %s", module, wanted, d.Sum, sum)
 	}
 	taken, err := d.time()
 	if err != nil {
@@ -79,9 +79,9 @@ func makeDatabase(version, folder string) error {
 	if err != nil {
 		return err
 	}
-	// An empty database finds nothing, which would look like good news.
+	// An empty database would report no vulnerabilities and pass.
 	if n < 1000 {
-		return fmt.Errorf("%s@%s has %d entries only; are they in another folder now?", module, d.Version, n)
+		return fmt.Errorf("%s@%s has only %d entries; check whether data/osv has moved", module, d.Version, n)
 	}
 	return nil
 }

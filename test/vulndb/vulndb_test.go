@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// An entry says that strings.ToUpper is at fault, another one that a module is.
+// Two database entries: one for strings.ToUpper, and one for two unrelated modules.
 const (
 	loud = `{"schema_version": "1.3.1", "id": "GO-2000-0001", "modified": "0001-01-01T00:00:00Z", "summary": "Too loud", "details": "It shouts.",
 "affected": [{"package": {"name": "stdlib", "ecosystem": "Go"}, "ranges": [{"type": "SEMVER", "events": [{"introduced": "0"}]}],
@@ -56,7 +56,7 @@ func TestLayOut(t *testing.T) {
 	}
 }
 
-// govulncheck reads what is laid out: a fault that is called is found, and no other.
+// govulncheck can read the generated database, and reports only reachable vulnerabilities.
 func TestCheck(t *testing.T) {
 	if testing.Short() {
 		t.Skip("SKIPPED, NOT TESTED: govulncheck, for -short")
@@ -88,7 +88,7 @@ func TestCheck(t *testing.T) {
 			t.Errorf("%s: %+v, %v", call, faults, err)
 		}
 	}
-	// What cannot be looked at is not clean.
+	// A failed scan must not pass the check.
 	for _, at := range [][2]string{{database, "./nothing"}, {"file://" + dir + "/none", "./..."}} {
 		if err := check(io.Discard, nil, program, at[0], at[1]); err == nil {
 			t.Errorf("%v: no error", at)
@@ -96,7 +96,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-// What is accepted is this fault of this module, until it is mended.
+// An acceptance applies only to the same ID, module and fixed version.
 func TestJudge(t *testing.T) {
 	for line, want := range map[string]int{
 		"": 1, "GO-1 stdlib v1.2.3 reason": 0, "GO-1 stdlib - reason": 1, "GO-1 stdlib v1.2.2 reason": 1, "GO-1 example.com/a v1.2.3 reason": 1, "GO-2 stdlib v1.2.3 reason": 1,
@@ -129,7 +129,7 @@ func TestAccepted(t *testing.T) {
 	}
 }
 
-// The pin is a line of go.sum.
+// The pin has the format of a go.sum line.
 func TestPin(t *testing.T) {
 	fields := strings.Fields(pin)
 	if len(fields) != 3 || fields[0] != "golang.org/x/vulndb" || !strings.HasPrefix(fields[1], "v0.0.0-") || !strings.HasPrefix(fields[2], "h1:") {
