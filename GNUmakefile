@@ -45,7 +45,7 @@ SEED ?=
 
 .PHONY: check-isolation
 check-isolation: ## run the isolation checker against live processors for DURATION (5m); SEED repeats a run
-	$(GO) test -C test ./isolation -run 'TestWorkload$$|TestMissingHoldsAreFound$$' -v -timeout 0 -duration $(DURATION) $(if $(SEED),-seed $(SEED))
+	$(GO) test -C test ./isolation -run 'TestWorkload$$|TestMissingLocksAreDetected$$' -v -timeout 0 -duration $(DURATION) $(if $(SEED),-seed $(SEED))
 
 FUZZTIME ?= 20s
 FUZZ ?=
@@ -80,7 +80,7 @@ bench-compare: ## compare the last "make bench" with the recorded run, and fail 
 
 .PHONY: portal-screenshots
 portal-screenshots: ## regenerate the screenshots in docs/portal (needs Chromium)
-	$(GO) test -C test ./portal -run 'TestPages|TestRoles|TestTheSwordIsGone' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
+	$(GO) test -C test ./portal -run 'TestPages|TestRoles|TestHistoryFindsTradeByPlayerName' -count=1 -timeout 10m -screenshots $(CURDIR)/docs/portal
 
 .PHONY: generate
 generate: ## generate code from the .proto files

@@ -15,7 +15,7 @@ import (
 
 // The audit log records the author, reason and outcome of a cancel or retry. The reason is
 // optional, but a request whose reason is too long is rejected without effect.
-func TestAuditOfOne(t *testing.T) {
+func TestAuditRecordsCancelAndRetry(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())

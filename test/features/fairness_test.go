@@ -25,7 +25,7 @@ import (
 
 // All edges apply published caller limits without a restart, and each reports the callers of the
 // others.
-func TestLimitsOfCallers(t *testing.T) {
+func TestCallerLimitsApplyToAllEdges(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	one := w.start(node.AllRoles())
@@ -64,7 +64,7 @@ func TestLimitsOfCallers(t *testing.T) {
 }
 
 // A flood of writes to one instance leaves capacity for other instances.
-func TestOneInstanceThatEverybodyWants(t *testing.T) {
+func TestHotInstanceLeavesCapacityForOthers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.cfg.Edge.MaxInFlight = new(int32(64))

@@ -100,7 +100,7 @@ func TestDelayedStart(t *testing.T) {
 }
 
 // A client that stopped waiting can fetch the outcome later, through another edge.
-func TestAskLater(t *testing.T) {
+func TestOutcomeIsAvailableAfterCallerGivesUp(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	one, two := w.start(node.Roles{Edge: true, Storage: true}), w.start(node.Roles{Edge: true})

@@ -54,7 +54,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 
 // A paused Concern stays paused across a restart, while other Concerns continue. Nothing is lost
 // when it resumes.
-func TestPauseOfAConcern(t *testing.T) {
+func TestPausedConcernSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())
@@ -151,7 +151,7 @@ func awaitChanges(t *testing.T, o adminv1.PlatformServiceClient, concern, key st
 }
 
 // A paused storage target receives no changes until it is resumed.
-func TestPauseOfATarget(t *testing.T) {
+func TestPausedTargetCatchesUpOnResume(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())
@@ -467,7 +467,7 @@ func TestPausedConcernAtTheEdge(t *testing.T) {
 
 // Dead letters can be listed, read, and purged before they expire. Records of other topics cannot
 // be purged early.
-func TestPurgeOfErrors(t *testing.T) {
+func TestPurgeDeletesDeadLetters(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())

@@ -22,7 +22,7 @@ import (
 
 // WatchRecords is a lasting stream. It is available over WebSocket and as JSON lines over HTTP, and
 // ends with RECONNECT when the edge stops.
-func TestRecordsOnEveryWay(t *testing.T) {
+func TestWatchRecordsOverWebSocketAndHTTP(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())

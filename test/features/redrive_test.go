@@ -149,7 +149,7 @@ func TestRedrive(t *testing.T) {
 
 // Invalid requests and dead letters that cannot be redriven are rejected. A discarded dead letter
 // no longer blocks later ones.
-func TestRedriveRefusals(t *testing.T) {
+func TestRedriveRejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())
@@ -219,7 +219,7 @@ func TestRedriveRefusals(t *testing.T) {
 }
 
 // Concurrent redrives of the same dead letters run each one once.
-func TestRedriveOnceByMany(t *testing.T) {
+func TestConcurrentRedrivesRunOnce(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())
@@ -326,7 +326,7 @@ func (o *older) Revoked([]record.TopicPartition, bool) {}
 
 // A marker that an older processor could not decode leaves a lock behind. Redriving the marker
 // releases the lock and applies its write intent.
-func TestRedriveOfAMarker(t *testing.T) {
+func TestRedrivenMarkerReleasesLock(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.Roles{Edge: true, Storage: true, Processor: true}, "player")

@@ -70,7 +70,7 @@ func TestRepeats(t *testing.T) {
 
 // Within the window, a retry gets the original response regardless of the nodes' clocks. After the
 // window has passed on the database's clock, the key is new again.
-func TestRepeatAfterTheWindow(t *testing.T) {
+func TestKeyExpiresAfterIdempotencyWindow(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.start(node.AllRoles())

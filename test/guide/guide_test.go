@@ -104,7 +104,7 @@ func isExcerpt(lines []string, text string) bool {
 
 // Each code block in the README and the guides is an excerpt of a file in the repository, or a
 // valid fragment of a platform file or .proto file.
-func TestCodeIsOfTheRepository(t *testing.T) {
+func TestCodeBlocksMatchRepository(t *testing.T) {
 	n := 0
 	for _, page := range pages(t) {
 		for _, f := range fences(t, page) {
@@ -145,7 +145,7 @@ func TestCodeIsOfTheRepository(t *testing.T) {
 	if ofProtoFile(t, []string{"string a = 2 [(rkcy.v1.field).secret = true];"}) == nil || ofProtoFile(t, []string{"string a = 2;"}) != nil {
 		t.Error("ofProtoFile misjudges a known fragment")
 	}
-	if isExcerpt([]string{"func TestCodeIsOfTheRepositry"}, "func TestCodeIsOfTheRepository") {
+	if isExcerpt([]string{"func TestCodeBlocksMatchRepositry"}, "func TestCodeBlocksMatchRepository") {
 		t.Error("isExcerpt accepted a misspelled excerpt")
 	}
 }
@@ -289,7 +289,7 @@ func TestDesignFollowsATrade(t *testing.T) {
 var testName = regexp.MustCompile("`([a-z/]+)` (?:`?)((?:Test|Fuzz)[A-Za-z0-9_]+)")
 
 // The tests that docs/guarantees.md names exist.
-func TestGuaranteesNameTests(t *testing.T) {
+func TestGuaranteeTestsExist(t *testing.T) {
 	raw, err := os.ReadFile(filepath.Join(root, "docs", "guarantees.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -318,7 +318,7 @@ func TestGuaranteesNameTests(t *testing.T) {
 }
 
 // Each sed command in docs/guarantees.md still changes its source file.
-func TestBreaksFindTheirPlace(t *testing.T) {
+func TestDocumentedMutationsStillApply(t *testing.T) {
 	n := 0
 	for _, f := range fences(t, filepath.Join("docs", "guarantees.md")) {
 		for _, line := range f.text {

@@ -86,7 +86,7 @@ func databaseAway(t *testing.T, away func(*devpostgres.Server) error) {
 }
 
 // If the process dies during a database outage, acknowledged changes are recovered from the log.
-func TestServersKillWhileDatabaseAway(t *testing.T) {
+func TestServersKillWhileDatabaseDown(t *testing.T) {
 	t.Parallel()
 	s := newServersOwnDatabase(t)
 	p := s.start()

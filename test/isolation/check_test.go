@@ -175,7 +175,7 @@ func TestCheckKeepsConcernsApart(t *testing.T) {
 	}
 }
 
-func TestCheckRefusesBadHistories(t *testing.T) {
+func TestCheckRejectsMalformedHistories(t *testing.T) {
 	for name, lines := range map[string][]string{
 		"twice":             {"0-9 a x 1", "0-9 a x 1"},
 		"list and register": {"0-9 a x 1", "0-9 w x 2"},

@@ -243,7 +243,7 @@ func TestSnapshots(t *testing.T) {
 }
 
 // Transactions based on query results lose no updates.
-func TestChoices(t *testing.T) {
+func TestChooseLosesNoUpdates(t *testing.T) {
 	r := newRegisters(t)
 	check := func(unchanged bool) *isolation.Report {
 		r.begin(t)

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestLinearizableFinds(t *testing.T) {
+func TestLinearizableDetectsViolations(t *testing.T) {
 	for name, lines := range map[string][]string{
 		"stale list":                {"0-1 a x 1", "2-3 r x"},
 		"lost element":              {"0-9 a x 1", "0-9 a x 2", "10-11 r x 2"},

@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 }
 
 // Negative control: with locks disabled, the checker must find an anomaly.
-func TestMissingHoldsAreFound(t *testing.T) {
+func TestMissingLocksAreDetected(t *testing.T) {
 	failpoint.Disable(failpoint.Holds)
 	defer failpoint.Reset()
 	for seed := range uint64(5) {

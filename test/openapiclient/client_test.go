@@ -132,7 +132,7 @@ func TestGeneratedClient(t *testing.T) {
 }
 
 // Negative control: the checker reports the errors in an invalid document.
-func TestCheckerFindsFaults(t *testing.T) {
+func TestCheckerRejectsInvalidDocument(t *testing.T) {
 	lib := tools(t)
 	answer := func(media string) string {
 		return `"responses":{"200":{"description":"","content":{"application/json":{"schema":{"type":"object","properties":{"n":{"type":"integer"}}}` + media + `}}}}`

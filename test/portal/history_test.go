@@ -11,7 +11,7 @@ import (
 
 // A player reports that a sword has been missing since yesterday. Support can find the trade from
 // the player's name alone.
-func TestTheSwordIsGone(t *testing.T) {
+func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(10)
 	w.characters(heroes...)

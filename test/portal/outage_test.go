@@ -23,7 +23,7 @@ func (p *page) allow() {
 }
 
 // While the log is unavailable, a transaction's page keeps its content and keeps polling.
-func TestTransactionWhileNothingCanBeRead(t *testing.T) {
+func TestTransactionPageSurvivesOutage(t *testing.T) {
 	w := newWorld(t, false)
 	heroes := ids(1)
 	w.characters(heroes...)
@@ -51,7 +51,7 @@ func TestTransactionWhileNothingCanBeRead(t *testing.T) {
 }
 
 // Data that cannot be refreshed is marked as stale.
-func TestStatusWhileNothingCanBeRead(t *testing.T) {
+func TestStatusIsMarkedStaleDuringOutage(t *testing.T) {
 	w := newWorld(t, false)
 	p := w.open(t)
 	for hash, text := range map[string]string{"#/concerns": "player_username", "#/storage": "main"} {

@@ -219,7 +219,7 @@ func TestPages(t *testing.T) {
 }
 
 // The list scrolls through ten thousand transactions while rendering only a few rows.
-func TestTenThousand(t *testing.T) {
+func TestListScrollsTenThousandTransactions(t *testing.T) {
 	const n = 10_000
 	w := newWorld(t, false)
 	heroes := ids(50)
