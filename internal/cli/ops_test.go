@@ -395,7 +395,7 @@ func TestOperations(t *testing.T) {
 	// When characters are served again, all of that ends.
 	_, stopCharacters = s.node(t, node.Roles{Processor: true}, "character")
 	eventually(t, "nobody holds p1", func() error {
-		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,parked", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
+		if r := s.game(t.Context(), "txn", "list", "--state", "prepared,waiting", "-f", s.file, "--json"); !strings.Contains(r.out, `"total":"0"`) {
 			return fmt.Errorf("%s%s", r.out, r.err)
 		}
 		return nil

@@ -57,12 +57,12 @@ func TestHistory(t *testing.T) {
 		})
 		return out
 	}
-	search(url.Values{"key": {"Anna "}}, "Trade refused", "Trade committed", "CreateCharacter committed", "CreatePlayer committed")
-	search(url.Values{"key": {"bert"}, "concern": {"character"}, "error": {"gold"}}, "Trade refused")
+	search(url.Values{"key": {"Anna "}}, "Trade aborted", "Trade committed", "CreateCharacter committed", "CreatePlayer committed")
+	search(url.Values{"key": {"bert"}, "concern": {"character"}, "error": {"gold"}}, "Trade aborted")
 	search(url.Values{"command": {"debitfunds"}, "states": {"committed"}, "caller": {"127.0.0.1"}}, "Trade committed")
 	found := search(url.Values{"key": {"anna"}, "text": {"rusty SWORD"}, "request": {"trade"}}, "Trade committed").GetTransactions()[0]
 	search(url.Values{"key": {found.GetTxnId()}}, "Trade committed")
-	first := search(url.Values{"key": {"anna"}, "page_size": {"3"}}, "Trade refused", "Trade committed", "CreateCharacter committed")
+	first := search(url.Values{"key": {"anna"}, "page_size": {"3"}}, "Trade aborted", "Trade committed", "CreateCharacter committed")
 	search(url.Values{"key": {"anna"}, "page_size": {"3"}, "page_token": {first.GetNextPageToken()}}, "CreatePlayer committed")
 	trace := &adminv1.TransactionTrace{}
 	ask(t, n, "/v1/activity/transactions/"+found.GetTxnId(), trace)

@@ -173,7 +173,7 @@ func TestPortalActivity(t *testing.T) {
 		kinds[r.GetKind()+" "+r.GetWhat()]++
 		places[fmt.Sprint(r.GetTopic(), r.GetPartition(), "@", r.GetOffset(), r.GetKey())] = true
 	}
-	if kinds["process visit"] < 1 || kinds["storage change"] != 2 || kinds["response answer"] != 1 || len(places) != len(trace.GetRecords()) {
+	if kinds["process visit"] < 1 || kinds["storage change"] != 2 || kinds["response response"] != 1 || len(places) != len(trace.GetRecords()) {
 		t.Errorf("records: %v", kinds)
 	}
 

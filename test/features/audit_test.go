@@ -54,7 +54,7 @@ func TestAuditRecordsCancelAndRetry(t *testing.T) {
 		got = append(got, strings.Join([]string{e.GetAction(), e.GetSubject(), e.GetReason(), outcome}, "|"))
 	}
 	want := []string{
-		"cancel|transaction " + first + "|wrong amount|it is refused", "cancel|transaction " + second + "||it is refused",
+		"cancel|transaction " + first + "|wrong amount|it is aborted", "cancel|transaction " + second + "||it is aborted",
 		"retry|transaction " + first + "|once more|" + errcode.Name(errcode.FailedPrecondition),
 	}
 	slices.Sort(got)

@@ -96,14 +96,14 @@ func TestRedrive(t *testing.T) {
 	}
 	want(do(&adminv1.RedriveRequest{DryRun: true}), "%d redriven, %d redriven", offsets[0], offsets[1])
 	out := do(&adminv1.RedriveRequest{Concern: "character", Offsets: offsets[1:], Reason: "mended"})
-	want(out, "%d held back", offsets[1])
+	want(out, "%d postponed", offsets[1])
 	if why := out.GetItems()[0].GetError(); !strings.Contains(why, fmt.Sprintf("record character %d is older", offsets[0])) {
 		t.Error(why)
 	}
 	// The handler is still broken, so the first trade is dead-lettered again, and the second is
 	// postponed.
 	out = do(&adminv1.RedriveRequest{All: true, Reason: "mended?", Wait: true, Rate: 1000})
-	want(out, "%d redriven refused, %d held back", offsets[0], offsets[1])
+	want(out, "%d redriven aborted, %d postponed", offsets[0], offsets[1])
 	again := out.GetItems()[0].GetTxnId()
 	w.wantGold(p, 100, 100)
 	list, err = o.ListDeadLetters(ctx, &adminv1.ListDeadLettersRequest{})
@@ -122,7 +122,7 @@ func TestRedrive(t *testing.T) {
 	w.wantGold(p, 200, 0)
 	want(do(&adminv1.RedriveRequest{All: true, Reason: "again"}), "")
 	out = do(&adminv1.RedriveRequest{Concern: "character", Offsets: []int64{offsets[1]}, Reason: "again"})
-	want(out, "%d refused", offsets[1])
+	want(out, "%d rejected", offsets[1])
 	if why := out.GetItems()[0].GetError(); !strings.Contains(why, "it was redriven by") {
 		t.Error(why)
 	}
@@ -142,7 +142,7 @@ func TestRedrive(t *testing.T) {
 		}
 	}
 	slices.Reverse(told)
-	if wanted := []string{"mended: 1 held back", "mended?: 1 redriven, 1 held back", "mended: 2 redriven", "again: 1 refused"}; !slices.Equal(told, wanted) {
+	if wanted := []string{"mended: 1 postponed", "mended?: 1 redriven, 1 postponed", "mended: 2 redriven", "again: 1 rejected"}; !slices.Equal(told, wanted) {
 		t.Errorf("the audit log has %q, want %q", told, wanted)
 	}
 }

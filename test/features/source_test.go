@@ -91,7 +91,7 @@ func TestSource(t *testing.T) {
 			missing = e
 		}
 	}
-	for _, want := range []string{`bank.wages c1 refused: unknown field "gold"`, "bank.wages c2 refused: the record has no value", "bank.binary  refused: the frame of the schema registry is cut off", "bank.wages c3 refused: character \"c3\" does not exist"} {
+	for _, want := range []string{`bank.wages c1 aborted: unknown field "gold"`, "bank.wages c2 aborted: the record has no value", "bank.binary  aborted: the frame of the schema registry is cut off", "bank.wages c3 aborted: character \"c3\" does not exist"} {
 		if !strings.Contains(reasons, want) {
 			t.Errorf("no record with %q\n%s", want, reasons)
 		}

@@ -429,5 +429,5 @@ func TestRoles(t *testing.T) {
 		t.Errorf("it ended with %v", err)
 	}
 	p.visit("#/platform/audit")
-	p.shows("the database moves", "it has moved", "kim-operator", "cancel", "all of them", "a wrong amount", "it is refused")
+	p.shows("the database moves", "it has moved", "kim-operator", "cancel", "all of them", "a wrong amount", "it is aborted")
 }

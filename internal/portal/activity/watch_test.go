@@ -63,7 +63,7 @@ func TestWatch(t *testing.T) {
 		want = append(want, fmt.Sprint("k", n, " committed"))
 	}
 	take()
-	if words, missed := next(); missed != 0 || !slices.Equal(words, append([]string{"waits parked"}, want...)) {
+	if words, missed := next(); missed != 0 || !slices.Equal(words, append([]string{"waits waiting"}, want...)) {
 		t.Errorf("then: missed %d, %d: %q", missed, len(words), words)
 	}
 	if words, _ := other(); len(words) == 0 || words[0] == "first running" {
@@ -73,7 +73,7 @@ func TestWatch(t *testing.T) {
 	l.state(0, "w", nil)
 	l.answer(waits, &rkcyv1.Error{Code: rkcyv1.Code_CODE_ABORTED})
 	take()
-	if words, _ := next(); !slices.Equal(words, []string{"waits refused"}) {
+	if words, _ := next(); !slices.Equal(words, []string{"waits aborted"}) {
 		t.Errorf("its end: %q", words)
 	}
 	if words, _ := next(); len(words) > 0 {
