@@ -1,13 +1,12 @@
-// Package protocol says how a transaction moves from visit to visit, and who waits for whom.
+// Package protocol defines how a transaction moves from visit to visit.
 //
-// The state machine, from the point of view of one transaction (isolated
-// mode), is driven by Advance and by HoldQueue, which are pure: no clock, no
-// I/O, no goroutine.
+// Advance, Reject and Die compute the transitions of the state machine below, shown for an isolated
+// transaction. They are pure: they use no clock, I/O or goroutines.
 //
 //	submit ─► visit 0 ─ prepared ─► visit 1 ─ … ─► last visit ─► committed
 //	             │  ▲                  │
-//	   conflict: │  │ conflict: die    │ handler refuses, deadline, cancel
-//	   park ◄────┘  └── attempt + 1 ◄──┤
+//	   conflict: │  │ conflict: die    │ handler error, deadline, cancel
+//	   wait ◄────┘  └── attempt + 1 ◄──┤
 //	                                   └─► aborted
 package protocol
 
@@ -21,29 +20,28 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Transition is what follows when a visit ends. All of it is in one commit, so
-// either everything happens or nothing does.
+// Transition holds the effects of the end of a visit. They are committed atomically, in one batch.
 type Transition struct {
-	// Next is the visit to send on; nil at the end of the transaction.
+	// Next is the next visit to send, or nil if the attempt has ended.
 	Next *rkcyv1.Visit
-	// Restart is the first visit of the next attempt, to be sent once the
-	// hold that this attempt died for has passed on.
+	// Restart is the first visit of the next attempt. It is sent once the lock on which this
+	// attempt died has been released.
 	Restart *rkcyv1.Visit
-	// Settle lists the participants that learn the outcome: Commit or not.
+	// Resolve lists the participants that must receive a marker.
 	Settle []*rkcyv1.Participant
+	// Commit selects commit markers; otherwise the markers are abort markers.
 	Commit bool
-	// Response answers the submitter; nil while the transaction goes on.
+	// Response is the response to the submitter, or nil if the transaction continues.
 	Response *rkcyv1.Response
 }
 
-// Advance returns what follows after the steps of a visit ran without a fault.
-// results are the transaction's results so far, by step index. at is where the
-// visit ran; held says that something stays held there for the transaction if
-// it goes on. v is not changed.
+// Advance returns the transition after all steps of v have succeeded. results holds the
+// transaction's results so far, by step index. at is the partition in which the visit ran, and held
+// reports whether the transaction keeps a lock there if it continues. Advance does not modify v.
 //
-// Executing the last visit is the commit point: the markers of all
-// participants and the response are in one commit, and the response is sent last.
-// So whatever a client sends after it saw the response lies behind the markers.
+// The last visit is the commit point. The markers for all participants are committed together with
+// the response, and are sent before it. Any request that a client sends after receiving the
+// response therefore follows the markers in the log.
 func Advance(v *rkcyv1.Visit, results []*rkcyv1.StepResult, at *rkcyv1.Participant, held bool) Transition {
 	if IsLast(v) {
 		return Transition{
@@ -65,11 +63,12 @@ func Advance(v *rkcyv1.Visit, results []*rkcyv1.StepResult, at *rkcyv1.Participa
 	return Transition{Next: next}
 }
 
-// Reject returns what follows when a transaction ends without effect: a
-// handler refused, the deadline passed, a limit was met. In isolated mode nobody
-// has written anything that would have to be undone; participants drop what
-// they prepared. A saga goes back. It also undoes the visit itself if that has results: a call of another
-// service that may have taken effect.
+// Reject returns the transition for a visit that failed, because a handler returned an error, the
+// deadline passed or a limit was reached.
+//
+// An isolated transaction aborts, and its participants discard their write intents. A saga starts
+// to run its compensations. They include the failed visit if it has a result, which happens for an
+// external call that may have taken effect.
 func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 	if txnplan.IsSaga(v.GetTxn()) {
 		err = atStep(v, err)
@@ -89,9 +88,8 @@ func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 	}
 }
 
-// Die returns what follows when a transaction gives way to an older one: its
-// participants drop what they prepared, and it starts again with its original
-// age.
+// Die returns the transition for a transaction that loses a conflict under wait-die. Its
+// participants discard their write intents, and it restarts with its original age.
 func Die(v *rkcyv1.Visit) Transition {
 	return Transition{
 		Settle:  v.GetParticipants(),
@@ -99,8 +97,8 @@ func Die(v *rkcyv1.Visit) Transition {
 	}
 }
 
-// Submitted returns a transaction without the steps that a processor has added,
-// which depend on what it saw.
+// Submitted returns t without the steps that processors have added. Those depend on the state that
+// an attempt saw.
 func Submitted(t *rkcyv1.Transaction) *rkcyv1.Transaction {
 	n := submitted(t, len(t.GetSteps()))
 	if n == len(t.GetSteps()) {
@@ -111,13 +109,14 @@ func Submitted(t *rkcyv1.Transaction) *rkcyv1.Transaction {
 	}), 0)
 }
 
-// WithPlan returns a copy of a transaction with other steps and visits, of which so
-// many were submitted. All else stays, what this program does not know included.
+// WithPlan returns a shallow copy of t with the given steps and visits. submitted is the number of
+// leading steps that came from the client, or 0 for all. All other fields are preserved, including
+// unknown ones.
 func WithPlan(t *rkcyv1.Transaction, steps []*rkcyv1.Step, visits []*rkcyv1.VisitPlan, submitted uint32) *rkcyv1.Transaction {
 	out := &rkcyv1.Transaction{}
 	to := out.ProtoReflect()
 	t.ProtoReflect().Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
-		to.Set(fd, v) // shared: nobody changes it
+		to.Set(fd, v) // safe to share, since transactions are immutable
 		return true
 	})
 	to.SetUnknown(t.ProtoReflect().GetUnknown())
@@ -132,8 +131,7 @@ func submitted(t *rkcyv1.Transaction, all int) int {
 	return all
 }
 
-// IsParticipant reports whether a partition holds something for the
-// transaction of v.
+// IsParticipant reports whether the transaction of v holds a lock in the given partition.
 func IsParticipant(v *rkcyv1.Visit, topic string, partition int32) bool {
 	return slices.ContainsFunc(v.GetParticipants(), func(p *rkcyv1.Participant) bool {
 		return p.GetPartition() == partition && p.GetTopic() == topic

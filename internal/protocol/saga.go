@@ -14,11 +14,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Undoing reports whether a visit is one of a saga that is being undone.
+// Undoing reports whether v runs the compensations of a failed saga.
 func Undoing(v *rkcyv1.Visit) bool { return v.GetUndo() != nil }
 
-// PlanIndex returns the index in the plan of what a visit works on. Undo visits
-// are numbered on: with n visits, visit 2n-1-j undoes visit j.
+// PlanIndex returns the index of v in the transaction's plan. Undo visits continue the numbering:
+// in a plan with n visits, visit 2n-1-j undoes visit j.
 func PlanIndex(v *rkcyv1.Visit) int {
 	n, i := len(v.GetTxn().GetVisits()), int(v.GetVisit())
 	if Undoing(v) {
@@ -27,13 +27,13 @@ func PlanIndex(v *rkcyv1.Visit) int {
 	return i
 }
 
-// IsLast reports whether a visit is the one whose end commits the transaction.
+// IsLast reports whether v is the last visit, which commits the transaction.
 func IsLast(v *rkcyv1.Visit) bool {
 	return !Undoing(v) && int(v.GetVisit())+1 == len(v.GetTxn().GetVisits())
 }
 
-// StepsOf returns the indexes of the steps that a visit runs, in order: those
-// of the plan, or in reverse those that have to be undone.
+// StepsOf returns the indexes of the steps that v runs, in execution order. For an undo visit,
+// these are the steps to compensate, in reverse.
 func StepsOf(v *rkcyv1.Visit) []uint32 {
 	steps := v.GetTxn().GetVisits()[PlanIndex(v)].GetSteps()
 	if !Undoing(v) {
@@ -53,8 +53,7 @@ func undoSteps(v *rkcyv1.Visit, index int) []uint32 {
 	return out
 }
 
-// StepAt returns step i as a visit runs it: as it was submitted, or its
-// compensation.
+// StepAt returns step i of the transaction, or its compensation if v is an undo visit.
 func StepAt(v *rkcyv1.Visit, i uint32) *rkcyv1.Step {
 	s := v.GetTxn().GetSteps()[i]
 	if !Undoing(v) {
@@ -69,8 +68,8 @@ func StepAt(v *rkcyv1.Visit, i uint32) *rkcyv1.Step {
 	return undo
 }
 
-// nextUndo returns the visit that undoes the latest of the visits up to index
-// that leaves something to undo; nil if there is none.
+// nextUndo returns the undo visit for the last visit at or before index that has a step to
+// compensate, or nil if there is none.
 func nextUndo(v *rkcyv1.Visit, index int, failure *rkcyv1.Error) *rkcyv1.Visit {
 	for j := index; j >= 0; j-- {
 		if len(undoSteps(v, j)) > 0 {
@@ -83,8 +82,7 @@ func nextUndo(v *rkcyv1.Visit, index int, failure *rkcyv1.Error) *rkcyv1.Visit {
 	return nil
 }
 
-// AdvanceUndo returns what follows after the compensations of an undo visit
-// ran.
+// AdvanceUndo returns the transition after the compensations of an undo visit have succeeded.
 func AdvanceUndo(v *rkcyv1.Visit) Transition {
 	if next := nextUndo(v, PlanIndex(v)-1, v.GetUndo()); next != nil {
 		return Transition{Next: next}
@@ -94,28 +92,28 @@ func AdvanceUndo(v *rkcyv1.Visit) Transition {
 	})}
 }
 
-// Stuck returns the answer for a saga whose compensation was refused too often.
-// The saga stays where it is.
+// Stuck returns the response for a saga whose compensation has failed too often. The saga stays at
+// its current visit.
 func Stuck(v *rkcyv1.Visit, refusal *txn.Error) Transition {
 	return Transition{Response: response(v, &rkcyv1.Response{
 		Error: undone(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: refusal.Error()}),
 	})}
 }
 
-// atStep adds to the error of a saga at which step it failed.
+// atStep returns err with the number of the failed step as a detail.
 func atStep(v *rkcyv1.Visit, err *txn.Error) *txn.Error {
 	steps := StepsOf(v)
 	at := slices.IndexFunc(steps, func(i uint32) bool { return v.GetTxn().GetSteps()[i].GetCommand() == err.Details[errdetail.Command] })
 	return err.With(errdetail.Step, strconv.Itoa(int(steps[max(at, 0)])+1))
 }
 
-// undone returns why a saga went back.
+// undone returns the error that made a saga fail, with additional details.
 func undone(v *rkcyv1.Visit, details map[string]string) *rkcyv1.Error {
 	maps.Copy(details, kept(v))
 	return withDetails(proto.CloneOf(v.GetUndo()), details)
 }
 
-// withDetails adds details, which are there however many others the handler has given.
+// withDetails adds details to e, even if the handler has already used up the limit on details.
 func withDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	if e.Details == nil && len(details) > 0 {
 		e.Details = map[string]string{}
@@ -124,7 +122,8 @@ func withDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	return e
 }
 
-// kept tells of the steps of a saga that took effect and have no compensation.
+// kept returns the errdetail.Kept detail, which lists the steps of a saga that took effect and have
+// no compensation. It returns nil if there are none.
 func kept(v *rkcyv1.Visit) map[string]string {
 	if !txnplan.IsSaga(v.GetTxn()) {
 		return nil

@@ -14,10 +14,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// DefaultTimeout is how long a transaction may take, and a request waits, where nobody says so.
+// DefaultTimeout is the default timeout of a transaction and of the request that waits for it.
 const DefaultTimeout = 30 * time.Second
 
-// ErrorFromProto returns the error that a record carried; nil for nil.
+// ErrorFromProto is the inverse of txn.Error.ToProto. It returns nil if p is nil.
 func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
 	if p == nil {
 		return nil
@@ -25,7 +25,7 @@ func ErrorFromProto(p *rkcyv1.Error) *txn.Error {
 	return &txn.Error{Code: p.GetCode(), Message: p.GetMessage(), Details: p.GetDetails()}
 }
 
-// IDFromBytes reads an id as it travels in records.
+// IDFromBytes parses the binary form of a transaction id.
 func IDFromBytes(b []byte) (txn.ID, error) {
 	if len(b) != len(txn.ID{}) {
 		return txn.ID{}, txn.Errorf(errcode.InvalidArgument, "a transaction id has 16 bytes, not %d", len(b))
@@ -44,13 +44,13 @@ func MayRunAgain(err *rkcyv1.Error) bool {
 	}
 }
 
-// CoordinatorKey returns what is hashed to find the home of an idempotency key.
+// CoordinatorKey returns the routing key whose hash selects the coordinator partition of an
+// idempotency key.
 func CoordinatorKey(key string) string { return "idempotency:" + key }
 
-// CheckVisit returns an error unless v can be worked on: a transaction that is
-// well formed, with a plan that runs every step once, each visit on one
-// instance, no step before one whose result it uses. Processors call it on
-// every record, since a log outlives the programs that wrote to it.
+// CheckVisit returns an error if v is malformed. In a valid plan, every step runs exactly once,
+// each visit covers one instance, and no step precedes a step whose result it uses. Processors
+// check every record, because a log outlives the programs that wrote it.
 func CheckVisit(v *rkcyv1.Visit) error {
 	t := v.GetTxn()
 	if _, err := IDFromBytes(t.GetId()); err != nil {
@@ -63,10 +63,10 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("visit %d of %d does not exist", v.GetVisit(), n)
 	}
 	if Undoing(v) && (!txnplan.IsSaga(t) || len(v.GetResults()) != len(t.GetSteps())) {
-		return fmt.Errorf("only a saga that has results is undone")
+		return fmt.Errorf("an undo visit requires a saga with results")
 	}
 	if v.GetCheckIdempotency() && (t.GetIdempotency().GetKey() == "" || v.GetVisit() != 0) {
-		return fmt.Errorf("a claim without an idempotency key")
+		return fmt.Errorf("an idempotency check requires a key and must be the first visit")
 	}
 	if v.GetAttempt() == 0 {
 		return fmt.Errorf("attempt is 0")
@@ -75,15 +75,15 @@ func CheckVisit(v *rkcyv1.Visit) error {
 		return fmt.Errorf("%d results for %d steps", n, len(t.GetSteps()))
 	}
 	if t.GetReplyTo().GetPartition() < 0 {
-		return fmt.Errorf("the answer goes to partition %d", t.GetReplyTo().GetPartition())
+		return fmt.Errorf("reply partition %d is negative", t.GetReplyTo().GetPartition())
 	}
 	for _, p := range v.GetParticipants() {
 		if p.GetTopic() == "" || p.GetPartition() < 0 {
-			return fmt.Errorf("participant %q[%d] cannot exist", p.GetTopic(), p.GetPartition())
+			return fmt.Errorf("invalid participant %q[%d]", p.GetTopic(), p.GetPartition())
 		}
 	}
 	if t.GetMode() != rkcyv1.Mode_MODE_ISOLATED && !txnplan.IsSaga(t) {
-		return fmt.Errorf("mode %v is not known here", t.GetMode())
+		return fmt.Errorf("unknown transaction mode %v", t.GetMode())
 	}
 	ran := make([]bool, len(t.GetSteps()))
 	for i, p := range t.GetVisits() {
@@ -96,7 +96,7 @@ func CheckVisit(v *rkcyv1.Visit) error {
 			}
 			step, first := t.GetSteps()[s], t.GetSteps()[p.GetSteps()[0]]
 			if step.GetConcern() != first.GetConcern() || step.GetKey() != first.GetKey() {
-				return fmt.Errorf("visit %d is on more than one instance", i)
+				return fmt.Errorf("visit %d covers more than one instance", i)
 			}
 			if err := txnplan.CheckKey(step.GetKey()); err != nil {
 				return fmt.Errorf("step %d: %w", s, err)
@@ -115,14 +115,14 @@ func CheckVisit(v *rkcyv1.Visit) error {
 	return nil
 }
 
-// Instance returns the Concern and key that a visit works on.
+// Instance returns the Concern and key of the instance that v visits.
 func Instance(v *rkcyv1.Visit) (concern, key string) {
 	s := v.GetTxn().GetSteps()[v.GetTxn().GetVisits()[PlanIndex(v)].GetSteps()[0]]
 	return s.GetConcern(), s.GetKey()
 }
 
-// CheckPrecondition returns nil if the precondition of a step holds for an
-// instance of a version, 0 if it does not exist.
+// CheckPrecondition returns an error if the precondition of s does not hold. version is the current
+// version of the instance, or 0 if it does not exist.
 func CheckPrecondition(s *rkcyv1.Step, version uint64) *txn.Error {
 	p := s.GetPrecondition()
 	switch {
@@ -137,11 +137,11 @@ func CheckPrecondition(s *rkcyv1.Step, version uint64) *txn.Error {
 		is = "does not exist"
 	}
 	wanted := DescribePrecondition(p)
-	return txn.Errorf(errcode.FailedPrecondition, "%s %q %s, but %s is required; nothing was done", s.GetConcern(), s.GetKey(), is, wanted).
+	return txn.Errorf(errcode.FailedPrecondition, "%s %q %s, but the precondition requires %s; nothing was done", s.GetConcern(), s.GetKey(), is, wanted).
 		With(errdetail.Precondition, wanted).With(errdetail.Version, strconv.FormatUint(version, 10))
 }
 
-// DescribePrecondition returns what is required, for people.
+// DescribePrecondition returns a human-readable description of p.
 func DescribePrecondition(p *txn.Precondition) string {
 	list := func(versions []uint64) string {
 		words := make([]string, len(versions))
@@ -155,7 +155,7 @@ func DescribePrecondition(p *txn.Precondition) string {
 		all = append(all, "version "+list(p.GetVersions()))
 	}
 	if len(p.GetOtherThan()) > 0 {
-		all = append(all, "another version than "+list(p.GetOtherThan()))
+		all = append(all, "a version other than "+list(p.GetOtherThan()))
 	}
 	if p.GetExists() {
 		all = append(all, "that it exists")
@@ -166,18 +166,18 @@ func DescribePrecondition(p *txn.Precondition) string {
 	return strings.Join(all, " and ")
 }
 
-// WireVersion is the version of the transaction protocol that this program speaks.
-// Raise it when processors that ignore something new would do something wrong, and let
-// transactions that use it name the version (Transaction.wire). A field that older
-// processors can ignore needs no new version.
+// WireVersion is the version of the transaction protocol that this program implements. Increment it
+// when an older processor would behave incorrectly by ignoring a new feature, and set
+// Transaction.wire in transactions that use the feature. A field that is safe to ignore needs no
+// new version.
 const WireVersion = 1
 
-// CheckWire refuses a transaction that needs a later version, with errcode.Unimplemented.
+// CheckWire returns errcode.Unimplemented if t needs a protocol version later than WireVersion.
 func CheckWire(t *rkcyv1.Transaction) *txn.Error {
 	if t.GetWire() <= WireVersion {
 		return nil
 	}
 	return txn.Errorf(errcode.Unimplemented,
-		"the transaction needs version %d of the protocol, this processor speaks %d; upgrade processors before edges, or go back to the earlier edges",
+		"the transaction needs version %d of the protocol, but this processor supports version %d; upgrade processors before edges, or roll back the edges",
 		t.GetWire(), WireVersion)
 }

@@ -45,7 +45,7 @@ func TestContractConditions(t *testing.T) {
 		"if-match, one of several":     {update(ask{match: `"7", "3" ,"foreign"`}), 0, "", "", `"4"`, true},
 		"if-match *":                   {update(ask{match: "*"}), 0, "", "", `"4"`, true},
 		"if-match on a read":           {read(ask{match: `"3"`}), 0, "", "", `"3-`, true},
-		"another version":              {update(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "version 3, but version 2 is required", "", true},
+		"another version":              {update(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "version 3, but the precondition requires version 2", "", true},
 		"another version of a read":    {read(ask{match: `"2"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
 		"nothing there":                {update(ask{match: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "does not exist", "", false},
 		"nothing there, *":             {update(ask{match: "*"}), codes.FailedPrecondition, errreason.Precondition, "", "", false},
@@ -55,7 +55,7 @@ func TestContractConditions(t *testing.T) {
 		"if-none-match":                {update(ask{none: `"2"`}), 0, "", "", `"4"`, true},
 		"if-none-match, that version":  {update(ask{none: `"3"`}), codes.FailedPrecondition, errreason.Precondition, "", "", true},
 		"if-none-match, weak":          {update(ask{none: `W/"3"`}), 0, "", "", `"4"`, true},
-		"if-none-match *":              {update(ask{none: "*"}), codes.FailedPrecondition, errreason.Precondition, "does not exist is required", "", true},
+		"if-none-match *":              {update(ask{none: "*"}), codes.FailedPrecondition, errreason.Precondition, "requires that it does not exist", "", true},
 		"if-none-match * of a new one": {update(ask{none: "*"}), 0, "", "", `"1"`, false},
 		"both":                         {update(ask{match: `"3"`, none: `"2"`}), 0, "", "", `"4"`, true},
 		"no quotes":                    {update(ask{match: `3`}), codes.InvalidArgument, "", "quoted tags", "", true},
@@ -86,7 +86,7 @@ func TestContractConditions(t *testing.T) {
 				if v := o.version(a.player); (v != before) != changed {
 					t.Errorf("version %d was %d", v, before)
 				}
-				if c.text == "version 3, but version 2 is required" && got.info().GetMetadata()[errdetail.Version] != "3" {
+				if c.text == "version 3, but the precondition requires version 2" && got.info().GetMetadata()[errdetail.Version] != "3" {
 					t.Errorf("details %v", got.info())
 				}
 			})

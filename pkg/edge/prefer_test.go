@@ -34,7 +34,7 @@ func TestContractPrefer(t *testing.T) {
 		"async, does not":       {update(ask{prefer: "respond-async, wait=1"}), true, 0, "", "respond-async, wait=1", true},
 		"wait":                  {update(ask{prefer: "wait=60"}), false, 0, "", "wait=60", false},
 		"wait in quotes":        {update(ask{prefer: `wait="60", wait=1`}), false, 0, "", "wait=60", false},
-		"wait passes":           {update(ask{prefer: "wait=1"}), true, codes.DeadlineExceeded, "no answer", "wait=1", false},
+		"wait passes":           {update(ask{prefer: "wait=1"}), true, codes.DeadlineExceeded, "no response", "wait=1", false},
 		"a read":                {ask{method: readPlayer, player: "p", prefer: "respond-async"}, false, 0, "", "", false},
 		"refused":               {update(ask{prefer: "respond-async, wait=60", match: `"1"`}), false, codes.FailedPrecondition, "", "wait=60", false},
 		"no number":             {update(ask{prefer: "wait=soon"}), false, codes.InvalidArgument, "whole number", "", false},

@@ -17,10 +17,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Builder collects the steps of one transaction. It is used once and by one
-// goroutine.
+// Builder collects the steps of one transaction. It cannot be reused, and is not safe for
+// concurrent use.
 type Builder struct {
-	// Router is set by the Runner. With it, a large transaction visits one partition after another.
+	// Router is set by the Runner. It is used to sort the visits of a large transaction by
+	// partition.
 	Router Router
 
 	mode       rkcyv1.Mode
@@ -30,7 +31,7 @@ type Builder struct {
 	after      map[int][]uint32
 	notBefore  time.Time
 	newKeys    map[string]bool
-	// about is the instance that the transaction is about; nil: not said.
+	// about is the subject of the transaction, or nil if About was not called.
 	about        *instanceName
 	precondition *Precondition
 	versions     map[instanceName]uint64 // see Unchanged
@@ -44,10 +45,11 @@ type Router interface {
 	Route(concern, key string) (topic string, partition int32, err error)
 }
 
-// New returns an empty builder of an isolated transaction.
+// New returns an empty builder for an isolated transaction.
 func New() *Builder { return &Builder{} }
 
-// put sets a key of a map that may be nil. Most transactions need none of a builder's maps.
+// put sets a key in a map, which it allocates on first use. Most transactions need none of a
+// builder's maps.
 func put[K comparable, V any](m *map[K]V, key K, value V) {
 	if *m == nil {
 		*m = map[K]V{}
@@ -59,12 +61,12 @@ func (b *Builder) fault(format string, args ...any) {
 	b.faults = append(b.faults, fmt.Errorf(format, args...))
 }
 
-// NotBefore delays the start: no step runs before at, which has a resolution of
-// ms and may be months away. Handlers see that time as the effective one. If processors or the
-// database are down then, the transaction starts later. Its timeout counts per attempt.
+// NotBefore delays the transaction: no step runs before at, which has millisecond resolution and
+// may be months away. Handlers see at as the effective time. If the processors or the database are
+// down at that time, the transaction starts later. Its timeout applies to each attempt.
 func (b *Builder) NotBefore(at time.Time) { b.notBefore = at }
 
-// Delay returns how long after now the transaction may start.
+// Delay returns the time from now until the transaction may start, or 0 if it is not delayed.
 func (b *Builder) Delay(now time.Time) time.Duration {
 	if b.notBefore.IsZero() {
 		return 0
@@ -72,8 +74,8 @@ func (b *Builder) Delay(now time.Time) time.Duration {
 	return max(b.notBefore.Sub(now), 0)
 }
 
-// Lasts returns how long the transaction may take from its start on, if that is timeout without calls of
-// other services.
+// TotalTimeout returns timeout plus the retry time of every external call in the transaction.
+// External calls extend it to at most MaxTimeout.
 func (b *Builder) Lasts(timeout time.Duration) time.Duration {
 	all := timeout
 	for _, s := range b.steps {
@@ -82,50 +84,50 @@ func (b *Builder) Lasts(timeout time.Duration) time.Duration {
 	return max(timeout, min(all, MaxTimeout))
 }
 
-// NewKey makes a UUIDv7 as text, the key of an instance that this transaction creates.
-// Since no instance can have it, none is looked for: it is created also while the database
-// is away.
+// NewKey returns a new UUIDv7 string to use as the key of an instance that this transaction
+// creates. No existing instance can have this key, so the processor skips the database lookup, and
+// the instance can be created even while the database is unavailable.
 func (b *Builder) NewKey() string {
 	key := NewKey()
 	put(&b.newKeys, key, true)
 	return key
 }
 
-// Keys hands out keys that no instance has ever had, such as the numbers of a sequence
-// (postgres.Sequence).
+// Keys is a source of keys that no instance has ever had, such as a postgres.Sequence.
 type Keys interface {
 	Next(ctx context.Context) (string, error)
 }
 
-// KeyFrom is NewKey for Concerns whose keys are not UUIDs.
+// KeyFrom is like NewKey, but takes the key from keys. Use it for Concerns whose keys are not
+// UUIDs.
 func (b *Builder) KeyFrom(ctx context.Context, keys Keys) (string, error) {
 	key, err := keys.Next(ctx)
 	put(&b.newKeys, key, err == nil)
 	return key, err
 }
 
-// Handle names a step that was added, to bind its result or to read it.
+// Handle refers to a step in a Builder. Use it to read the step's result or to bind it to a later
+// step.
 type Handle[R proto.Message] struct {
 	of        *Builder
 	index     int
 	newResult func() R
 }
 
-// Add appends a step.
+// Add appends a step to b and returns its handle.
 func Add[R proto.Message](b *Builder, s TypedStep[R]) *Handle[R] {
 	b.steps = append(b.steps, s.Step)
 	return &Handle[R]{of: b, index: len(b.steps) - 1, newResult: s.newResult}
 }
 
-// AddStep appends a step whose result nobody decodes by type.
+// AddStep appends an untyped step. Its result is available through Result.Raw.
 func (b *Builder) AddStep(s Step) {
 	b.steps = append(b.steps, s)
 }
 
-// Bind feeds the field fromPath of an earlier step's result into the field
-// toPath of a later step's payload. Paths are dotted field names; an empty
-// path is the whole message. Types are checked here; a fault is returned by
-// Build.
+// Bind copies the field fromPath of an earlier step's result into the field toPath of a later
+// step's payload. A path consists of field names separated by dots; an empty path means the whole
+// message. If a path is invalid or the types differ, Build returns an error.
 func Bind[A, B proto.Message](b *Builder, from *Handle[A], fromPath string, to *Handle[B], toPath string) {
 	if from.of != b || to.of != b {
 		b.faults = append(b.faults, errors.New("bind: a step belongs to another builder"))
@@ -138,7 +140,7 @@ func Bind[A, B proto.Message](b *Builder, from *Handle[A], fromPath string, to *
 
 func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath string, to int, toPath string) error {
 	if from >= to {
-		return errors.New("a step can use results of earlier steps only")
+		return errors.New("a step can only use the results of earlier steps")
 	}
 	if b.steps[to].Payload == nil {
 		return fmt.Errorf("step %d has no payload", to)
@@ -161,10 +163,12 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 	return nil
 }
 
-// After makes a step run after one that was added before it. Steps of one instance keep
-// their order anyway, and a step runs after those whose results it uses; the order of all
-// others is the planner's unless After states it. Instances that many want are best
-// visited last, since they are held from then until the end. A fault is returned by Build.
+// After makes step run after earlier, which must have been added before it; otherwise Build returns
+// an error.
+//
+// Steps on the same instance always keep their order, and a step always runs after the steps whose
+// results it uses. Other steps may be reordered. Use After to visit a contended instance last,
+// because it stays locked from its visit until the transaction ends.
 func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) {
 	switch {
 	case earlier.of != b || step.of != b:
@@ -179,22 +183,23 @@ func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) 
 // Len returns the number of steps.
 func (b *Builder) Len() int { return len(b.steps) }
 
-// Build validates the steps, plans the visits and returns the transaction as
-// it will travel. Every fault is reported, as one Error with
-// errcode.InvalidArgument. now and deadline have a resolution of ms. deadline is that
-// of a transaction that starts now; a delayed one has as much time from its start
-// on, and one that calls other services as much more as these steps are tried, up to MaxTimeout.
+// Build validates the steps, groups them into visits and returns the transaction. It reports all
+// problems in one Error with errcode.InvalidArgument.
+//
+// now and deadline are truncated to milliseconds. deadline assumes that the transaction starts at
+// now. Build extends it by the delay set with NotBefore, and by the retry time of external calls
+// (see TotalTimeout).
 func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo) (*rkcyv1.Transaction, error) {
 	faults := b.faults
 	if b.used {
-		faults = append(faults, errors.New("the builder was used before; a builder makes one transaction"))
+		faults = append(faults, errors.New("the builder was already used; create a new one for each transaction"))
 	}
 	b.used = true
 	if len(b.steps) == 0 {
-		faults = append(faults, errors.New("no step was added"))
+		faults = append(faults, errors.New("the transaction has no steps"))
 	}
 	if len(b.steps) > txnplan.MaxSteps {
-		return nil, Errorf(errcode.InvalidArgument, "%d steps; a transaction has at most %d", len(b.steps), txnplan.MaxSteps)
+		return nil, Errorf(errcode.InvalidArgument, "the transaction has %d steps; at most %d are allowed", len(b.steps), txnplan.MaxSteps)
 	}
 	if timeout := deadline.Sub(now); timeout > MaxTimeout {
 		faults = append(faults, fmt.Errorf("the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), MaxTimeout))
@@ -215,8 +220,8 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 	steps := make([]rkcyv1.Step, len(b.steps))
 	for i, s := range b.steps {
 		if s.Within > 0 && !txnplan.IsSaga(t) {
-			faults = append(faults, fmt.Errorf("step %d (%s %s) calls another service, which nobody can take back or wait for under a lock; "+
-				"make the transaction with txn.Saga() instead of txn.New()", i, s.Concern, s.Command))
+			faults = append(faults, fmt.Errorf("step %d (%s %s) is an external call, which cannot be rolled back or run under a lock; "+
+				"build the transaction with txn.Saga() instead of txn.New()", i, s.Concern, s.Command))
 		}
 		if txnplan.IsSaga(t) {
 			if err := checkCompensation(s); err != nil {
@@ -251,7 +256,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 
 func encodePayload(s Step) ([]byte, error) {
 	if s.Concern == "" || s.Command == "" {
-		return nil, errors.New("a step names a Concern and a command")
+		return nil, errors.New("a step must name a Concern and a command")
 	}
 	if !utf8.ValidString(s.Concern) || !utf8.ValidString(s.Command) {
 		return nil, errors.New("the name of the Concern or of the command is not valid UTF-8")
@@ -267,7 +272,7 @@ func encodePayload(s Step) ([]byte, error) {
 	}
 	raw, err := proto.Marshal(s.Payload)
 	if err == nil && !wire.Known(s.Payload.ProtoReflect().Descriptor(), raw) {
-		// What a client has sent and nobody here knows could not be stored.
+		// Drop unknown fields sent by a client, since they cannot be stored.
 		raw, err = proto.Marshal(txnplan.WithoutUnknown(s.Payload))
 	}
 	if err != nil {
@@ -276,11 +281,12 @@ func encodePayload(s Step) ([]byte, error) {
 	return raw, txnplan.CheckText(s.Payload, raw)
 }
 
-// SkipWhen makes a step not run if the field path of an earlier step's result
-// compares to value as op says: "==", "!=", "<", "<=", ">", ">=", "set" or "not set". Several conditions of
-// one step must all hold. value is a bool, an integer, a float, a string, a value of the field's enum, or
-// nil with "set" and "not set". A field without presence is set unless it is zero.
-// A fault is returned by Build.
+// SkipWhen skips step if the field path in the result of the earlier step from satisfies a
+// condition. If a step has several conditions, it is skipped only if all of them hold.
+//
+// op is "==", "!=", "<", "<=", ">", ">=", "set" or "not set". value is a bool, an integer, a float,
+// a string or a value of the field's enum; it is nil for "set" and "not set". A field without
+// presence is set if it is not zero. If the condition is invalid, Build returns an error.
 func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], path, op string, value any) {
 	if from.of != b || step.of != b {
 		b.fault("skip: a step belongs to another builder")
@@ -296,7 +302,7 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 	}
 	src := from.newResult().ProtoReflect().Descriptor()
 	if from.index >= step.index {
-		b.fault("skip step %d: a condition can use results of earlier steps only", step.index)
+		b.fault("skip step %d: a condition can only use the results of earlier steps", step.index)
 		return
 	}
 	c.FromType = string(src.FullName())
@@ -306,7 +312,7 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 		b.fault("skip step %d: result of step %d: %w", step.index, from.index, err)
 		return
 	case fd == nil:
-		b.fault("skip step %d: a condition is on a field, and the path is empty", step.index)
+		b.fault("skip step %d: the path is empty; a condition must name a field", step.index)
 		return
 	}
 	if _, err := txnplan.Compare(fd, fd.Default(), c); err != nil {
@@ -316,20 +322,19 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 	put(&b.conditions, step.index, append(b.conditions[step.index], c))
 }
 
-// Saga returns an empty builder of a saga: each visit commits at once, and when
-// a later one fails, the compensations of the steps that ran are run in reverse
-// order (Garcia-Molina, Salem: Sagas, 1987). Every step that writes needs a
-// compensation or says that it needs none.
+// Saga returns an empty builder for a saga (Garcia-Molina and Salem, "Sagas", 1987). Each visit
+// commits immediately. If a visit fails, the compensations of the completed steps run in reverse
+// order. Every step that writes must have a compensation or be marked WithoutCompensation.
 func Saga() *Builder {
 	b := New()
 	b.mode = rkcyv1.Mode_MODE_SAGA
 	return b
 }
 
-// checkCompensation refuses a step that a saga could not undo.
+// checkCompensation returns an error if a saga could not undo s.
 func checkCompensation(s Step) error {
 	if s.Access == rkcyv1.Access_ACCESS_READ || s.Compensation != "" || s.NoCompensation {
 		return nil
 	}
-	return fmt.Errorf("a saga cannot undo it: name a compensation in the option of %s, use CompensatedBy, or say WithoutCompensation", s.Command)
+	return fmt.Errorf("a saga cannot undo it: declare a compensation in the options of %s, or use CompensatedBy or WithoutCompensation", s.Command)
 }

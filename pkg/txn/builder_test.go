@@ -35,8 +35,8 @@ func TestBuildRefuses(t *testing.T) {
 		want string
 	}{
 		"no step":           {func(*txn.Builder) {}, "no step"},
-		"no concern":        {with(func(s *txn.Step) { s.Concern = "" }), "names a Concern"},
-		"no command":        {with(func(s *txn.Step) { s.Command = "" }), "names a Concern"},
+		"no concern":        {with(func(s *txn.Step) { s.Concern = "" }), "must name a Concern"},
+		"no command":        {with(func(s *txn.Step) { s.Command = "" }), "must name a Concern"},
 		"no key":            {with(func(s *txn.Step) { s.Key = "" }), "key is empty"},
 		"long key":          {with(func(s *txn.Step) { s.Key = strings.Repeat("k", txnplan.MaxKeyBytes+1) }), "at most 512"},
 		"key not UTF-8":     {with(func(s *txn.Step) { s.Key = "\xff" }), "not valid UTF-8"},
@@ -78,8 +78,8 @@ func TestBuildRefuses(t *testing.T) {
 		"result of a later step": {func(b *txn.Builder) {
 			one, two := txn.Add(b, txntest.VisitStep("a")), txn.Add(b, txntest.VisitStep("b"))
 			txn.Bind(b, two, "", one, "")
-		}, "earlier steps only"},
-		"its own result": {func(b *txn.Builder) { one := txn.Add(b, txntest.VisitStep("a")); txn.Bind(b, one, "", one, "") }, "earlier steps only"},
+		}, "only use the results of earlier steps"},
+		"its own result": {func(b *txn.Builder) { one := txn.Add(b, txntest.VisitStep("a")); txn.Bind(b, one, "", one, "") }, "only use the results of earlier steps"},
 		"step of another builder": {func(b *txn.Builder) {
 			txn.Bind(b, txn.Add(txn.New(), txntest.VisitStep("a")), "", txn.Add(b, txntest.VisitStep("b")), "")
 		}, "another builder"},

@@ -26,7 +26,7 @@ func TestSkipWhenIsCheckedWhenBuilt(t *testing.T) {
 	txn.SkipWhen(b, second, foreign, "attempt", "==", 1)
 	txn.SkipWhen(b, second, first, "", "set", nil)
 	_, err := b.Build(txn.NewID(), time.UnixMilli(1), time.UnixMilli(2), nil)
-	for _, want := range []string{`no field "no_such"`, `compares with "many"`, "earlier steps only", "another builder", "path is empty"} {
+	for _, want := range []string{`no field "no_such"`, `compares with "many"`, "only use the results of earlier steps", "another builder", "path is empty"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not say %q", err, want)
 		}

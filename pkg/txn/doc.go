@@ -1,8 +1,7 @@
-// Package txn builds transactions and runs them.
+// Package txn builds and runs transactions.
 //
-// A transaction is an ordered list of steps, each a command on one instance of
-// one Concern. The builder groups the steps into visits, one trip to one
-// instance each:
+// A transaction is an ordered list of steps. Each step is one command on one instance of a Concern.
+// The builder groups the steps into visits, which run together on one instance:
 //
 //	b := txn.New()
 //	debit := txn.Add(b, rpgv1.CharacterDebitFunds("c1", funds))
@@ -12,5 +11,6 @@
 //		after, err := credit.Result(result)
 //	}
 //
-// Errors have a code from package errcode, and details with keys from package errdetail.
+// Every error is an [Error], with a code from package errcode and details whose keys are in package
+// errdetail.
 package txn

@@ -13,29 +13,35 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Error is the one error type of the platform: a code that a program can act
-// upon, a message that says what to do, and details.
+// Error is the platform's error type.
 type Error struct {
-	Code    errcode.Code
+	// Code classifies the error for programs.
+	Code errcode.Code
+	// Message describes the error for people.
 	Message string
+	// Details holds structured information. Package errdetail lists the keys that the platform
+	// sets.
 	Details map[string]string
 	cause   error
 }
 
-// Errorf makes an Error. %w keeps the cause for errors.Is and errors.As.
+// Errorf returns an Error with a formatted message. As in fmt.Errorf, %w wraps a cause for
+// errors.Is and errors.As.
 func Errorf(code errcode.Code, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	cause := errors.Unwrap(err)
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // what fmt made of more than one %w
+	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // fmt.Errorf returns this type for several %w
 		cause = errors.Join(several.Unwrap()...)
 	}
 	return &Error{Code: code, Message: err.Error(), cause: cause}
 }
 
-// Withhold returns what a caller is told of an error. Where something that the platform
-// depends on has failed, that is the code, the sentence before the cause, and an id: the
-// text of the cause may name servers, users and tables. Whoever calls it logs err under
-// the id; an empty one means that nothing is withheld.
+// Redact returns a version of err that is safe to send to a client.
+//
+// If a dependency of the platform has failed, the text of the cause may name servers, users and
+// tables. Redact then keeps the code, the details and the part of the message before the cause, and
+// adds a new id as errdetail.ErrorID. The caller should log err with that id. If id is empty,
+// nothing was removed.
 func Withhold(err error) (told *Error, id string) {
 	e := AsError(err)
 	if e == nil || e.cause == nil || e.Details[errdetail.ErrorID] != "" {
@@ -44,7 +50,7 @@ func Withhold(err error) (told *Error, id string) {
 	switch e.Code {
 	case errcode.Unavailable, errcode.Internal, errcode.DataLoss, errcode.ResourceExhausted, errcode.PermissionDenied:
 	default:
-		return e, "" // the caller can mend it, and is told how
+		return e, "" // the client needs the full message to correct its request
 	}
 	id = NewID().String()
 	told = e.With(errdetail.ErrorID, id)
@@ -53,7 +59,8 @@ func Withhold(err error) (told *Error, id string) {
 	return told, id
 }
 
-// sentence returns what an error says before the text of its cause.
+// sentence returns the part of e's message that precedes the text of its cause, or a generic
+// message if that part is empty.
 func sentence(e *Error) string {
 	end := len(e.Message)
 	for _, cause := range causes(e.cause) {
@@ -69,9 +76,9 @@ func sentence(e *Error) string {
 	}
 	switch e.Code {
 	case errcode.Unavailable:
-		return "a part of the platform is away; try again later"
+		return "a part of the platform is unavailable; try again later"
 	case errcode.PermissionDenied:
-		return `the platform lacks a right of its own; "platform acls" tells what each role needs`
+		return `the platform lacks a permission; run "platform acls" to list the permissions that each role needs`
 	default:
 		return "internal error"
 	}
@@ -81,13 +88,13 @@ func causes(err error) []error {
 	if err == nil {
 		return nil
 	}
-	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // of this error alone
+	if several, ok := err.(interface{ Unwrap() []error }); ok { //nolint:errorlint // only the direct causes are wanted
 		return several.Unwrap()
 	}
 	return []error{err}
 }
 
-// With returns a copy of the error that carries one more detail.
+// With returns a copy of e with the detail key set to value.
 func (e *Error) With(key, value string) *Error {
 	c := *e
 	c.Details = maps.Clone(e.Details)
@@ -132,8 +139,8 @@ func CodeOf(err error) errcode.Code {
 	return errcode.Internal
 }
 
-// AsError returns the first Error in err's chain; any other error becomes one
-// with errcode.Internal. nil stays nil.
+// AsError returns the first Error in err's chain. If there is none, it wraps err in an Error with
+// errcode.Internal. It returns nil if err is nil.
 func AsError(err error) *Error {
 	if err == nil {
 		return nil
@@ -143,22 +150,22 @@ func AsError(err error) *Error {
 	case ok && e != nil:
 		return e
 	case ok:
-		// A *Error that is nil became an error that is not, by its type.
-		return &Error{Code: errcode.Internal, Message: "a nil *txn.Error was returned as an error; return nil where there is none"}
+		// err is a non-nil interface that holds a nil *Error.
+		return &Error{Code: errcode.Internal, Message: "a nil *txn.Error was returned as an error; return a literal nil on success"}
 	}
 	return &Error{Code: errcode.Internal, Message: err.Error(), cause: err}
 }
 
-// Bounds of an error in a record, in bytes and details: a handler that puts a
-// whole document into its message must not make a record that no broker takes.
+// Size limits of an error in a record. They keep a handler that puts a whole document into its
+// message from producing a record that the brokers reject.
 const (
 	maxErrorMessage = 8 << 10
 	maxErrorDetail  = 1 << 10
 	maxErrorDetails = 64
 )
 
-// ToProto returns the error as it travels in records: valid UTF-8, and cut
-// where it is too long.
+// ToProto converts e to the form stored in records. It replaces invalid UTF-8, truncates the
+// message to 8 KiB and each detail to 1 KiB, and keeps at most 64 details.
 func (e *Error) ToProto() *rkcyv1.Error {
 	p := &rkcyv1.Error{Code: e.Code, Message: cut(e.Message, maxErrorMessage)}
 	for _, k := range slices.Sorted(maps.Keys(e.Details)) {
@@ -173,7 +180,7 @@ func (e *Error) ToProto() *rkcyv1.Error {
 	return p
 }
 
-// cut returns s as valid UTF-8 of at most n bytes and an ellipsis.
+// cut truncates s to n bytes plus an ellipsis if it is longer, and replaces invalid UTF-8.
 func cut(s string, n int) string {
 	if len(s) > n {
 		for n > 0 && !utf8.RuneStart(s[n]) {

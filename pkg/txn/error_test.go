@@ -49,7 +49,7 @@ func TestErrorChain(t *testing.T) {
 	}
 	// As a handler returns it that has a *Error and means that there is none.
 	var none *txn.Error
-	if err := txn.AsError(none); txn.CodeOf(none) != errcode.Internal || err == nil || !strings.Contains(err.Error(), "return nil") {
+	if err := txn.AsError(none); txn.CodeOf(none) != errcode.Internal || err == nil || !strings.Contains(err.Error(), "return a literal nil") {
 		t.Errorf("a nil *Error is %v", err)
 	}
 }
@@ -64,7 +64,7 @@ func TestWithhold(t *testing.T) {
 		"a sentence and its cause": {txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", secret), "the database is away; try again later"},
 		"the cause in the middle":  {txn.Errorf(errcode.Internal, "instances cannot be read (%w); migrate", secret), "instances cannot be read"},
 		"two causes":               {txn.Errorf(errcode.Unavailable, "the log: %w, %w", secret, secret), "the log"},
-		"only the cause":           {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is away; try again later"},
+		"only the cause":           {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is unavailable; try again later"},
 		"within another":           {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w", txn.Errorf(errcode.Unavailable, "no broker answers: %w", secret))), "no broker answers"},
 		"wrapped":                  {fmt.Errorf("handler: %w", txn.Errorf(errcode.DataLoss, "a gap: %w", secret)), "a gap"},
 		"not ours":                 {secret, "internal error"},

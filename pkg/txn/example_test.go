@@ -28,7 +28,7 @@ type echo struct{}
 
 func (echo) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
 	if b.Len() == 0 {
-		return nil, txn.Errorf(errcode.InvalidArgument, "no step was added")
+		return nil, txn.Errorf(errcode.InvalidArgument, "the transaction has no steps")
 	}
 	return nil, fmt.Errorf("run: %w", txn.Errorf(errcode.NotFound, "place %q does not exist", "north").With(errdetail.Key, "north"))
 }
@@ -109,7 +109,7 @@ func ExampleSaga() {
 	_, err := b.Build(txn.NewID(), time.Now(), time.Now().Add(time.Second), nil)
 	fmt.Println(err)
 	// Output:
-	// INVALID_ARGUMENT: step 1 (place Move): a saga cannot undo it: name a compensation in the option of Move, use CompensatedBy, or say WithoutCompensation
+	// INVALID_ARGUMENT: step 1 (place Move): a saga cannot undo it: declare a compensation in the options of Move, or use CompensatedBy or WithoutCompensation
 }
 
 // South moves only if north is in one of the first three partitions. Build checks paths and operators.

@@ -10,17 +10,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// ID identifies a transaction: a UUIDv7, so that ids sort by time.
+// ID identifies a transaction. It is a UUIDv7, so ids sort by creation time.
 type ID [16]byte
 
-// NewID makes an id from the clock and random bits. Safe for concurrent use.
+// NewID returns a new id. It is safe for concurrent use.
 func NewID() ID { return ID(uuid.Must(uuid.NewV7())) }
 
-// NewKey makes a UUIDv7 as text, for use as the key of a new instance. Where the
-// transaction is built that creates it, use Builder.NewKey.
+// NewKey returns a new UUIDv7 string to use as the key of a new instance. When building the
+// transaction that creates the instance, prefer Builder.NewKey, which saves a database lookup.
 func NewKey() string { return NewID().String() }
 
-// ParseID reads the text form of an id.
+// ParseID parses an id in the format returned by ID.String.
 func ParseID(s string) (ID, error) {
 	u, err := uuid.Parse(s)
 	if err != nil {
@@ -29,7 +29,7 @@ func ParseID(s string) (ID, error) {
 	return ID(u), nil
 }
 
-// Time returns when the id was made, with a resolution of ms.
+// Time returns the creation time of the id, with millisecond resolution.
 func (id ID) Time() time.Time {
 	var ms int64
 	for _, b := range id[:6] {
@@ -38,7 +38,7 @@ func (id ID) Time() time.Time {
 	return time.UnixMilli(ms)
 }
 
-// String returns the usual text form of a UUID.
+// String returns the id in the standard UUID format.
 func (id ID) String() string { return uuid.UUID(id).String() }
 
 var (
@@ -46,8 +46,8 @@ var (
 	unescapePart = strings.NewReplacer("%25", "%", "%2F", "/")
 )
 
-// JoinKey makes one key of several parts: they stand with "/" between them, and a part has
-// %2F for "/" and %25 for "%". One part alone is the key as it is.
+// JoinKey builds a composite key. It joins the parts with "/", after escaping "/" as %2F and "%" as
+// %25 in each part. A single part is returned unchanged.
 func JoinKey(parts ...string) string {
 	if len(parts) == 1 {
 		return parts[0]
@@ -59,21 +59,21 @@ func JoinKey(parts ...string) string {
 	return strings.Join(escaped, "/")
 }
 
-// SplitKey is the inverse of JoinKey for n parts. It refuses what JoinKey would write in
-// another way, so that no two keys have the same parts.
+// SplitKey is the inverse of JoinKey for a key with n parts. It rejects a key that is not escaped
+// exactly as JoinKey would escape it, so different keys never have the same parts.
 func SplitKey(key string, n int) ([]string, error) {
 	if n == 1 {
 		return []string{key}, nil
 	}
 	parts := strings.Split(key, "/")
 	if len(parts) != n {
-		return nil, fmt.Errorf("the key has %d parts, and %d are needed, with / between them", len(parts), n)
+		return nil, fmt.Errorf("the key has %d parts; want %d parts separated by /", len(parts), n)
 	}
 	for i, p := range parts {
 		parts[i] = unescapePart.Replace(p)
 	}
 	if again := JoinKey(parts...); again != key {
-		return nil, fmt.Errorf("the key has to be written as %s", again)
+		return nil, fmt.Errorf("the key must be escaped as %s", again)
 	}
 	return parts, nil
 }

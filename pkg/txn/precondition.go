@@ -11,13 +11,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Precondition is what must be so of an instance before a transaction changes
-// it. It is looked at where the instance is owned, as part of the transaction.
+// Precondition is a requirement on the version or existence of an instance. The instance's owner
+// checks it as part of the transaction.
 type Precondition = rkcyv1.Precondition
 
-// About says which instance a transaction is about: that of a step. Clients are
-// told its version, and Require is about it. It goes without saying for a
-// transaction that has only one instance.
+// About makes the instance of step the subject of the transaction. Clients receive the subject's
+// version, and Require applies to it. If a transaction visits only one instance, that instance is
+// its subject by default.
 func About[R proto.Message](b *Builder, step *Handle[R]) {
 	if step.of != b {
 		b.fault("about: the step belongs to another builder")
@@ -27,17 +27,18 @@ func About[R proto.Message](b *Builder, step *Handle[R]) {
 	b.about = &instanceName{s.Concern, s.Key}
 }
 
-// instanceName names an instance.
+// instanceName identifies an instance.
 type instanceName struct{ concern, key string }
 
-// Require makes the transaction be refused, with errcode.FailedPrecondition and the
-// details errdetail.Precondition and errdetail.Version, unless p holds for the instance
-// that it is about when it gets there. Nothing may change that until its end.
+// Require sets a precondition on the transaction's subject (see About). If p does not hold when the
+// transaction reaches that instance, the transaction aborts with errcode.FailedPrecondition and the
+// details errdetail.Precondition and errdetail.Version. An isolated transaction then keeps the
+// instance locked until it ends.
 func (b *Builder) Require(p *Precondition) { b.precondition = p }
 
-// Unchanged makes the transaction be refused, as Require does, unless the instance of a step still has
-// a version when the transaction gets there: that in which it was read before. It may be used for
-// several instances.
+// Unchanged requires the instance of step to still have the given version, typically from an
+// earlier read. Otherwise the transaction aborts as described for Require. Unchanged can be called
+// for several instances.
 func Unchanged[R proto.Message](b *Builder, step *Handle[R], version uint64) {
 	if step.of != b {
 		b.fault("unchanged: the step belongs to another builder")
@@ -50,8 +51,8 @@ func Unchanged[R proto.Message](b *Builder, step *Handle[R], version uint64) {
 	b.versions[instanceName{s.Concern, s.Key}] = version
 }
 
-// Subject returns the first and the last step on the instance that the
-// transaction is about; ok is false if it has several and none was named.
+// Subject returns the indexes of the first and last step on the transaction's subject. ok is false
+// if the transaction visits several instances and About was not called.
 func (b *Builder) Subject() (first, last int, ok bool) {
 	about := b.about
 	if about == nil {
@@ -74,14 +75,13 @@ func (b *Builder) Subject() (first, last int, ok bool) {
 	return max(first, 0), last, first >= 0
 }
 
-// ReadOnly reports whether no step may change anything.
+// ReadOnly reports whether all steps are reads.
 func (b *Builder) ReadOnly() bool {
 	return !slices.ContainsFunc(b.steps, func(s Step) bool { return s.Access != rkcyv1.Access_ACCESS_READ })
 }
 
-// SubjectVersion returns the version of the instance that the transaction is
-// about, as it left it: 0 if there is none, if it is not known which one, or if r is the
-// result of another builder.
+// SubjectVersion returns the version of the transaction's subject after the transaction. It returns
+// 0 if that instance does not exist, if b has no subject, or if r is the result of another builder.
 func (r *Result) SubjectVersion(b *Builder) uint64 {
 	_, last, ok := b.Subject()
 	if !ok || r.of != b || last >= len(r.Steps) {
@@ -90,7 +90,7 @@ func (r *Result) SubjectVersion(b *Builder) uint64 {
 	return r.Steps[last].GetVersion()
 }
 
-// require puts the precondition into the transaction.
+// require attaches the builder's preconditions to the steps of t.
 func (b *Builder) require(t *rkcyv1.Transaction) error {
 	left := maps.Clone(b.versions)
 	for _, s := range t.GetSteps() {
@@ -107,11 +107,11 @@ func (b *Builder) require(t *rkcyv1.Transaction) error {
 	first, _, ok := b.Subject()
 	switch n := len(p.GetVersions()) + len(p.GetOtherThan()); {
 	case !ok:
-		return fmt.Errorf("a version is required of the instance that the transaction is about, but it has several; About names one")
+		return fmt.Errorf("the transaction has a precondition but visits several instances; use txn.About to select one")
 	case n > txnplan.MaxPreconditionVersions:
-		return fmt.Errorf("%d versions are listed; at most %d are allowed", n, txnplan.MaxPreconditionVersions)
+		return fmt.Errorf("the precondition lists %d versions; at most %d are allowed", n, txnplan.MaxPreconditionVersions)
 	case t.GetSteps()[first].GetPrecondition() != nil:
-		return fmt.Errorf("%s %q has to be unchanged already; it can have no other precondition", t.GetSteps()[first].GetConcern(), t.GetSteps()[first].GetKey())
+		return fmt.Errorf("%s %q already has a precondition from txn.Unchanged and cannot have another", t.GetSteps()[first].GetConcern(), t.GetSteps()[first].GetKey())
 	}
 	t.Steps[first].Precondition = p
 	return nil

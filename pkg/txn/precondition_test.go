@@ -64,7 +64,7 @@ func TestUnchanged(t *testing.T) {
 	b = txn.New()
 	txn.Unchanged(b, txn.Add(b, txntest.VisitStep("a")), 3)
 	b.Require(&txn.Precondition{Exists: true})
-	if _, err := txntest.Build(b); !strings.Contains(fmt.Sprint(err), "no other precondition") {
+	if _, err := txntest.Build(b); !strings.Contains(fmt.Sprint(err), "cannot have another") {
 		t.Error(err)
 	}
 	other := txn.New()

@@ -14,23 +14,23 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Runner runs transactions. It is what the handlers of an edge depend on.
-// Safe for concurrent use.
+// Runner runs transactions. The handlers of an edge use it to submit their work. Implementations
+// must be safe for concurrent use.
 type Runner interface {
-	// Run submits the transaction and waits for its end. Every error is, or
-	// wraps, an *Error.
+	// Run submits the transaction and waits for its outcome. Every error is, or wraps, an *Error.
 	Run(ctx context.Context, b *Builder) (*Result, error)
 }
 
-// MaxTimeout is the latest deadline of a transaction, counted from its start. After
-// it, nothing of the transaction can begin any more. A context that ends later is
-// refused.
+// MaxTimeout is the maximum time from the start of a transaction to its deadline. A context with a
+// later deadline is rejected.
 const MaxTimeout = 24 * time.Hour
 
-// WithExplain makes Run return the plan of a transaction instead of running
-// it, as an Error with errcode.Aborted whose detail errdetail.Plan is "explained".
-// Nothing is changed. Transactions that only read are run, since what a request does
-// next may depend on them: their plans come before that of the first one that writes.
+// WithExplain returns a context in which Run describes a transaction instead of running it. The
+// plan is returned as an Error with errcode.Aborted and the detail errdetail.Plan set to
+// "explained". Nothing is written.
+//
+// Read-only transactions do run, because the request's next transaction may depend on their
+// results. Their plans precede the plan of the first transaction that writes.
 func WithExplain(ctx context.Context) context.Context {
 	return txnctx.WithExplanation(ctx)
 }
@@ -55,16 +55,17 @@ func WithIdempotency(ctx context.Context, key string, fingerprint []byte) (conte
 	return txnctx.WithKey(ctx, key, fingerprint), nil
 }
 
-// Result is what a committed transaction returned.
+// Result is the outcome of a committed transaction.
 type Result struct {
 	// ID is the transaction's id.
 	ID ID
-	// Attempts counts how often it had to start, 1 without conflicts.
+	// Attempts is the number of times the transaction started. It is 1 if there was no conflict.
 	Attempts int
-	// Repeated says that the request had been made before, with the same
-	// idempotency key; ID and results are those of the first.
+	// Repeated is true if an earlier request had the same idempotency key. ID and Steps then come
+	// from the original transaction.
 	Repeated bool
-	// Steps has the serialized results, in the order in which the steps were added. Handle.Result decodes one.
+	// Steps holds the serialized results in the order in which the steps were added. Use
+	// Handle.Result to decode one.
 	Steps []*rkcyv1.StepResult
 
 	of *Builder
@@ -78,7 +79,7 @@ func (b *Builder) NewResult(id ID, steps []*rkcyv1.StepResult) *Result {
 // Raw returns the serialized result of step i.
 func (r *Result) Raw(i int) []byte { return r.Steps[i].GetValue() }
 
-// Version returns the version of the instance that step i saw or made.
+// Version returns the version of the instance that step i read or wrote.
 func (r *Result) Version(i int) uint64 { return r.Steps[i].GetVersion() }
 
 // step returns the result of the step, or an error if r belongs to another transaction.
@@ -89,20 +90,20 @@ func (h *Handle[R]) step(r *Result) (*rkcyv1.StepResult, error) {
 	case r.of != h.of:
 		return nil, Errorf(errcode.Internal, "step %d does not belong to transaction %v; use the result of the builder that the step was added to", h.index, r.ID)
 	case h.index >= len(r.Steps):
-		return nil, Errorf(errcode.Internal, "the answer has no result for step %d", h.index)
+		return nil, Errorf(errcode.Internal, "the response has no result for step %d", h.index)
 	}
 	return r.Steps[h.index], nil
 }
 
-// Skipped reports whether the step did not run, since its conditions held. It returns an
-// error if r is the result of another builder.
+// Skipped reports whether the step was skipped by SkipWhen. It returns an error if r is the result
+// of another builder.
 func (h *Handle[R]) Skipped(r *Result) (bool, error) {
 	s, err := h.step(r)
 	return s.GetSkipped(), err
 }
 
-// Result decodes what the step returned: an empty message for one that was
-// skipped. It returns an error if r is the result of another builder.
+// Result decodes the step's result. For a skipped step, it returns an empty message. It returns an
+// error if r is the result of another builder.
 func (h *Handle[R]) Result(r *Result) (R, error) {
 	out := h.newResult()
 	s, err := h.step(r)
@@ -115,12 +116,15 @@ func (h *Handle[R]) Result(r *Result) (R, error) {
 	return out, nil
 }
 
-// Submit submits a transaction, and returns as soon as it is in the log. It then runs even if the
-// processors or the database are down for a long time: each attempt may take as long as ctx
-// leaves now. Its start can be delayed by months (Builder.NotBefore). Its end
-// can be asked for, waited for and watched by the id. What a client requires of its request, such as
-// If-Match, does not count for it. A runner that is no edge's or Client's is refused with
-// errcode.Unimplemented.
+// Submit submits a transaction and returns its id as soon as it is in the log. Use the id to look
+// up, await or watch the outcome.
+//
+// The transaction runs even if the processors or the database are down for a long time, and
+// Builder.NotBefore can delay it by months. Each attempt may take as long as the time now remaining
+// in ctx. Preconditions of the client's request, such as If-Match, do not apply to it.
+//
+// Submit returns errcode.Unimplemented if runner can only run transactions synchronously. The
+// runners provided by the platform and its edges support Submit.
 func Submit(ctx context.Context, runner Runner, b *Builder) (ID, error) {
 	for runner != nil {
 		if r, ok := runner.(interface {
@@ -135,10 +139,10 @@ func Submit(ctx context.Context, runner Runner, b *Builder) (ID, error) {
 		}
 		runner = inner.Unwrap()
 	}
-	return ID{}, Errorf(errcode.Unimplemented, "this runner waits for the end of each transaction")
+	return ID{}, Errorf(errcode.Unimplemented, "this runner does not support Submit; use Run")
 }
 
-// Do runs a transaction of one step and returns its result.
+// Do runs a transaction with a single step and returns the step's result.
 func Do[R proto.Message](ctx context.Context, runner Runner, s TypedStep[R]) (R, error) {
 	b := New()
 	h := Add(b, s)

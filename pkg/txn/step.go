@@ -20,35 +20,41 @@ const (
 	CommandDelete = "delete"
 )
 
-// Step is one command on one instance. The generator writes a constructor for
-// each command; few programs make a Step by hand.
+// Step is one command on one instance. Most programs use the generated constructor of a command
+// instead of filling in a Step.
 type Step struct {
+	// Concern is the name of the instance's Concern.
 	Concern string
-	Key     string
+	// Key is the key of the instance: 1 to 512 bytes of UTF-8, without NUL.
+	Key string
+	// Command is the name of the command.
 	Command string
-	Access  rkcyv1.Access
-	// Payload must not be changed once the step was added to a Builder.
+	// Access declares whether the command only reads the instance or may write it.
+	Access rkcyv1.Access
+	// Payload is the command's argument. It must not be modified after the step is added to a
+	// Builder.
 	Payload proto.Message
-	// Compensation is the command of the same Concern that undoes the step in a
-	// saga. It gets this step's payload, or its result.
-	Compensation         string
+	// Compensation is the command of the same Concern that undoes the step in a saga.
+	Compensation string
+	// CompensateWithResult passes the step's result to the compensation, instead of its payload.
 	CompensateWithResult bool
-	// NoCompensation says that nothing has to be undone.
+	// NoCompensation declares that a saga need not undo the step.
 	NoCompensation bool
-	// Within is how long the step is tried if it calls another service; 0: it does not.
+	// Within is the time for which an external call is retried. It is 0 for all other steps.
 	Within time.Duration
 }
 
-// DefaultWithin is how long a step that calls another service is tried, where nobody says so.
+// DefaultWithin is the default time for which an external call is retried.
 const DefaultWithin = 10 * time.Minute
 
-// TypedStep is a Step that knows what its command returns.
+// TypedStep is a Step whose command returns a message of type R.
 type TypedStep[R proto.Message] struct {
 	Step
 	newResult func() R
 }
 
-// NewStep makes a step whose result is decoded into what newResult returns.
+// NewStep returns a step whose result is decoded into a message allocated by newResult. The create
+// and delete commands compensate each other by default.
 func NewStep[R proto.Message](
 	concern, key, command string, access rkcyv1.Access, payload proto.Message, newResult func() R,
 ) TypedStep[R] {
@@ -65,43 +71,43 @@ func NewStep[R proto.Message](
 	return s
 }
 
-// CompensatedBy returns the step with the command that undoes it in a saga and
-// gets the same payload.
+// CompensatedBy returns a copy of s that a saga undoes by running command with the same payload.
 func (s TypedStep[R]) CompensatedBy(command string) TypedStep[R] {
 	s.Compensation, s.CompensateWithResult, s.NoCompensation = command, false, false
 	return s
 }
 
-// CompensatedByResult returns the step with the command that undoes it in a
-// saga and gets its result as payload.
+// CompensatedByResult returns a copy of s that a saga undoes by running command with the step's
+// result as its payload.
 func (s TypedStep[R]) CompensatedByResult(command string) TypedStep[R] {
 	s.Compensation, s.CompensateWithResult, s.NoCompensation = command, true, false
 	return s
 }
 
-// WithoutCompensation returns the step as one that a saga need not undo.
+// WithoutCompensation returns a copy of s that a saga does not undo.
 func (s TypedStep[R]) WithoutCompensation() TypedStep[R] {
 	s.Compensation, s.CompensateWithResult, s.NoCompensation = "", false, true
 	return s
 }
 
-// External returns the step as one that calls another service, and is tried for so long. It runs
-// behind all steps that were added before it, and before those that are added later.
+// External returns a copy of s that is an external call, retried for up to within. It runs after
+// all steps added before it, and before all steps added after it.
 func (s TypedStep[R]) External(within time.Duration) TypedStep[R] {
 	s.Within = within
 	return s
 }
 
-// AllFields is the path of an update that sets every field.
+// AllFields is the update path that selects every field.
 const AllFields = "*"
 
-// UpdatePayload packs the payload of the provided update command, which takes the
-// fields that paths name from in, and with [AllFields] every one. An update without
-// paths is refused when the transaction is built: what a client left out must not
-// be deleted. So is a message that cannot be serialized.
+// UpdatePayload returns the payload of the built-in update command, which copies the fields named
+// by paths from in. Use [AllFields] to copy every field.
+//
+// Build returns an error if in cannot be serialized or paths is empty. Treating an empty list as
+// all fields would clear every field that a client omitted.
 func UpdatePayload(in proto.Message, paths ...string) proto.Message {
 	if len(paths) == 0 {
-		return unserializable{fmt.Errorf("the update names no field; %q is every field", AllFields)}
+		return unserializable{fmt.Errorf("the update names no field; use %q to update every field", AllFields)}
 	}
 	if slices.Contains(paths, AllFields) {
 		paths = nil

@@ -1,11 +1,9 @@
-// Package failpoint lets the fault suite end a process at a named point of the
-// product's code, and switch off a mechanism to show that the suite would
-// notice.
+// Package failpoint lets the fault suite stop a process at a named point in production code, or
+// disable a safety mechanism to prove that the suite detects its absence.
 //
-// Nothing is active unless a program calls Set, Disable or Drop, and only
-// tests do. There is no variable, flag or file that a user
-// could set by accident. While nothing is active, Hit and Off cost one atomic
-// load.
+// Failpoints are inactive until a program calls Set, Disable or Drop, which only tests do. No
+// environment variable, flag or file can activate them by accident. While they are inactive, Hit
+// and Off cost one atomic load.
 package failpoint
 
 import (
@@ -14,74 +12,78 @@ import (
 	"sync/atomic"
 )
 
-// Name is a point in the code.
+// Name identifies a failpoint.
 type Name string
 
-// The points.
+// Failpoints.
 const (
-	// CommitBefore: a batch is about to be written to the journal.
+	// CommitBefore is hit just before a batch is appended to the journal.
 	CommitBefore Name = "commit-before"
-	// CommitAfter: it is there, and none of its effects was sent.
+	// CommitAfter is hit after a batch is committed, before any of its effects are sent.
 	CommitAfter Name = "commit-after"
-	// CommitSent: its effects were sent, and nobody has noted that yet.
+	// CommitSent is hit after the effects of a batch are sent, before a checkpoint covers them.
 	CommitSent Name = "commit-sent"
-	// DatabaseBeforeCommit and DatabaseAfterCommit: around the COMMIT of a batch
-	// of changes. After it, the group offset is not committed yet.
+	// DatabaseBeforeCommit is hit just before the COMMIT of a batch of changes.
 	DatabaseBeforeCommit Name = "database-before-commit"
-	DatabaseAfterCommit  Name = "database-after-commit"
-	// The phases of a change of the number of partitions: processors were told to
-	// stop; they have; what the new partitions begin with is written; the version is published.
+	// DatabaseAfterCommit is hit after that COMMIT, before the group offset is committed.
+	DatabaseAfterCommit Name = "database-after-commit"
+	// RepartitionAnnounced is hit after the processors have been asked to stop for repartitioning.
 	RepartitionAnnounced Name = "repartition-announced"
-	RepartitionOwned     Name = "repartition-owned"
-	RepartitionRead      Name = "repartition-read"
+	// RepartitionOwned is hit after the processors have stopped.
+	RepartitionOwned Name = "repartition-owned"
+	// RepartitionRead is hit after the initial state of the new partitions is written.
+	RepartitionRead Name = "repartition-read"
+	// RepartitionCommitted is hit after the new platform version is published.
 	RepartitionCommitted Name = "repartition-committed"
-	// EventsSent: events were sent, in a transaction that is not committed yet.
+	// EventsSent is hit after events are sent, before their Kafka transaction commits.
 	EventsSent Name = "events-sent"
-	// RedriveBefore: a quarantined record is about to be redriven or discarded.
+	// RedriveBefore is hit just before a dead letter is redriven or discarded.
 	RedriveBefore Name = "redrive-before"
-	// RedriveNoted: it is noted that it is redriven, and nothing was sent.
+	// RedriveRecorded is hit after the start of a redrive is recorded, before anything is sent.
 	RedriveNoted Name = "redrive-noted"
-	// RedriveSent: what it leads to was sent, and that is not noted yet.
+	// RedriveSent is hit after the records of a redrive are sent, before its completion is
+	// recorded.
 	RedriveSent Name = "redrive-sent"
-	// PlatformHeard: a node has read something new of the platform topic, and does
-	// not go by it yet.
+	// PlatformRead is hit after a node reads an update from the platform topic, before it applies
+	// the update.
 	PlatformHeard Name = "platform-heard"
 )
 
-// Switch is a mechanism that can be switched off.
+// Switch identifies a safety mechanism that tests can disable.
 type Switch string
 
-// The switches.
+// Switches.
 const (
-	// Holds isolate transactions over several instances. Workers look when they take
-	// partitions over.
+	// Locks isolates transactions that span several instances. A worker reads this switch when it
+	// takes over a partition.
 	Holds Switch = "holds"
-	// JournalOrder: a record of a journal counts only if nobody else has written before it.
+	// JournalOrder checks that no other writer has acquired or sealed a journal before an append.
 	JournalOrder Switch = "journal-order"
-	// JournalSeal: whoever takes a partition over ends its former owner first.
+	// JournalSeal seals the previous owner's journal during a takeover.
 	JournalSeal Switch = "journal-seal"
-	// MessageNumbers: a message that was taken is ignored when it comes again, and one
-	// that comes too early, too.
+	// MessageSequence drops duplicate and out-of-order messages.
 	MessageNumbers Switch = "message-numbers"
-	// AckCheck: a delivery report without an offset from a broker is an unknown outcome.
+	// AckCheck treats a delivery report without an offset from a broker as an unknown outcome.
 	AckCheck Switch = "ack-check"
-	// FirstRecord: a producer's first record for a partition is acknowledged before the second is sent.
+	// FirstRecord waits for the acknowledgement of a producer's first record in a partition before
+	// sending the second.
 	FirstRecord Switch = "first-record"
-	// StorageNumbers: a storage worker takes each change once, and in order.
+	// StorageSequence makes a storage worker apply each change once and in order.
 	StorageNumbers Switch = "storage-numbers"
-	// ListSession: a list waits until the database has what its caller was told of.
+	// ListSession makes a list wait until the database has the writes that were acknowledged to its
+	// caller.
 	ListSession Switch = "list-session"
-	// Cuts: workers go by the cuts that messages tell them of. They look when they take
-	// partitions over.
+	// ReadEpochs makes workers adopt the read epochs in the messages they receive. A worker reads
+	// this switch when it takes over a partition.
 	Cuts Switch = "cuts"
-	// SnapshotTail: a snapshot has the changes that the database lacks.
+	// SnapshotTail adds the changes that the database lacks to a snapshot.
 	SnapshotTail Switch = "snapshot-tail"
-	// WireCheck: a transaction that needs a later version of the protocol is
-	// refused. Without it, a process stands for one of that version.
+	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a
+	// process that implements that version.
 	WireCheck Switch = "wire-check"
 )
 
-// Points lists every point.
+// Points returns the failpoints on the commit paths of processors and storage workers.
 func Points() []Name {
 	return []Name{CommitBefore, CommitAfter, CommitSent, DatabaseBeforeCommit, DatabaseAfterCommit}
 }
@@ -97,14 +99,14 @@ type point struct {
 	do   func()
 }
 
-// active is the one table of the process, nil as a rule. It is global since the
-// points are in packages that must not know who tests them.
+// active is the process's failpoint table, normally nil. It is global so that the packages that
+// contain failpoints need no test-only parameters.
 var active struct {
 	mu sync.Mutex
 	atomic.Pointer[table]
 }
 
-// change replaces the table by a changed copy.
+// change replaces the table with a copy modified by fn.
 func change(fn func(*table)) {
 	active.mu.Lock()
 	defer active.mu.Unlock()
@@ -122,39 +124,39 @@ func change(fn func(*table)) {
 	active.Store(next)
 }
 
-// Set makes the n-th hit of a point (1 is the next one) call do, once.
+// Set arranges for the nth hit of a failpoint, counting from 1, to call do once.
 func Set(name Name, n int, do func()) {
 	p := &point{do: do}
 	p.left.Store(int64(n))
 	change(func(t *table) { t.points[name] = p })
 }
 
-// Disable switches a mechanism off.
+// Disable turns off a mechanism.
 func Disable(s Switch) { change(func(t *table) { t.off[s] = true }) }
 
-// Drop makes processors lose the messages to a topic for which match returns true. They are lost
-// before they are numbered, so no gap shows. A nil match ends that.
+// Drop makes processors discard the messages for topic that satisfy match. They are discarded
+// before they get a sequence number, so receivers see no gap. A nil match removes the rule.
 func Drop(topic string, match func(message any) bool) {
 	change(func(t *table) { t.drops[topic] = match })
 }
 
-// Dropped reports whether a message to a topic is to be lost.
+// Dropped reports whether a message for topic must be discarded.
 func Dropped(topic string, message any) bool {
 	t := active.Load()
 	return t != nil && t.drops[topic] != nil && t.drops[topic](message)
 }
 
-// Reset makes nothing active.
+// Reset deactivates all failpoints, switches and drop rules.
 func Reset() { active.Store(nil) }
 
-// Armed reports whether something waits for a point: for work that is only
-// needed to make the point exact.
+// Armed reports whether a failpoint is set and has not fired yet. Callers use it to skip work that
+// is needed only to hit the failpoint at an exact moment.
 func Armed(name Name) bool {
 	t := active.Load()
 	return t != nil && t.points[name] != nil && t.points[name].left.Load() > 0
 }
 
-// Hit says that the code is at a point.
+// Hit marks a failpoint. It calls the function given to Set if this is the nth hit.
 func Hit(name Name) {
 	t := active.Load()
 	if t == nil {
@@ -165,7 +167,7 @@ func Hit(name Name) {
 	}
 }
 
-// Off reports whether a mechanism is switched off.
+// Off reports whether a mechanism is disabled.
 func Off(s Switch) bool {
 	t := active.Load()
 	return t != nil && t.off[s]

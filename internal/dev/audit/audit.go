@@ -1,5 +1,5 @@
-// Package audit is what tests of whole platforms share: requests that are made
-// again while the database is slow, and what the log has when all is over.
+// Package audit provides helpers for tests that run a whole platform. They retry requests while the
+// database is slow, and inspect the log at the end of a test.
 package audit
 
 import (
@@ -19,15 +19,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Slow reports whether a transaction was refused because the database took longer to
-// read an instance than processors wait, as happens where others use the machine, too.
-// Nothing was done.
+// IsSlowLoad reports whether a transaction was aborted, without effect, because loading an instance
+// from the database timed out. That can happen on a busy machine.
 func Slow(err error) bool {
 	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
 }
 
-// Insist tries what makes an instance, or needs one that nobody has asked for yet: it is
-// read from the database first. While that is slow it tries again, for a minute.
+// Retry calls try until its error does not satisfy IsSlowLoad, for up to a minute. Use it for
+// requests that create an instance or need an uncached instance, since both query the database.
 func Insist(try func() error) error {
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 		if err := try(); !Slow(err) || time.Now().After(end) {
@@ -36,14 +35,14 @@ func Insist(try func() error) error {
 	}
 }
 
-// Call calls a method as Insist does.
+// Call calls a gRPC method with the retries of Retry.
 func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
 	err = Insist(func() (err error) { out, err = call(ctx, in); return err })
 	return out, err
 }
 
-// ReadAll reads every committed record of a topic, but for a state topic, that counts,
-// partition by partition. Nothing may have been deleted.
+// ReadAll calls fn for every record of a topic, partition by partition, skipping duplicates and
+// out-of-order records. The topic must not be a state topic, and must not have been truncated.
 func ReadAll(ctx context.Context, cfg kafka.Config, topic string, partitions int32, fn func(record.Record) error) error {
 	sequences := make([]record.Sequence, partitions)
 	for p := range sequences {
@@ -71,8 +70,8 @@ func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 	return nil
 }
 
-// Undone returns how many offsets of a process topic its processors have not done with.
-// What follows from all before them is in the log.
+// Lag returns the number of offsets in a process topic beyond the group's committed offsets. The
+// effects of all records before those offsets are in the log.
 func Undone(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {
 	admin, err := kafka.NewAdmin(cfg)
 	if err != nil {
@@ -98,8 +97,8 @@ func Undone(ctx context.Context, cfg kafka.Config, group, topic string, partitio
 	return n, nil
 }
 
-// OpenHolds returns how many holds and parked visits a state topic has. Once
-// all is done there are none.
+// OpenLocks returns the number of locks and suspended visits in a state topic. It is 0 once all
+// transactions have ended.
 func OpenHolds(ctx context.Context, cfg kafka.Config, topic string, partitions int32) (int, error) {
 	live, newest := make([]map[string]bool, partitions), make([]order.State, partitions)
 	for p := range live {

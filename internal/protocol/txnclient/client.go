@@ -1,5 +1,5 @@
-// Package txnclient submits transactions and hands their responses to the callers. It is the txn.Runner
-// of an edge. It does not know Kafka: a Sender appends its records.
+// Package txnclient submits transactions and delivers their responses to the callers. It implements
+// txn.Runner for an edge. It must not depend on Kafka; a Sender appends its records.
 package txnclient
 
 import (
@@ -29,41 +29,45 @@ import (
 
 // Config configures a Client.
 type Config struct {
+	// Router maps instances to partitions. It is required.
 	Router txnplan.Router
+	// Sender appends records to the process topics. It is required.
 	Sender Sender
-	// ReplyPartition is the partition of the response topic that the owner of
-	// the client follows, and EdgeID what tells its answers from those of
-	// others on the same partition. Take EdgeID at random.
+	// ReplyPartition is the partition of the response topic that the client's owner reads.
 	ReplyPartition int32
-	EdgeID         uint64
-	// MaxInFlight bounds the transactions that wait for their end; one more is
-	// refused with errcode.ResourceExhausted. Default 10,000.
+	// EdgeID distinguishes this client's responses from others in the same partition. It should be
+	// random.
+	EdgeID uint64
+	// MaxInFlight limits the number of transactions awaiting a response. Further transactions are
+	// rejected with errcode.ResourceExhausted. The default is 10,000.
 	MaxInFlight int
-	// MaxPerInstance bounds those of them that change the same instance, so that one which
-	// everybody wants leaves room for the others. Default: a quarter of MaxInFlight. At least 16.
+	// MaxPerInstance limits the number of in-flight transactions that write the same instance, so
+	// that a hot instance cannot use up MaxInFlight. The default is a quarter of MaxInFlight, and
+	// the minimum is 16.
 	MaxPerInstance int
-	// DefaultTimeout is how long a transaction may take whose context has no
-	// deadline, at most MaxTimeout. Default 30 s.
+	// DefaultTimeout is the timeout of a transaction whose context has no deadline. The default is
+	// 30 s, and the maximum is txn.MaxTimeout.
 	DefaultTimeout time.Duration
-	// MaxBytes is the largest serialized transaction. Default and limit:
-	// MaxRecordBytes / 2, which leaves room for results.
+	// MaxBytes limits the size of a serialized transaction. The default and maximum is
+	// txnplan.MaxRecordBytes / 2, which leaves room for results.
 	MaxBytes int
 	Logger   *slog.Logger
-	// Submitted, where set, is told the id of every transaction just before it is
-	// appended to the log, and Answered of every answer, also of those that nobody
-	// waits for any more. They must not block, or change what they get.
+	// OnSubmit, if not nil, is called with the id of each transaction just before it is sent. It
+	// must not block.
 	Submitted func(txn.ID)
-	Answered  func(*rkcyv1.Response)
-	// Now is the clock. Default time.Now.
+	// OnResponse, if not nil, is called with the response to each transaction, even if its caller
+	// has stopped waiting. It must not block or modify the response.
+	Answered func(*rkcyv1.Response)
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
 	if c.MaxInFlight == 0 {
 		c.MaxInFlight = 10_000
 	}
-	if c.MaxPerInstance >= 0 { // so few are no queue
+	if c.MaxPerInstance >= 0 { // a negative value is left for Validate to reject
 		c.MaxPerInstance = max(16, cmp.Or(c.MaxPerInstance, c.MaxInFlight/4))
 	}
 	if c.DefaultTimeout == 0 {
@@ -81,7 +85,7 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
 	var faults []error
 	if c.Router == nil {
@@ -91,7 +95,7 @@ func (c Config) Validate() error {
 		faults = append(faults, errors.New("sender is missing"))
 	}
 	if c.MaxInFlight < 0 || c.MaxPerInstance < 0 || c.DefaultTimeout < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		faults = append(faults, errors.New("MaxInFlight, MaxPerInstance and DefaultTimeout must not be negative"))
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
 		faults = append(faults, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
@@ -102,18 +106,18 @@ func (c Config) Validate() error {
 	return errors.Join(faults...)
 }
 
-// Client submits transactions and hands their answers to those who wait. It
-// is safe for concurrent use. It starts no goroutine: its owner follows the
-// response partition and calls Deliver.
+// Client submits transactions and delivers their responses to the waiting callers. It is safe for
+// concurrent use. It starts no goroutines: its owner must read the response partition and call
+// Deliver.
 type Client struct {
 	cfg  Config
 	seed maphash.Seed
 
 	mu      sync.Mutex
 	waiting map[txn.ID]chan *rkcyv1.Response
-	wanted  map[uint64]int // transactions that wait and change an instance, by its hash
+	wanted  map[uint64]int // number of in-flight writers, by instance hash
 	closed  bool
-	// cut is the last one that answers knew, which what is submitted then lies behind.
+	// readEpoch is the highest read epoch seen in a response. New transactions are stamped with it.
 	cut atomic.Uint64
 }
 
@@ -135,14 +139,13 @@ type instance struct {
 type prepared struct {
 	id    txn.ID
 	first firstRecord
-	// changes are the instances that it may change.
+	// changes lists the instances that the transaction may write.
 	changes []instance
 }
 
-// build builds a transaction; waits says that the caller stays until its end.
-// Where the caller has no deadline, the context that it returns ends a little after
-// that of the transaction, so that the processor's answer to an expired transaction
-// arrives before the caller gives up.
+// build builds a transaction. waits reports whether the caller will wait for the outcome. If ctx
+// has no deadline, the returned context expires shortly after the transaction does, so that the
+// processor's response to an expired transaction arrives before the caller gives up.
 func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context.Context, context.CancelFunc, *rkcyv1.Transaction, error) {
 	id, now := txn.NewID(), c.cfg.Now()
 	timeout, delay := c.cfg.DefaultTimeout, time.Duration(0)
@@ -154,10 +157,10 @@ func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context
 		ctx, cancel = context.WithTimeout(ctx, delay+b.Lasts(timeout)+2*time.Second)
 	} else if timeout = time.Until(at); delay > 0 && timeout > 0 && timeout <= delay {
 		return ctx, cancel, nil, txn.Errorf(errcode.InvalidArgument,
-			"the transaction starts in %v, but its end is waited for only for %v; submit it without waiting, or wait longer",
+			"the transaction starts in %v, but the caller waits only %v; submit it without waiting, or use a longer timeout",
 			delay.Round(time.Millisecond), timeout.Round(time.Millisecond))
 	}
-	deadline := now.Add(timeout) // by the clock of the client
+	deadline := now.Add(timeout) // relative to cfg.Now
 	if ctx.Err() != nil {
 		return ctx, cancel, nil, notSubmitted(ctx)
 	}
@@ -182,7 +185,7 @@ func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
 	return list
 }
 
-// send appends the first record.
+// send appends the record that starts the transaction.
 func (c *Client) send(ctx context.Context, p prepared) error {
 	r := p.first
 	if c.cfg.Submitted != nil {
@@ -197,27 +200,28 @@ func (c *Client) send(ctx context.Context, p prepared) error {
 	return nil
 }
 
-// Submit submits a transaction and does not wait for its end. Processors retry it until an outage
-// ends; each attempt may take as long as ctx leaves now. The result can be looked up by the id
-// for an hour after the end.
+// Submit submits a transaction without waiting for its outcome. Processors retry it throughout an
+// outage; each attempt may take as long as the time now remaining in ctx. The result can be looked
+// up by id for an hour after the transaction ends.
 func (c *Client) Submit(ctx context.Context, b *txn.Builder) (txn.ID, error) {
 	_, id, err := c.run(ctx, b, waitMode{never: true, accept: true})
 	return id, err
 }
 
-// Run submits a transaction and waits for its end. The time that ctx leaves bounds
-// the execution, too: processors abort the transaction when so much has passed since
-// its start. One that starts only after the deadline of ctx is refused. If ctx ends
-// first, the error has errcode.DeadlineExceeded (or errcode.Cancelled), the transaction id,
-// and says that the outcome is unknown.
+// Run submits a transaction and waits for its outcome. The time remaining in ctx is also the
+// transaction's timeout, after which processors abort it. A transaction that is delayed past the
+// deadline of ctx is rejected.
+//
+// If ctx is done before the response arrives, the error has errcode.DeadlineExceeded or
+// errcode.Cancelled, the transaction id, and errdetail.OutcomeUnknown.
 func (c *Client) Run(ctx context.Context, b *txn.Builder) (*txn.Result, error) {
 	result, _, err := c.run(ctx, b, waitMode{})
 	return result, err
 }
 
-// RunFor is Run for callers that wait for wait at most: the result is nil if the
-// transaction has not ended by then. It goes on as after
-// Submit. Without a wait it counts for no MaxInFlight.
+// RunFor is like Submit, but waits up to wait for the outcome. The result is nil if the transaction
+// is still running by then. If wait is not positive, the transaction does not count toward
+// MaxInFlight.
 func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, txn.ID, error) {
 	if wait <= 0 && !txnctx.Explaining(ctx) {
 		id, err := c.Submit(ctx, b)
@@ -237,11 +241,14 @@ func (c *Client) TryFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 	return result, err
 }
 
-// waitMode says how long a caller waits for a response. The zero value waits until the context ends.
+// waitMode controls how long a caller waits for a response. The zero value waits until the context
+// is done.
 type waitMode struct {
+	// never returns as soon as the transaction is in the log.
 	never bool
+	// until, if not nil, ends the wait.
 	until <-chan time.Time
-	// accept makes the transaction accepted work, which outlasts outages.
+	// accept marks the transaction as accepted, so that processors retry it throughout an outage.
 	accept bool
 }
 
@@ -271,7 +278,7 @@ func (c *Client) run(ctx context.Context, b *txn.Builder, w waitMode) (*txn.Resu
 	case r.GetError() != nil:
 		return nil, id, errorOf(id, r)
 	case len(r.GetResults()) < b.Len():
-		return nil, id, txn.Errorf(errcode.Internal, "the answer has %d results for %d steps; the transaction took effect", len(r.GetResults()), b.Len()).
+		return nil, id, txn.Errorf(errcode.Internal, "the response has %d results for %d steps; the transaction took effect", len(r.GetResults()), b.Len()).
 			With(errdetail.TxnID, id.String())
 	}
 	result := b.NewResult(id, r.GetResults())
@@ -309,7 +316,7 @@ func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode
 	select {
 	case r := <-response:
 		if r == nil {
-			return nil, txn.Errorf(errcode.Unavailable, "the edge stops; transaction %v may still take effect", p.id).
+			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down; transaction %v may still take effect", p.id).
 				With(errdetail.TxnID, p.id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 		}
 		return r, nil
@@ -325,7 +332,7 @@ func errorOf(id txn.ID, r *rkcyv1.Response) *txn.Error {
 	return protocol.ErrorFromProto(r.GetError()).With(errdetail.TxnID, id.String())
 }
 
-// firstRecord is what puts a transaction into the log.
+// firstRecord is the record that starts a transaction.
 type firstRecord struct {
 	topic     string
 	partition int32
@@ -333,8 +340,8 @@ type firstRecord struct {
 	value     []byte
 }
 
-// firstRecord makes the record that starts a transaction: its first visit, or
-// the claim of its idempotency key.
+// firstRecord encodes and routes the first visit of t. If t has an idempotency key, the record goes
+// to the key's coordinator partition.
 func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	concern, key := protocol.Instance(&rkcyv1.Visit{Txn: t})
 	if t.GetIdempotency() != nil {
@@ -347,7 +354,7 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	if t.GetIdempotency() != nil {
 		t.Idempotency.Coordinator = &rkcyv1.Participant{Topic: r.topic, Partition: r.partition}
 	}
-	size := 96 + len(t.GetRequest()) + len(t.GetCaller()) // a guess
+	size := 96 + len(t.GetRequest()) + len(t.GetCaller()) // estimate
 	for _, s := range t.GetSteps() {
 		size += 16 + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload())
 	}
@@ -369,7 +376,7 @@ func notSubmitted(ctx context.Context) error {
 }
 
 func unknownOutcome(ctx context.Context, id txn.ID) error {
-	code, what := errcode.DeadlineExceeded, "no answer before the deadline"
+	code, what := errcode.DeadlineExceeded, "no response before the deadline"
 	if errors.Is(ctx.Err(), context.Canceled) {
 		code, what = errcode.Cancelled, "the caller stopped waiting"
 	}
@@ -381,14 +388,14 @@ func (c *Client) enter(p prepared) (<-chan *rkcyv1.Response, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, txn.Errorf(errcode.Unavailable, "the edge stops; nothing was submitted")
+		return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down; nothing was submitted")
 	}
 	if len(c.waiting) >= c.cfg.MaxInFlight {
-		return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions are in flight at this edge, its limit; try again later", c.cfg.MaxInFlight)
+		return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
 	for _, i := range p.changes {
 		if n := c.wanted[i.hash]; n >= c.cfg.MaxPerInstance {
-			return nil, txn.Errorf(errcode.ResourceExhausted, "%d transactions that change %s %q are in flight at this edge, its limit for one instance; nothing was submitted, try again later",
+			return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
 				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
 		}
 	}
@@ -411,16 +418,16 @@ func (c *Client) leave(p prepared) {
 	}
 }
 
-// InFlight returns the number of transactions that wait for their end.
+// InFlight returns the number of transactions awaiting a response.
 func (c *Client) InFlight() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.waiting)
 }
 
-// Deliver hands a record of the response topic to whoever waits for it.
-// Answers for other edges, and answers that nobody waits for any more, are
-// dropped. An error means that the record is not a Response. Nobody may write to value afterwards.
+// Deliver passes a record from the response topic to the caller that is waiting for it. It drops
+// responses for other edges and responses without a waiting caller. It returns an error if value is
+// not a valid Response. value must not be modified afterward.
 func (c *Client) Deliver(value []byte) error {
 	r, err := wire.Response(value)
 	if err != nil {
@@ -433,7 +440,7 @@ func (c *Client) Deliver(value []byte) error {
 	if err != nil {
 		return fmt.Errorf("response record: %w", err)
 	}
-	r.Txn = nil // it is for the history
+	r.Txn = nil // only the history needs it
 	for known := c.cut.Load(); r.GetReadEpoch() > known && !c.cut.CompareAndSwap(known, r.GetReadEpoch()); known = c.cut.Load() {
 	}
 	if c.cfg.Answered != nil && r.GetPartition() == nil {
@@ -444,14 +451,14 @@ func (c *Client) Deliver(value []byte) error {
 	if answer, ok := c.waiting[id]; ok {
 		select {
 		case answer <- r:
-		default: // answered already
+		default: // duplicate response
 		}
 	}
 	return nil
 }
 
-// Close makes every waiting Run return with an unknown outcome and refuses
-// new ones.
+// Close makes all waiting calls return with an unknown outcome, and rejects further calls that
+// would wait.
 func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -464,19 +471,18 @@ func (c *Client) Close() {
 	}
 }
 
-// Sender appends one record to the log and waits until the brokers have it.
-// It is implemented by internal/kafka. Safe for concurrent use.
+// Sender appends records to the log. Package kafka implements it. Implementations must be safe for
+// concurrent use.
 type Sender interface {
-	// Send returns nil once every in-sync replica has the record. An Error
-	// whose details do not say OutcomeUnknown means that it was not written.
+	// Send returns nil once every in-sync replica has the record. An error without
+	// errdetail.OutcomeUnknown means that the record was not written.
 	Send(ctx context.Context, topic string, partition int32, key, value []byte) error
 }
 
 type submittedInContext struct{}
 
-// WithSubmitted makes a Client tell fn the id of each transaction that it submits
-// for ctx, as soon as it is in the log and before anybody waits for its end. fn
-// must not block.
+// WithSubmitted returns a context in which a Client calls fn with the id of each transaction, after
+// the transaction is in the log and before waiting for its outcome. fn must not block.
 func WithSubmitted(ctx context.Context, fn func(txn.ID)) context.Context {
 	return context.WithValue(ctx, submittedInContext{}, fn)
 }
@@ -487,7 +493,7 @@ func tellSubmitted(ctx context.Context, id txn.ID) {
 	}
 }
 
-// noteID tells the span of ctx which transaction its request became.
+// setSpanTxnID adds the transaction id to the span in ctx.
 func noteID(ctx context.Context, id txn.ID) {
 	if span := trace.SpanFromContext(ctx); span.IsRecording() {
 		span.SetAttributes(attribute.String("txn.id", id.String()))

@@ -152,7 +152,7 @@ func TestWantedInstance(t *testing.T) {
 		})
 		<-sent
 	}
-	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `20 transactions that change thing "k"`) {
+	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `20 transactions in flight that write thing "k"`) {
 		t.Errorf("one more: %v", err)
 	}
 	waiting.Go(func() { // reads do not wait for each other

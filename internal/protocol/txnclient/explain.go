@@ -17,10 +17,10 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// explain notes the plan of a transaction. It returns the error that stands for all
-// plans, unless the transaction only reads, and is to be run.
+// explain adds the plan of a transaction to e. It returns nil if the transaction is read-only and
+// should run. Otherwise it returns the error that carries all plans so far.
 func explain(e *txnctx.Explanation, b *txn.Builder, router txnplan.Router) error {
-	once := *b // the builder is still needed where the transaction runs
+	once := *b // a builder is single-use, and b may still have to run
 	once.Router = router
 	t, err := once.Build(txn.NewID(), time.Now(), time.Now().Add(time.Minute), nil)
 	if err != nil {
@@ -39,13 +39,14 @@ func explain(e *txnctx.Explanation, b *txn.Builder, router txnplan.Router) error
 	return plansError(e)
 }
 
-// plansError is the plans as an error. The lock is held.
+// plansError returns an error that carries the plans in e. The caller holds e's lock.
 func plansError(e *txnctx.Explanation) error {
-	return txn.Errorf(errcode.Aborted, "%s", strings.Join(e.Plans, "then, with what that returned:\n")).With(errdetail.Plan, "explained")
+	return txn.Errorf(errcode.Aborted, "%s", strings.Join(e.Plans, "then, using that result:\n")).With(errdetail.Plan, "explained")
 }
 
-// ExplainedBy returns what a request with ctx has to answer that has ended with err: the
-// plans of its transactions if ctx is of WithExplain and it ran some, else err.
+// ExplainedBy returns the error to send for a request that ended with err. If ctx comes from
+// txn.WithExplain and the request ran transactions, the error carries their plans. Otherwise it is
+// err.
 func ExplainedBy(ctx context.Context, err error) error {
 	e := txnctx.ExplanationOf(ctx)
 	if e == nil {
@@ -58,12 +59,12 @@ func ExplainedBy(ctx context.Context, err error) error {
 		return err
 	}
 	if ok {
-		e.Plans = append(e.Plans, fmt.Sprintf("the request is refused: %q\n", refused.Message))
+		e.Plans = append(e.Plans, fmt.Sprintf("the request is rejected: %q\n", refused.Message))
 	}
 	return plansError(e)
 }
 
-// Explain describes how a transaction will run, visit by visit, for people.
+// Explain returns a human-readable description of how t will run, visit by visit.
 func Explain(t *rkcyv1.Transaction, router txnplan.Router) (string, error) {
 	var b strings.Builder
 	n := len(t.GetVisits())
@@ -102,19 +103,19 @@ func visitEffect(v *rkcyv1.Visit) string {
 	}
 	switch {
 	case v.GetTxn().GetSteps()[protocol.StepsOf(v)[0]].GetExternal():
-		return "waits for another service, and locks nothing"
+		return "makes an external call, takes no lock"
 	case len(v.GetTxn().GetVisits()) == 1 && reads:
-		return "reads the committed value, waits for nobody"
+		return "reads the committed value, takes no lock"
 	case len(v.GetTxn().GetVisits()) == 1:
-		return "commits at once, takes no hold"
+		return "commits immediately, takes no lock"
 	case txnplan.IsSaga(v.GetTxn()):
-		return "commits at once, and others see it"
+		return "commits immediately, visible to other transactions"
 	case protocol.IsLast(v):
-		return "the commit point: answer and commit markers are written together"
+		return "the commit point: response and commit markers are written together"
 	case reads:
-		return "takes a shared hold"
+		return "takes a shared lock"
 	default:
-		return "prepares under an exclusive hold"
+		return "prepares under an exclusive lock"
 	}
 }
 

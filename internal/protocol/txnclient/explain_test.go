@@ -29,9 +29,9 @@ func TestExplained(t *testing.T) {
 		t.Fatalf("got %v", err)
 	}
 	want := `isolated transaction, 2 steps in 2 visits
-1. thing "a" at things[1]: prepares under an exclusive hold
+1. thing "a" at things[1]: prepares under an exclusive lock
    step 0 take
-2. thing "c" at things[1]: the commit point: answer and commit markers are written together
+2. thing "c" at things[1]: the commit point: response and commit markers are written together
    step 1 give (attempt from step 0; skipped when visit of step 0 is equal 3)
 `
 	if got := txn.AsError(err).Message; got != want {
@@ -45,7 +45,7 @@ func TestExplained(t *testing.T) {
 	}
 	b = txn.Saga()
 	txn.Add(b, txntest.Thing("take", "b").CompensatedBy("give").External(time.Minute))
-	if err := explained(b); !strings.Contains(err.Error(), "waits for another service, and locks nothing") {
+	if err := explained(b); !strings.Contains(err.Error(), "makes an external call, takes no lock") {
 		t.Errorf("got %v", err)
 	}
 	if err := explained(txn.New()); txn.CodeOf(err) != errcode.InvalidArgument {

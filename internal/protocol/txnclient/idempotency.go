@@ -145,6 +145,6 @@ func errDiverged(original *rkcyv1.Response) *txn.Error {
 		outcome = "was accepted"
 	}
 	return txn.Errorf(errcode.AlreadyExists,
-		"an earlier request with this idempotency key ran a different transaction, %v, which %s; this retry changes nothing more, look up the result by that id",
+		"an earlier request with this idempotency key ran a different transaction, %v, which %s; this retry makes no further changes; look up the result by that id",
 		id, outcome).With(errdetail.OriginalTxnID, id.String())
 }

@@ -11,10 +11,13 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Position asks a partition of a process topic how many changes it has made. The answer counts those of
-// every transaction that was answered before. When it returns, the messages of all transactions that the
-// partition's worker had decided have arrived. What it decides from then on lies behind cut, if that is
-// not 0. errcode.Aborted says that the partition has been replaced meanwhile.
+// Position asks a process partition how many changes it has made. The count includes every
+// transaction whose response was sent before the call. When Position returns, the messages of all
+// transactions that the partition's worker had decided have been delivered.
+//
+// If readEpoch is not 0, all transactions that the worker decides from then on belong to that read
+// epoch or a later one. The error has errcode.Aborted if the partition was replaced by
+// repartitioning.
 func (c *Client) Position(ctx context.Context, topic string, partition int32, cut uint64) (*rkcyv1.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
 	defer cancel()
@@ -36,15 +39,15 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, cu
 	case r := <-answer:
 		switch at := r.GetPartition(); {
 		case r == nil:
-			return nil, txn.Errorf(errcode.Unavailable, "the edge stops")
+			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")
 		case at.GetTopic() != topic || at.GetPartition() != partition:
 			return nil, txn.Errorf(errcode.Aborted, "%s[%d] has been replaced by %s", topic, partition, at.GetTopic())
 		}
 		return r, nil
 	case <-ctx.Done():
-		return nil, txn.Errorf(errcode.Unavailable, "%s[%d] has not answered in time: %w", topic, partition, ctx.Err())
+		return nil, txn.Errorf(errcode.Unavailable, "%s[%d] did not respond in time: %w", topic, partition, ctx.Err())
 	}
 }
 
-// NewCut returns a number for a cut behind all that the client knows.
-func (c *Client) NewCut() uint64 { return (c.cut.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // to differ from others
+// NewReadEpoch returns a read epoch later than any that the client has seen.
+func (c *Client) NewCut() uint64 { return (c.cut.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients

@@ -162,7 +162,8 @@ func (r *Request) Contested(record *rkcyv1.Idempotency) bool {
 	return r.failed != nil && !bytes.Equal(r.failed, record.GetSignature())
 }
 
-// Failed notes that a transaction left no record, or may not have. The next one gets the same position.
+// Failed records that a transaction left no idempotency record, or may not have. The next
+// transaction gets the same position.
 func (r *Request) Failed(record *rkcyv1.Idempotency) {
 	if r.failed == nil {
 		r.failed = record.GetSignature()
@@ -179,7 +180,8 @@ func (r *Request) Pass(unverified *rkcyv1.Idempotency) {
 // Unverified returns the record whose signature must be checked with Matches before the next write, or nil.
 func (r *Request) Unverified() *rkcyv1.Idempotency { return r.unverified }
 
-// Matches reports whether the original transaction of a response can stand for the one with the given record.
+// Matches reports whether the original transaction of a response is equivalent to the transaction
+// with the given record.
 func (r *Request) Matches(record *rkcyv1.Idempotency, original *rkcyv1.Response) bool {
 	if !sameShape(record.GetSignature(), original.GetSignature()) {
 		return false

@@ -1,5 +1,5 @@
-// Package txnctx carries what a request says about its transactions in a context: caller, idempotency key
-// and trace. It imports only the wire format.
+// Package txnctx stores the attributes of a request that apply to its transactions in a context:
+// the caller, the idempotency key and the trace. It must not import package txn.
 package txnctx
 
 import (
@@ -11,17 +11,16 @@ import (
 
 type requestInContext struct{}
 
-// asked is what the history tells of who asked for a transaction.
+// origin identifies the request that submitted a transaction. It is recorded in the history.
 type asked struct{ method, caller string }
 
-// WithRequest makes the transactions that are run with the returned context the work of a
-// request: of a method, by its short name, and of a caller, "" if it is not known. People find
-// them by that once they have ended.
+// WithRequest returns a context whose transactions are attributed to a request. method is the short
+// name of the API method, and caller is empty if unknown. The history can be searched by both.
 func WithRequest(ctx context.Context, method, caller string) context.Context {
 	return context.WithValue(ctx, requestInContext{}, asked{method, caller})
 }
 
-// NoteRequest writes the method and the caller of WithRequest into a transaction.
+// SetOrigin copies the method and caller given to WithRequest into t.
 func NoteRequest(ctx context.Context, t *rkcyv1.Transaction) {
 	if r, ok := ctx.Value(requestInContext{}).(asked); ok {
 		t.Request, t.Caller = r.method, r.caller
@@ -30,7 +29,7 @@ func NoteRequest(ctx context.Context, t *rkcyv1.Transaction) {
 
 type explainInContext struct{}
 
-// Explanation has the plans of the transactions that a request has run so far.
+// Explanation collects the plans of a request's transactions.
 type Explanation struct {
 	sync.Mutex
 	Plans []string
@@ -41,11 +40,11 @@ func WithExplanation(ctx context.Context) context.Context {
 	return context.WithValue(ctx, explainInContext{}, &Explanation{})
 }
 
-// ExplanationOf returns where the plans are collected; nil if transactions are to run.
+// ExplanationOf returns the Explanation in ctx, or nil if transactions should run normally.
 func ExplanationOf(ctx context.Context) *Explanation {
 	e, _ := ctx.Value(explainInContext{}).(*Explanation)
 	return e
 }
 
-// Explaining reports whether ctx is of WithExplain.
+// Explaining reports whether ctx comes from WithExplanation.
 func Explaining(ctx context.Context) bool { return ExplanationOf(ctx) != nil }

@@ -7,15 +7,15 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// Names of the headers that carry a trace: in a transaction, and in the records
-// of the log. Their values are those of the W3C recommendation Trace Context.
+// Names of the headers that carry a trace in transactions and log records. Their values follow the
+// W3C Trace Context recommendation.
 const (
 	HeaderTraceparent = "traceparent"
 	HeaderTracestate  = "tracestate"
 )
 
-// TraceHeaders returns the headers that carry the trace of ctx; nil if it is in
-// none, or in one that is not sampled, which costs nobody anything.
+// TraceHeaders returns the headers that propagate the trace in ctx. It returns nil unless the trace
+// is sampled, so other requests have no overhead.
 func TraceHeaders(ctx context.Context) map[string]string {
 	if !trace.SpanContextFromContext(ctx).IsSampled() {
 		return nil
@@ -25,8 +25,8 @@ func TraceHeaders(ctx context.Context) map[string]string {
 	return headers
 }
 
-// Trace returns the place in a trace that headers carry. It is not valid if they
-// carry none, or what does not parse.
+// Trace parses the trace headers. The result is invalid if they are empty, malformed or not
+// sampled.
 func Trace(traceparent, tracestate string) trace.SpanContext {
 	if !Sampled(traceparent) {
 		return trace.SpanContext{}
@@ -36,8 +36,8 @@ func Trace(traceparent, tracestate string) trace.SpanContext {
 	return trace.SpanContextFromContext(ctx)
 }
 
-// Sampled reports whether a traceparent looks like one of a sampled trace. It is
-// for those who must not spend anything on the others.
+// Sampled reports whether traceparent has the sampled flag. It checks only the length and the flag,
+// so it is cheap enough to call for every record.
 func Sampled(traceparent string) bool {
 	const length = len("00-") + 32 + len("-") + 16 + len("-01")
 	if len(traceparent) != length {

@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Operators are those of SkipWhen.
+// Operators maps the operator strings of txn.SkipWhen to their enum values.
 var Operators = map[string]rkcyv1.Condition_Operator{
 	"==": rkcyv1.Condition_OPERATOR_EQUAL, "!=": rkcyv1.Condition_OPERATOR_NOT_EQUAL,
 	"<": rkcyv1.Condition_OPERATOR_LESS, "<=": rkcyv1.Condition_OPERATOR_LESS_OR_EQUAL,
@@ -20,9 +20,8 @@ var Operators = map[string]rkcyv1.Condition_Operator{
 	"set": rkcyv1.Condition_OPERATOR_SET, "not set": rkcyv1.Condition_OPERATOR_NOT_SET,
 }
 
-// Skips reports whether a step must not run, since all its conditions hold. An
-// error means that the transaction was built against other descriptors than
-// the processor has.
+// Skips reports whether s has skip conditions and all of them hold. An error means that the
+// transaction was built with descriptors that differ from the processor's.
 func Skips(s *rkcyv1.Step, results []*rkcyv1.StepResult) (bool, error) {
 	for _, c := range s.GetSkipWhen() {
 		if int(c.GetFromStep()) >= len(results) || results[c.GetFromStep()] == nil {
@@ -66,13 +65,13 @@ func Skips(s *rkcyv1.Step, results []*rkcyv1.StepResult) (bool, error) {
 func Compare(fd protoreflect.FieldDescriptor, v protoreflect.Value, c *rkcyv1.Condition) (bool, error) {
 	switch c.GetOperator() {
 	case rkcyv1.Condition_OPERATOR_SET, rkcyv1.Condition_OPERATOR_NOT_SET:
-		return false, nil // of presence, not of value
+		return false, nil // these test presence, which Skips handles
 	case rkcyv1.Condition_OPERATOR_UNSPECIFIED:
 		return false, fmt.Errorf(`the condition on %s has no operator; use ==, !=, <, <=, >, >=, "set" or "not set"`, fd.FullName())
-	default: // of value
+	default: // a comparison of values
 	}
 	if fd.IsList() || fd.IsMap() {
-		return false, fmt.Errorf(`%s is a list or map; only "set" and "not set" are possible`, fd.FullName())
+		return false, fmt.Errorf(`%s is a list or map; only "set" and "not set" are supported`, fd.FullName())
 	}
 	order, err := orderOf(fd, v, c.GetValue())
 	if err != nil {
@@ -92,7 +91,7 @@ func Compare(fd protoreflect.FieldDescriptor, v protoreflect.Value, c *rkcyv1.Co
 	case rkcyv1.Condition_OPERATOR_GREATER_OR_EQUAL:
 		return order >= 0, nil
 	default:
-		return false, fmt.Errorf("operator %v is not known here", c.GetOperator())
+		return false, fmt.Errorf("unknown operator %v", c.GetOperator())
 	}
 }
 
@@ -113,14 +112,14 @@ func orderOf(fd protoreflect.FieldDescriptor, v protoreflect.Value, text string)
 	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind, protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		want, err := strconv.ParseUint(text, 10, 64)
 		return cmp.Compare(v.Uint(), want), err
-	case protoreflect.FloatKind: // 0.1 is another number as a double
+	case protoreflect.FloatKind: // parse with 32 bits, since float32(0.1) != 0.1
 		want, err := strconv.ParseFloat(text, 32)
 		return cmp.Compare(v.Float(), want), err
 	case protoreflect.DoubleKind:
 		want, err := strconv.ParseFloat(text, 64)
 		return cmp.Compare(v.Float(), want), err
 	default:
-		return 0, fmt.Errorf("a field of kind %v has no order", fd.Kind())
+		return 0, fmt.Errorf("a field of kind %v cannot be compared", fd.Kind())
 	}
 }
 

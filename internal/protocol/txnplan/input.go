@@ -11,9 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ApplyInputs copies what inputs name from the results of earlier steps into
-// payload. An error means that the transaction was built against other
-// descriptors than the processor has.
+// ApplyInputs copies the fields selected by inputs from the results of earlier steps into payload.
+// An error means that the transaction was built with descriptors that differ from the processor's.
 func ApplyInputs(payload proto.Message, inputs []*rkcyv1.Input, results []*rkcyv1.StepResult) error {
 	for _, in := range inputs {
 		if int(in.GetFromStep()) >= len(results) || results[in.GetFromStep()] == nil {
@@ -46,12 +45,11 @@ func copyField(src protoreflect.Message, from string, dst protoreflect.Message, 
 	if !SameType(src.Descriptor(), sf, dst.Descriptor(), df) {
 		return fmt.Errorf("%s and %s differ in type", DescribeField(src.Descriptor(), sf), DescribeField(dst.Descriptor(), df))
 	}
-	// A copy by value, so that source and payload never share memory.
+	// Clone the value, so that the source and the payload never share memory.
 	var value protoreflect.Value
 	if sf != nil {
 		holder := parentOf(src, from)
-		// A field without presence has its zero value, which one with
-		// presence can tell from none.
+		// If only the destination has presence, copy a zero value instead of clearing the field.
 		zero := df != nil && df.HasPresence() && !sf.HasPresence()
 		if !holder.Has(sf) && !zero {
 			switch {
@@ -75,7 +73,7 @@ func copyField(src protoreflect.Message, from string, dst protoreflect.Message, 
 	return nil
 }
 
-// FieldAt finds the field that a dotted path names; nil for the empty path.
+// FieldAt returns the field at a dotted path, or nil if the path is empty.
 func FieldAt(md protoreflect.MessageDescriptor, path string) (protoreflect.FieldDescriptor, error) {
 	if path == "" {
 		return nil, nil //nolint:nilnil // no field: the message itself
@@ -112,7 +110,7 @@ func mutableParentOf(m protoreflect.Message, path string) protoreflect.Message {
 	return m
 }
 
-// SameType reports whether one field can be copied to another. A nil field stands for its whole message.
+// SameType reports whether src can be copied to dst. A nil field means the whole message.
 func SameType(
 	srcMsg protoreflect.MessageDescriptor, src protoreflect.FieldDescriptor,
 	dstMsg protoreflect.MessageDescriptor, dst protoreflect.FieldDescriptor,
@@ -156,7 +154,7 @@ func sameScalar(a, b protoreflect.FieldDescriptor) bool {
 	return true
 }
 
-// DescribeField names a field for an error message, or the message if fd is nil.
+// DescribeField returns the full name of fd, or of md if fd is nil, for use in error messages.
 func DescribeField(md protoreflect.MessageDescriptor, fd protoreflect.FieldDescriptor) string {
 	switch {
 	case md == nil:

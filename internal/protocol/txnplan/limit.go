@@ -11,15 +11,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Limits of a transaction. They keep a mistake from becoming a record that
-// every hop has to carry.
+// Limits of a transaction. They bound the size of the record that is forwarded from visit to visit.
 const (
 	// MaxSteps is the largest number of steps in a transaction.
 	MaxSteps = 16_384
-	// MaxKeyBytes is the longest key of an instance, in bytes.
+	// MaxKeyBytes is the maximum length of an instance key.
 	MaxKeyBytes = 512
-	// MaxRecordBytes is the largest record that the platform writes: a
-	// transaction together with the results of the steps that have run.
+	// MaxRecordBytes is the maximum size of a transaction together with the results of its
+	// completed steps.
 	MaxRecordBytes = 4 << 20
 )
 
@@ -39,9 +38,9 @@ func CheckKey(key string) error {
 	return nil
 }
 
-// CheckText returns an error if a text field of m contains a NUL character,
-// which PostgreSQL cannot store in text or jsonb. raw is m serialized: where it
-// has no zero byte the fields need not be looked at.
+// CheckText returns an error if a string field of m contains a NUL character, which PostgreSQL
+// cannot store in text or jsonb. raw is the encoding of m; if it has no zero byte, the fields are
+// not inspected.
 func CheckText(m proto.Message, raw []byte) error {
 	if bytes.IndexByte(raw, 0) < 0 {
 		return nil
@@ -79,8 +78,8 @@ func checkText(m protoreflect.Message) (err error) {
 	return err
 }
 
-// MaxIdempotencyKeyBytes is the longest idempotency key, in bytes.
+// MaxIdempotencyKeyBytes is the maximum length of an idempotency key.
 const MaxIdempotencyKeyBytes = 256
 
-// MaxPreconditionVersions is how many versions a Precondition may list.
+// MaxPreconditionVersions is the maximum number of versions in a Precondition.
 const MaxPreconditionVersions = 64

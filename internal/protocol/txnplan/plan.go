@@ -1,5 +1,6 @@
-// Package txnplan has the rules for the steps of a transaction: limits, inputs, conditions, and how steps
-// are grouped into visits. The builder and the engine both apply them. It imports only the wire format.
+// Package txnplan implements the rules for the steps of a transaction: limits, inputs, conditions,
+// and the grouping of steps into visits. Both the builder and the engine use it, so it must not
+// import package txn.
 package txnplan
 
 import (
@@ -11,37 +12,34 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// ManyVisits is how many visits a transaction has at most that is not large.
+// ManyVisits is the number of visits above which a transaction is large.
 const ManyVisits = 16
 
-// IsLarge reports whether a transaction has so many visits that they must not all go
-// through the log, each with all that the others need: they are in order of (concern,
-// partition, key), and processors load what is visited in one partition together.
+// IsLarge reports whether t has more than ManyVisits visits. Sending each of them through the log
+// with the whole transaction would be too expensive. They are therefore sorted by (concern,
+// partition, key), and a processor loads all instances in a partition at once.
 func IsLarge(t *rkcyv1.Transaction) bool { return len(t.GetVisits()) > ManyVisits }
 
-// plannedVisit is a visit while it is planned.
+// plannedVisit is a visit under construction.
 type plannedVisit struct {
 	concern, key string
-	partition    int32 // 0 unless there are many
+	partition    int32 // 0 unless the transaction is large
 	steps        []uint32
-	after        []int // visits that must come before this one; some may be there twice
+	after        []int // visits that must precede this one; may contain duplicates
 }
 
-// Visits groups steps into visits. Steps on the same instance share a visit
-// unless data that flows between instances forbids it; steps of one instance
-// keep their order. Visits that no data ties to each other are put in order of
-// (concern, key), so that transactions which need the same instances meet them
-// in the same order and seldom have to die for each other.
+// Visits groups steps into visits and orders the visits.
 //
-// A step that calls another service has a visit of its own, behind all steps before it and before all
-// behind it: reserve, pay, confirm.
+// Steps on the same instance keep their order, and share a visit unless one of them depends on a
+// visit in between. Independent visits are sorted by (concern, key), so that transactions lock
+// common instances in the same order and rarely restart. An external call gets a separate visit,
+// after all earlier steps and before all later ones.
 //
-// Handlers are pure and a transaction is atomic, so the order of independent
-// steps shows only in which of several refusals is reported, and in how long each
-// instance is held. Who cares says After to a Builder.
+// Handlers are pure and transactions are atomic, so the order of independent steps affects only
+// which of several errors is reported and how long each instance is locked.
 //
-// after has the steps that were said to come before a step, by its index.
-// router, where there is one, is for large transactions.
+// after maps a step index to the steps that must precede it (see txn.After). router may be nil; it
+// is used to sort a large transaction by partition.
 func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkcyv1.VisitPlan {
 	if len(steps) == 1 {
 		return []*rkcyv1.VisitPlan{{Steps: []uint32{0}}}
@@ -51,8 +49,8 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 	visitOf := make([]int, len(steps))
 	latest := make(map[instance]int, len(steps))
 	var stack []int
-	seen, search := make([]int, len(steps)), 0 // by visit, the last search that came to it
-	// comesAfter reports whether visit a has to come after visit b.
+	seen, search := make([]int, len(steps)), 0 // seen[v] is the last search that reached visit v
+	// comesAfter reports whether visit a depends on visit b, directly or indirectly.
 	comesAfter := func(a, b int) bool {
 		search++
 		stack = append(stack[:0], a)
@@ -71,11 +69,11 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 		}
 		return false
 	}
-	outside := -1 // the last step that calls another service, behind which all others run
+	outside := -1 // index of the latest external call, which all later steps must follow
 	for i, s := range steps {
 		at := instance{s.GetConcern(), s.GetKey()}
-		// The step joins the latest visit of its instance, unless what it needs comes
-		// from a visit that has to come after that one.
+		// The step joins the latest visit to its instance, unless it needs a result from a visit
+		// that depends on that visit.
 		v, ok := latest[at]
 		sources := append(SourcesOf(s), after[i]...)
 		if outside >= 0 {
@@ -107,28 +105,28 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 	}
 	if router != nil && len(visits) > ManyVisits {
 		for i, v := range visits {
-			// Whoever submits the transaction is told of a Concern that there is not.
+			// An unknown Concern is reported later, when the transaction is routed.
 			_, visits[i].partition, _ = router.Route(v.concern, v.key)
 		}
 	}
 	return inOrder(visits)
 }
 
-// inOrder returns the visits in the order in which they run: of those that are free to,
-// the smallest (concern, partition, key) first.
+// inOrder sorts the visits topologically. Among the visits that are ready to run, it picks the
+// smallest (concern, partition, key) first.
 func inOrder(visits []plannedVisit) []*rkcyv1.VisitPlan {
 	compare := func(a, b plannedVisit) int {
 		return cmp.Or(strings.Compare(a.concern, b.concern), cmp.Compare(a.partition, b.partition), strings.Compare(a.key, b.key))
 	}
 	out := make([]*rkcyv1.VisitPlan, 0, len(visits))
-	if !slices.ContainsFunc(visits, func(v plannedVisit) bool { return len(v.after) > 0 }) { // as usual, none has to wait
+	if !slices.ContainsFunc(visits, func(v plannedVisit) bool { return len(v.after) > 0 }) { // common case: no dependencies
 		slices.SortFunc(visits, compare)
 		for _, v := range visits {
 			out = append(out, &rkcyv1.VisitPlan{Steps: v.steps})
 		}
 		return out
 	}
-	rank := make([]int, len(visits)) // by visit, its place among all if none had to wait
+	rank := make([]int, len(visits)) // rank[v] is the position of visit v, ignoring dependencies
 	byRank := make([]int, len(visits))
 	for v := range byRank {
 		byRank[v] = v
@@ -143,11 +141,11 @@ func inOrder(visits []plannedVisit) []*rkcyv1.VisitPlan {
 			before[d] = append(before[d], v)
 		}
 		if waits[v] == 0 {
-			*free = append(*free, r) // ascending, so it is a heap
+			*free = append(*free, r) // an ascending slice is a valid heap
 		}
 	}
 	for free.Len() > 0 {
-		v := byRank[heap.Pop(free).(int)] //nolint:forcetypeassert // ranks has nothing else
+		v := byRank[heap.Pop(free).(int)] //nolint:forcetypeassert // ranks holds only ints
 		out = append(out, &rkcyv1.VisitPlan{Steps: visits[v].steps})
 		for _, next := range before[v] {
 			if waits[next]--; waits[next] == 0 {
@@ -158,7 +156,7 @@ func inOrder(visits []plannedVisit) []*rkcyv1.VisitPlan {
 	return out
 }
 
-// ranks is a heap of numbers, the smallest first.
+// ranks is a min-heap of ints.
 type ranks []int
 
 func (r ranks) Len() int           { return len(r) }
@@ -186,22 +184,22 @@ func SourcesOf(s *rkcyv1.Step) []uint32 {
 	return from
 }
 
-// IsSaga reports whether every visit of a transaction commits at once.
+// IsSaga reports whether t is a saga, in which every visit commits immediately.
 func IsSaga(t *rkcyv1.Transaction) bool { return t.GetMode() == rkcyv1.Mode_MODE_SAGA }
 
 // Locator finds the partition of an instance. It has the same method as txn.Router.
 type Locator interface {
-	// Route returns the process topic of a Concern and the partition of a key
-	// in it. An unknown Concern is an Error with errcode.Unimplemented.
+	// Route returns the process topic of a Concern and the partition of key in that topic. For an
+	// unknown Concern, it returns an error with errcode.Unimplemented.
 	Route(concern, key string) (topic string, partition int32, err error)
 }
 
-// Router says where the instances of a Concern live. It is implemented by
-// pkg/platform. Safe for concurrent use.
+// Router maps instances and idempotency keys to partitions. Package topology implements it.
+// Implementations must be safe for concurrent use.
 type Router interface {
 	Locator
-	// IdempotencyCoordinator returns the Concern whose partitions remember idempotency
-	// keys, those of all requests: one key has one home, whatever it is used for.
-	// It is the same as long as the platform exists.
+	// IdempotencyCoordinator returns the Concern whose partitions store the idempotency records of
+	// all requests. A key thus has one coordinator partition, regardless of the request that uses
+	// it. The result never changes during the life of a platform.
 	IdempotencyCoordinator() string
 }

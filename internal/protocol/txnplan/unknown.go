@@ -8,12 +8,12 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// nestedFields has, by type of message, the fields that are messages again.
+// nestedFields caches the message-typed fields of each message type.
 var nestedFields sync.Map // protoreflect.MessageDescriptor to []protoreflect.FieldDescriptor
 
 func nestedOf(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
 	if known, ok := nestedFields.Load(d); ok {
-		return known.([]protoreflect.FieldDescriptor) //nolint:forcetypeassert // nothing else is in it
+		return known.([]protoreflect.FieldDescriptor) //nolint:forcetypeassert // the map holds no other type
 	}
 	var fields []protoreflect.FieldDescriptor
 	for i := range d.Fields().Len() {
@@ -26,7 +26,8 @@ func nestedOf(d protoreflect.MessageDescriptor) []protoreflect.FieldDescriptor {
 	return fields
 }
 
-// eachMessage calls visit for m and all messages in it, until that returns false.
+// eachMessage calls visit for m and every message nested in it. It stops and returns false as soon
+// as visit does.
 func eachMessage(m protoreflect.Message, visit func(protoreflect.Message) bool) bool {
 	if !visit(m) {
 		return false
@@ -56,9 +57,9 @@ func eachMessage(m protoreflect.Message, visit func(protoreflect.Message) bool) 
 	return true
 }
 
-// UnknownField returns the type and the number of a field in m that its type does not have;
-// nil if there is none. A newer program wrote it. What a type reserves was taken away on
-// purpose, and is not looked for. Safe for concurrent use.
+// UnknownField returns the message type and number of the first unknown field in m, at any depth,
+// or nil if there is none. Such a field was written by a newer program. Reserved numbers are
+// ignored, because those fields were removed deliberately. UnknownField is safe for concurrent use.
 func UnknownField(m proto.Message) (in protoreflect.MessageDescriptor, number protowire.Number) {
 	eachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool {
 		for rest := m.GetUnknown(); len(rest) > 0; {
@@ -77,8 +78,8 @@ func UnknownField(m proto.Message) (in protoreflect.MessageDescriptor, number pr
 	return in, number
 }
 
-// WithoutUnknown returns m without any such field, also reserved ones. It is m itself if there
-// are none, else a copy.
+// WithoutUnknown returns a copy of m without unknown fields, including reserved ones. If m has
+// none, it returns m itself.
 func WithoutUnknown(m proto.Message) proto.Message {
 	if eachMessage(m.ProtoReflect(), func(m protoreflect.Message) bool { return len(m.GetUnknown()) == 0 }) {
 		return m

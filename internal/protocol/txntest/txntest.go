@@ -1,4 +1,4 @@
-// Package txntest has steps and a router for the tests of the builder, the protocol and the client.
+// Package txntest provides steps and a router for testing the builder, the protocol and the client.
 package txntest
 
 import (
@@ -12,7 +12,7 @@ import (
 // NewVisit returns an empty result.
 func NewVisit() *rkcyv1.Visit { return &rkcyv1.Visit{} }
 
-// VisitStep has a nested message both as payload and as result.
+// VisitStep returns a step whose payload and result have nested messages.
 func VisitStep(key string) txn.TypedStep[*rkcyv1.Visit] {
 	return txn.NewStep("thing", key, "Do", rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{}, NewVisit)
 }
@@ -22,7 +22,7 @@ func Build(b *txn.Builder) (*rkcyv1.Transaction, error) {
 	return b.Build(txn.NewID(), time.UnixMilli(1000), time.UnixMilli(2000), nil)
 }
 
-// OneTopic is a router for the Concern "thing".
+// OneTopic is a router that sends every key of the Concern "thing" to one partition.
 type OneTopic struct{}
 
 func (OneTopic) Route(concern, _ string) (string, int32, error) {

@@ -12,27 +12,26 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Once takes each record of process, storage and error topics the first time that it
-// arrives. The zero value is ready.
+// Once accepts the first occurrence of each record in process, storage and dead-letter topics. The
+// zero value is ready to use.
 type Once struct{ had map[source]*numbers }
 
-// source is what numbers its records.
+// source identifies a stream of sequence numbers: one writer in one partition.
 type source struct {
 	at     record.TopicPartition
 	writer uint64
 }
 
-// numbers are the sequence numbers that have arrived from a source.
+// history holds the sequence numbers received from one source.
 type numbers struct {
 	set Set
-	// last and offset are those of the record that was taken last. The records of a pack
-	// have them in common.
+	// last and offset identify the most recently accepted record. The inner records of an
+	// aggregated record can share both, and are not duplicates of each other.
 	last   uint64
 	offset int64
 }
 
-// Take reports whether a record arrives for the first time. One without a number always
-// does.
+// Take reports whether r is not a duplicate. It accepts every record without a sequence number.
 func (o *Once) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
@@ -60,16 +59,18 @@ func (o *Once) Take(r *record.Record) bool {
 	return true
 }
 
-// maxRuns bounds the gaps that are kept open for a writer. Some never close: not all that an edge gives to an
-// owner is copied to the log.
+// maxRuns limits the number of gaps tracked for a writer; the oldest gap is closed first. Some gaps
+// never fill, because not every request that an edge sends directly to an owner is copied to the
+// log.
 const maxRuns = 1024
 
-// Newest takes what is newest of each instance in storage topics, where only the last
-// state matters. What is older than that does not count, whenever it arrives. The zero
-// value is ready.
+// Newest filters a storage topic for readers that need only the latest state of each instance. It
+// rejects a record if it has seen a higher sequence number for the same key. The zero value is
+// ready to use.
 type Newest struct{ number map[string]uint64 }
 
-// Take reports whether a record counts. One without a number always does.
+// Take reports whether r is the newest record for its key so far. It accepts every record without a
+// sequence number.
 func (n *Newest) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
@@ -84,18 +85,18 @@ func (n *Newest) Take(r *record.Record) bool {
 	return true
 }
 
-// SnapshotKey is the key of the record with which a snapshot of a state partition begins
-// (rkcy.v1.Snapshot): what is live follows. Without it, a reader that is overtaken by the
-// deletion of what is before would miss the ends of what it has read.
+// SnapshotKey is the key of the record that starts a snapshot of a state partition
+// (rkcy.v1.Snapshot). All live records follow it. If the log is truncated while it is being read,
+// the reader misses tombstones; the snapshot tells it which keys are still live.
 const SnapshotKey = "s"
 
-// State takes what is newest of each key of a state partition. The numbers there are
-// stamps. The zero value is ready.
+// State filters a state partition, accepting the newest record for each key. In state topics, the
+// sequence number of a record is its version stamp. The zero value is ready to use.
 type State struct {
 	newest Newest
-	// floor is the stamp of the last snapshot that is complete.
+	// floor is the stamp of the last complete snapshot.
 	floor uint64
-	// parts have what was read of the others, by stamp.
+	// parts tracks the incomplete snapshots, by stamp.
 	parts map[uint64]*part
 }
 
@@ -104,8 +105,8 @@ type part struct {
 	seen    map[string]bool
 }
 
-// Replace takes what has ended with a record out of live, which is by key, and reports
-// whether the record counts.
+// Replace passes r to s.Take and deletes the entries of live, indexed by record key, that r makes
+// obsolete. It reports whether r was accepted, in which case the caller should store its value.
 func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	counts, ended := s.Take(r)
 	if counts {
@@ -117,8 +118,8 @@ func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
 	return counts
 }
 
-// Take reports whether a record counts. It replaces what was live under its key. With ended
-// a snapshot is complete, and Ended tells what else is not live any more.
+// Take reports whether r is accepted and replaces the previous value of its key. If ended is true,
+// r completes a snapshot, and the caller must drop every key for which Ended returns true.
 func (s *State) Take(r *record.Record) (counts, ended bool) {
 	if r.Sequence != 0 && r.Sequence < s.floor {
 		return false, false
@@ -129,7 +130,7 @@ func (s *State) Take(r *record.Record) (counts, ended bool) {
 	case string(r.Key) == SnapshotKey && p == nil:
 		record := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, record) != nil {
-			return false, false // processors have the last word on it
+			return false, false // the processor reports malformed records
 		}
 		if s.parts == nil {
 			s.parts = map[uint64]*part{}
@@ -148,5 +149,6 @@ func (s *State) Take(r *record.Record) (counts, ended bool) {
 	return counts, true
 }
 
-// Ended reports whether the last snapshot has ended what was live under a key.
+// Ended reports whether key is absent from the last complete snapshot and has not been written
+// since.
 func (s *State) Ended(key string) bool { return s.floor == 0 || s.newest.number[key] < s.floor }

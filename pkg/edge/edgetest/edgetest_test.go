@@ -394,7 +394,7 @@ func TestExplain(t *testing.T) {
 		}}
 	}})
 	ctx := metadata.AppendToOutgoingContext(within(t), edge.ExplainKey, "true")
-	for gold, want := range map[int64][]string{7: {"step 0 read", "then, with what that returned", "step 0 Fund"}, 0: {"step 0 read"}} {
+	for gold, want := range map[int64][]string{7: {"step 0 read", "then, using that result", "step 0 Fund"}, 0: {"step 0 read"}} {
 		_, err := fund(ctx, e.GRPC(), gold)
 		wantCode(t, err, codes.Aborted)
 		for _, w := range want {

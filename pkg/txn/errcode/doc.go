@@ -1,4 +1,5 @@
-// Package errcode has the codes of a txn.Error. They mean what the gRPC codes of the same names mean.
+// Package errcode defines the codes of a txn.Error. Each has the same meaning as the gRPC code of
+// the same name.
 //
 //	return txn.Errorf(errcode.FailedPrecondition, "account %s is closed", id)
 package errcode

@@ -6,42 +6,43 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Code says why a transaction was refused or failed.
+// Code classifies the error of a transaction.
 type Code = rkcyv1.Code
 
-// The codes, with their use. the edge maps each to a gRPC code.
+// Error codes. The edge maps each to the corresponding gRPC code.
 const (
-	// InvalidArgument: the request is malformed and will never succeed.
+	// InvalidArgument means that the request is malformed and will never succeed.
 	InvalidArgument = rkcyv1.Code_CODE_INVALID_ARGUMENT
-	// NotFound: the instance does not exist.
+	// NotFound means that the instance does not exist.
 	NotFound = rkcyv1.Code_CODE_NOT_FOUND
-	// AlreadyExists: an instance of that key, or a unique value, exists.
+	// AlreadyExists means that the key or a unique value is already in use.
 	AlreadyExists = rkcyv1.Code_CODE_ALREADY_EXISTS
-	// FailedPrecondition: a business rule, foreign key or check refuses.
+	// FailedPrecondition means that the request violates a business rule, precondition, foreign key
+	// or check.
 	FailedPrecondition = rkcyv1.Code_CODE_FAILED_PRECONDITION
-	// ResourceExhausted: a limit in flight, of memory or of size is reached.
+	// ResourceExhausted means that a limit on concurrency, memory or size was reached.
 	ResourceExhausted = rkcyv1.Code_CODE_RESOURCE_EXHAUSTED
-	// Unavailable: a broker or database is away; retrying may succeed.
+	// Unavailable means that a broker or database cannot be reached. A retry may succeed.
 	Unavailable = rkcyv1.Code_CODE_UNAVAILABLE
-	// Unimplemented: no such Concern or command.
+	// Unimplemented means that the Concern or command does not exist.
 	Unimplemented = rkcyv1.Code_CODE_UNIMPLEMENTED
-	// DeadlineExceeded: the deadline passed. From a processor the
-	// transaction is aborted; from the client the outcome is unknown, and the
-	// details say so.
+	// DeadlineExceeded means that the deadline passed. If a processor detected this, the
+	// transaction was aborted. If the caller stopped waiting first, errdetail.Outcome is set and
+	// the transaction may still commit.
 	DeadlineExceeded = rkcyv1.Code_CODE_DEADLINE_EXCEEDED
-	// Internal: a handler panicked or a record could not be decoded.
+	// Internal means that a handler panicked or a record could not be decoded.
 	Internal = rkcyv1.Code_CODE_INTERNAL
-	// DataLoss: the log has a gap.
+	// DataLoss means that records are missing from a log.
 	DataLoss = rkcyv1.Code_CODE_DATA_LOSS
-	// Aborted: the transaction lost a conflict and may be tried again.
+	// Aborted means that the transaction lost a conflict and can be retried.
 	Aborted = rkcyv1.Code_CODE_ABORTED
-	// Cancelled: someone cancelled the transaction.
+	// Cancelled means that the transaction was cancelled.
 	Cancelled = rkcyv1.Code_CODE_CANCELLED
-	// PermissionDenied: the caller may not do this.
+	// PermissionDenied means that the caller is not authorized for the operation.
 	PermissionDenied = rkcyv1.Code_CODE_PERMISSION_DENIED
-	// Unauthenticated: the caller is not known.
+	// Unauthenticated means that the caller could not be identified.
 	Unauthenticated = rkcyv1.Code_CODE_UNAUTHENTICATED
 )
 
-// Name returns a code as clients see it, e.g. "NOT_FOUND".
+// Name returns the name of c as shown to clients, such as "NOT_FOUND".
 func Name(c Code) string { return strings.TrimPrefix(c.String(), "CODE_") }

@@ -1,4 +1,5 @@
-// Package errdetail has the keys and values that the platform uses in the details of a txn.Error.
+// Package errdetail defines the keys and values that the platform uses in the details of a
+// txn.Error.
 //
 //	unsure := txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown
 package errdetail

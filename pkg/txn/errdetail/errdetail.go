@@ -7,36 +7,38 @@ const (
 	// OriginalTxnID comes with errcode.AlreadyExists when a retry runs a different transaction
 	// than the first request with its idempotency key. It is the id of the first one.
 	OriginalTxnID = "original_txn_id"
-	// Outcome is OutcomeUnknown when nobody can say whether the
-	// transaction took effect.
+	// Outcome is set to OutcomeUnknown if the transaction may or may not have taken effect.
 	Outcome = "outcome"
 	// OutcomeUnknown is the value of Outcome.
 	OutcomeUnknown = "unknown"
-	// Concern, Key and Command name the step that failed.
+	// Concern is the Concern of the step that failed.
 	Concern = "concern"
-	Key     = "key"
+	// Key is the instance key of the step that failed.
+	Key = "key"
+	// Command is the command of the step that failed.
 	Command = "command"
-	// Field names the field of the request that is at fault.
+	// Field is the name of the invalid request field.
 	Field = "field"
-	// LimitBytes is the limit of a size that is exceeded, in bytes. With it
-	// errcode.ResourceExhausted does not go away by trying again.
+	// LimitBytes is the size limit that was exceeded, in bytes. If it accompanies
+	// errcode.ResourceExhausted, a retry will fail too.
 	LimitBytes = "limit_bytes"
-	// ErrorID is an id under which a log has the cause of an error, see Withhold.
+	// ErrorID is the id under which the cause of the error was logged. See txn.Redact.
 	ErrorID = "error_id"
-	// Constraint names the constraint that refused.
+	// Constraint is the name of the violated constraint.
 	Constraint = "constraint"
-	// Precondition says what was required of an instance, and Version
-	// which version it has, 0 if it does not exist.
+	// Precondition describes the precondition that failed.
 	Precondition = "precondition"
-	Version      = "version"
-	// Saga is SagaCompensated or SagaStuck, Refusal why a
-	// compensation is refused.
-	Saga              = "saga"
+	// Version is the actual version of the instance whose precondition failed, or 0 if it does not
+	// exist.
+	Version = "version"
+	// Saga is the state of a failed saga: SagaCompensated or SagaStuck.
+	Saga = "saga"
+	// CompensationError is the error of the compensation on which a saga is stuck.
 	CompensationError = "compensation_error"
-	// Step is the number of the step, from 1, at which a saga failed.
+	// Step is the 1-based number of the step at which a saga failed.
 	Step = "step"
-	// Kept has the numbers of the steps, from 1, that a saga which failed has
-	// done and did not undo, since they need no compensation.
+	// Kept is a comma-separated list of the 1-based numbers of the steps that a failed saga
+	// completed and did not undo, because they have no compensation.
 	Kept = "kept"
 )
 
@@ -57,20 +59,19 @@ const (
 	RetryAfter = "retry_after_ms"
 )
 
-// KeptEffects reports whether a transaction that ended with these details of an error has
-// left effects, so that running it again would have some of them twice.
+// KeptEffects reports whether a transaction that failed with the given error details left effects
+// behind. Running it again would repeat those effects.
 func KeptEffects(details map[string]string) bool {
 	return details[Saga] == SagaStuck || details[Kept] != ""
 }
 
-// Plan marks the error that stands for a plan.
+// Plan is set on an error that carries a plan instead of a failure. See txn.WithExplain.
 const Plan = "plan"
 
 // Values of Saga.
 const (
-	// SagaCompensated: what had been done was undone.
+	// SagaCompensated means that all compensations have run.
 	SagaCompensated = "compensated"
-	// SagaStuck: a compensation is refused again and again; somebody has to
-	// decide.
+	// SagaStuck means that a compensation keeps failing and an operator must intervene.
 	SagaStuck = "stuck"
 )

@@ -1,3 +1,3 @@
-// Package sensitive hides the values of fields that are marked as sensitive, for logs and other output
-// that people read.
+// Package sensitive masks the values of fields marked as sensitive, for logs and other
+// human-readable output.
 package sensitive

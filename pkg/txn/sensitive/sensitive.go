@@ -14,11 +14,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// MaskText is what people see of the value of a sensitive field.
+// MaskText is shown in place of the value of a sensitive field.
 const MaskText = "(masked)"
 
-// Field reports whether the value of a field is kept from logs, traces and
-// operators: it has the option sensitive, or protobuf's own debug_redact.
+// Field reports whether fd has the sensitive option or protobuf's debug_redact option. The values
+// of such fields are hidden from logs, traces and operators.
 func Field(fd protoreflect.FieldDescriptor) bool {
 	if options, ok := fd.Options().(*descriptorpb.FieldOptions); ok && options.GetDebugRedact() {
 		return true
@@ -27,10 +27,9 @@ func Field(fd protoreflect.FieldDescriptor) bool {
 	return own.GetSensitive()
 }
 
-// Masked returns a message of an application as a tree that encoding/json
-// writes, with a Mask wherever a sensitive field has a value, however deep.
-// Whatever shows messages to people (logs, traces, watch, a portal) shows this.
-// Names are those of the .proto file.
+// Masked converts m to a tree of values for encoding/json, with the field names of the .proto file.
+// Every populated sensitive field, at any depth, is replaced by a Mask. Use it wherever application
+// messages are shown to people, as in logs, traces and the portal.
 func Masked(m proto.Message) (any, error) {
 	tree, err := Revealed(m)
 	if err != nil {
@@ -39,7 +38,8 @@ func Masked(m proto.Message) (any, error) {
 	return mask(m.ProtoReflect(), tree), nil
 }
 
-// Revealed is Masked without masks, for those who may see all.
+// Revealed is like Masked but keeps sensitive values. Use it only for viewers who are authorized to
+// see them.
 func Revealed(m proto.Message) (any, error) {
 	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
 	if err != nil {
@@ -52,12 +52,12 @@ func Revealed(m proto.Message) (any, error) {
 	return tree, nil
 }
 
-// Mask stands for a value. Two are equal if the values are, which is all that
-// can be learned of them.
+// Mask is a placeholder for a sensitive value. Two masks are equal if their values are equal; a
+// mask reveals nothing else.
 type Mask struct{ sum [sha256.Size]byte }
 
 func maskOf(tree any) Mask {
-	raw, err := json.Marshal(tree) // what protojson wrote
+	raw, err := json.Marshal(tree) // tree was decoded from JSON, so this should not fail
 	if err != nil {
 		raw = fmt.Append(nil, tree)
 	}
@@ -73,18 +73,18 @@ func (Mask) GoString() string { return MaskText }
 // MarshalText implements encoding.TextMarshaler.
 func (Mask) MarshalText() ([]byte, error) { return []byte(MaskText), nil }
 
-// mask replaces what is sensitive in the tree of a message.
+// mask replaces the sensitive values in tree, which is the JSON form of m.
 func mask(m protoreflect.Message, tree any) any {
 	if packed, ok := m.Interface().(*anypb.Any); ok {
 		inner, err := packed.UnmarshalNew()
 		if err != nil {
-			return maskOf(tree) // nobody knows what is in it
+			return maskOf(tree) // an unknown type may have sensitive fields
 		}
 		return mask(inner.ProtoReflect(), tree)
 	}
 	fields, ok := tree.(map[string]any)
 	if !ok {
-		return tree // a message that JSON has a notation of its own for
+		return tree // a well-known type with a special JSON form
 	}
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		name := fd.TextName()
@@ -116,8 +116,7 @@ func mask(m protoreflect.Message, tree any) any {
 	return tree
 }
 
-// Has reports whether a message of a type, or one within it, can have
-// a sensitive field.
+// Has reports whether the message type d has a sensitive field at any depth.
 func Has(d protoreflect.MessageDescriptor) bool {
 	return hasSensitive(d, map[protoreflect.FullName]bool{})
 }
