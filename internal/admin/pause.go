@@ -164,7 +164,7 @@ func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.Skip
 			return nil, unavailable(err)
 		}
 		for _, p := range at {
-			if note, _ := changehandler.ParseNote(p.Note); note.Failing > 0 {
+			if note, _ := changehandler.ParseNote(p.Metadata); note.Failing > 0 {
 				out = append(out, &adminv1.SkippableChange{Concern: c.GetName(), Key: note.Key, Id: note.ID, Error: note.Error})
 			}
 		}

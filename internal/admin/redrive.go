@@ -285,7 +285,7 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 	if d.discard {
 		return nil, nil
 	}
-	failpoint.Hit(failpoint.RedriveNoted)
+	failpoint.Hit(failpoint.RedriveRecorded)
 	s, refused := d.plan().prepare(r)
 	if refused != nil {
 		return refused, nil

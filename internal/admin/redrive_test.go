@@ -128,7 +128,7 @@ func TestRedriveInterrupted(t *testing.T) {
 		sent          int // in all
 	}{
 		{failpoint.RedriveBefore, "", "", 1},
-		{failpoint.RedriveNoted, doneRedriving, "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
+		{failpoint.RedriveRecorded, doneRedriving, "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
 		{failpoint.RedriveSent, doneRedriving, "rejected FAILED_PRECONDITION: a redrive was begun by ann", 2},
 	} {
 		key := string(c.at)
@@ -178,8 +178,8 @@ func TestRedriveAgainstOthers(t *testing.T) {
 	}{
 		"redriven first":  {failpoint.RedriveBefore, false, "rejected FAILED_PRECONDITION: it was redriven by bob", "redriven ", 1},
 		"discarded first": {failpoint.RedriveBefore, true, "rejected FAILED_PRECONDITION: it was discarded by bob", "discarded ", 0},
-		"redriven later":  {failpoint.RedriveNoted, false, "redriven ", "redriven ", 2},
-		"discarded later": {failpoint.RedriveNoted, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
+		"redriven later":  {failpoint.RedriveRecorded, false, "redriven ", "redriven ", 2},
+		"discarded later": {failpoint.RedriveRecorded, true, "redriven ", "rejected FAILED_PRECONDITION: a redrive was begun by ann", 1},
 	} {
 		offset := w.send(w.names.DeadLetterTopic("alpha"), nil, marshal(t, refused(transaction(0, "alpha/"+name))))
 		bob := ""

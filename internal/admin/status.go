@@ -235,10 +235,10 @@ func (l *looker) askReader(ctx context.Context, group string, tps []record.Topic
 	for _, tp := range tps {
 		note := changehandler.Note{Number: at[tp].AppliedOffset().Number}
 		if isConsumer {
-			note, _ = changehandler.ParseNote(at[tp].Note)
+			note, _ = changehandler.ParseNote(at[tp].Metadata)
 		}
 		l.at.committed[group][tp] = max(at[tp].Offset, note.Next)
-		if at[tp].Note != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes
+		if at[tp].Metadata != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes
 			l.at.numbers[group][tp] = note.Number
 		}
 		if fault := note.Fault(); fault != "" {

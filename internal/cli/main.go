@@ -70,7 +70,7 @@ func prefixed(name string, err error) string {
 	if strings.HasPrefix(text, "{") {
 		return text
 	}
-	if _, ok := errors.AsType[*kafka.AwayError](err); ok {
+	if _, ok := errors.AsType[*kafka.UnreachableError](err); ok {
 		text += "\n" + brokersHint(name)
 	}
 	lines := strings.Split(name+": "+text, "\n")

@@ -189,7 +189,7 @@ func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, err
 		}
 		select {
 		case <-ctx.Done():
-			return nil, &AwayError{Bootstrap: a.cfg.Bootstrap, Err: fmt.Errorf("%w (%w)", err, ctx.Err())}
+			return nil, &UnreachableError{Bootstrap: a.cfg.Bootstrap, Err: fmt.Errorf("%w (%w)", err, ctx.Err())}
 		case <-time.After(10 * time.Millisecond):
 		}
 	}

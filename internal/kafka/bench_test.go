@@ -51,7 +51,7 @@ func BenchmarkAppend(b *testing.B) {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
 			bed := newBed(b, 1)
 			ctx := within(b, 5*time.Minute)
-			j := must[*journal.Journal](b)(journal.Claim(ctx, bed.cfg, bed.p, bed.tp(0)))
+			j := must[*journal.Journal](b)(journal.Acquire(ctx, bed.cfg, bed.p, bed.tp(0)))
 			value := make([]byte, size)
 			b.ReportAllocs()
 			for b.Loop() {

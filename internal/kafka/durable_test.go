@@ -82,7 +82,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	loose.Extra = careless()
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
-	journal := must[*journal.Journal](t)(journal.Claim(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
+	journal := must[*journal.Journal](t)(journal.Acquire(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
 	// acknowledged returns how many partitions take a record.
 	acknowledged := func(p *kafka.Producer, patience time.Duration) (n int64) {
 		var g sync.WaitGroup

@@ -12,19 +12,19 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// AwayError says that no broker answered.
-type AwayError struct {
+// UnreachableError says that no broker answered.
+type UnreachableError struct {
 	Bootstrap string
 	Err       error
 }
 
 // Error implements error.
-func (e *AwayError) Error() string {
+func (e *UnreachableError) Error() string {
 	return fmt.Sprintf("no broker answers at %s: %v", e.Bootstrap, e.Err)
 }
 
 // Unwrap returns the cause.
-func (e *AwayError) Unwrap() error { return e.Err }
+func (e *UnreachableError) Unwrap() error { return e.Err }
 
 // isInvalidRecord reports whether a record was rejected for its size or content.
 func isInvalidRecord(err error) bool {

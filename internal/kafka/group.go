@@ -292,8 +292,8 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 
 // Position is where a group is in a partition, and what was noted with it.
 type Position struct {
-	Offset int64 // of the next record; -1: there is none
-	Note   string
+	Offset   int64 // of the next record; -1: there is none
+	Metadata string
 }
 
 // Committed returns the committed positions. It tries until ctx ends.
@@ -383,7 +383,7 @@ func positions(asked []record.TopicPartition, got []kafka.TopicPartition) map[re
 		}
 		at := Position{Offset: int64(tp.Offset)}
 		if tp.Metadata != nil {
-			at.Note = *tp.Metadata
+			at.Metadata = *tp.Metadata
 		}
 		out[record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}] = at
 	}
@@ -422,7 +422,7 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 func offsetsOf(at map[record.TopicPartition]Position) []kafka.TopicPartition {
 	tps := make([]kafka.TopicPartition, 0, len(at))
 	for tp, p := range at {
-		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(p.Offset), Metadata: &p.Note})
+		tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(p.Offset), Metadata: &p.Metadata})
 	}
 	return tps
 }

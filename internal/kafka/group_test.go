@@ -310,11 +310,11 @@ func TestPositions(t *testing.T) {
 	m := b.join(t, group, true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
 	mustNot(t, m.Commit(nil))
-	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "first"}, b.tp(1): {Offset: 4, Note: strings.Repeat("é", 1000)}}))
+	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)}}))
 	mustNot(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
-	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}}))
+	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
 	tps := []record.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
-	want := map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Note: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
+	want := map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
 	if got := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
 		t.Errorf("the member sees %v, want %v", got, want)
 	}
@@ -344,7 +344,7 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	first := short.join(t, group, true)
 	await(ctx, t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
 	at := func(offset int64, note string) map[record.TopicPartition]kafka.Position {
-		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Note: note}}
+		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: note}}
 	}
 	mustNot(t, first.Commit(at(5, "first")))
 	first.stop() // polls no more, so it does not learn that it lost the partition

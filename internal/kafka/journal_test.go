@@ -15,7 +15,7 @@ import (
 
 func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
 	t.Helper()
-	return must[*journal.Journal](t)(journal.Claim(ctx, b.cfg, b.p, b.tp(0)))
+	return must[*journal.Journal](t)(journal.Acquire(ctx, b.cfg, b.p, b.tp(0)))
 }
 
 // left returns what a writer has in the journal from an offset on, and ends it.

@@ -16,16 +16,16 @@ type Retention struct {
 	// Groups are those of the writers of every target, or that of the processors:
 	// what one of them has not applied is not deleted; an offset that was reset counts as 0. Without groups nothing is, unless
 	// Unread says that nobody has to read the records.
-	Groups []string
-	Unread bool
-	// Behind is how many records before the slowest group are kept besides, for
+	Groups    []string
+	NoReaders bool
+	// Margin is how many records before the slowest group are kept besides, for
 	// those who take over a partition.
-	Behind int64
+	Margin int64
 }
 
 // Apply deletes the records from before a time that nobody needs.
 func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) error {
-	if len(r.Groups) == 0 && !r.Unread {
+	if len(r.Groups) == 0 && !r.NoReaders {
 		return nil
 	}
 	tps := make([]record.TopicPartition, r.Partitions)
@@ -42,7 +42,7 @@ func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) er
 			return fmt.Errorf("retention of %s: %w", r.Topic, err)
 		}
 		for _, tp := range tps {
-			ends[tp] = min(ends[tp], applied[tp].Done()-r.Behind)
+			ends[tp] = min(ends[tp], applied[tp].Done()-r.Margin)
 		}
 	}
 	lows, err := admin.LowWatermarks(ctx, tps)

@@ -75,7 +75,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	cfg.Owners = &submit.Owners{Local: n.processors.submit, Peers: n.peers}
 	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.presence.pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
 	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight())/4, quantity.Duration(e.GetDefaultTimeout())
-	cfg.Client.Submitted, cfg.Client.Answered = n.results.Cache.Submitted, n.results.Cache.Answered
+	cfg.Client.OnSubmit, cfg.Client.OnResponse = n.results.Cache.Submitted, n.results.Cache.Answered
 	return submit.Open(cfg)
 }
 

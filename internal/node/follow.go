@@ -96,7 +96,7 @@ func (n *Node) watch(ctx context.Context, router *topology.Router) error {
 
 // take goes by what the platform topic says now.
 func (n *Node) take(router *topology.Router, s *registry.State) {
-	failpoint.Hit(failpoint.PlatformHeard)
+	failpoint.Hit(failpoint.PlatformRead)
 	p := n.presence
 	before := p.state.Swap(s)
 	if s.Current.GetVersion() > n.version() {

@@ -79,7 +79,7 @@ func TestRepartitionChild(t *testing.T) {
 func beDeaf(t *testing.T, w *world) {
 	t.Helper()
 	_, ended := w.launch(t, node.Roles{Processor: true})
-	failpoint.Set(failpoint.PlatformHeard, 1, func() { select {} })
+	failpoint.Set(failpoint.PlatformRead, 1, func() { select {} })
 	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition && strings.Contains(err.Error(), "does not know what is published") {
 		os.Exit(deafExit)
 	} else {

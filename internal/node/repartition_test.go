@@ -124,7 +124,7 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 					b.unknown.Add(1)
 					t.Errorf("unknown outcome: %v", err)
 				default:
-					if !audit.Slow(err) {
+					if !audit.IsSlowLoad(err) {
 						t.Errorf("load: %v", err)
 					}
 				}

@@ -20,14 +20,14 @@ func (c *chores) trim(ctx context.Context, now time.Time) {
 	for _, k := range c.router.Config().GetConcerns() {
 		process := kafka.Retention{Topic: names.ProcessTopic(k.GetName()), Groups: []string{names.ProcessGroup()}}
 		c.apply(ctx, k.GetPartitions(), process, now, k.GetProcessRetentionMs())
-		changes := kafka.Retention{Topic: names.StorageTopic(k.GetName()), Behind: retentionBehind}
+		changes := kafka.Retention{Topic: names.StorageTopic(k.GetName()), Margin: retentionBehind}
 		for _, t := range append(c.targets(), consumersOf(k)...) {
 			changes.Groups = append(changes.Groups, names.StorageGroup(k.GetName(), t))
 		}
 		c.apply(ctx, k.GetPartitions(), changes, now, k.GetStorageRetentionMs())
 	}
-	responses := kafka.Retention{Topic: names.ResponseTopic(), Unread: c.cfg.history() == 0}
-	if !responses.Unread {
+	responses := kafka.Retention{Topic: names.ResponseTopic(), NoReaders: c.cfg.history() == 0}
+	if !responses.NoReaders {
 		responses.Groups = []string{names.HistoryGroup(c.cfg.Platform.Primary().GetName())}
 	}
 	c.apply(ctx, c.router.Config().GetEdgeSlots(), responses, now, topology.ResponseRetention.Milliseconds())

@@ -84,7 +84,7 @@ func (c *checkpoint) read(r record.Record) error {
 // position returns the group offset that mirrors the checkpoint. It shows the lag and bounds the retention of
 // the process partition; no owner reads it.
 func (c checkpoint) position() kafka.Position {
-	return kafka.Position{Offset: c.next, Note: fmt.Sprint("epoch ", c.epoch)}
+	return kafka.Position{Offset: c.next, Metadata: fmt.Sprint("epoch ", c.epoch)}
 }
 
 // tailStart returns where the commits begin that the checkpoint does not cover.

@@ -182,7 +182,7 @@ func unread(logger *slog.Logger, concern string, instances int, err error) error
 	if _, ok := errors.AsType[*txn.Error](err); !ok {
 		err = txn.Errorf(errcode.Unavailable, "the database is away: %w", err)
 	}
-	told, id := txn.Withhold(err)
+	told, id := txn.Redact(err)
 	if id == "" { // the reason for not asking is in a line before
 		id = txn.NewID().String()
 		told = told.With(errdetail.ErrorID, id)

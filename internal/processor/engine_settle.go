@@ -52,7 +52,7 @@ func (e *engine) reject(p *partition, v *rkcyv1.Visit, fault error) {
 	if failure.Code != errcode.Unimplemented {
 		failure = txn.Errorf(errcode.Internal, "the transaction cannot be worked on: %w", fault)
 	}
-	e.settle(v, protocol.Transition{Settle: v.GetParticipants(), Response: &rkcyv1.Response{
+	e.settle(v, protocol.Transition{Resolve: v.GetParticipants(), Response: &rkcyv1.Response{
 		TxnId: v.GetTxn().GetId(), Edge: v.GetTxn().GetReplyTo().GetEdge(), Attempts: v.GetAttempt(), Error: failure.ToProto(),
 	}})
 }
@@ -83,14 +83,14 @@ func (e *engine) settle(v *rkcyv1.Visit, t protocol.Transition, behind ...record
 	marker := func() *rkcyv1.Marker { // one that stays here is not allocated
 		return &rkcyv1.Marker{TxnId: v.GetTxn().GetId(), Attempt: v.GetAttempt(), Commit: t.Commit, ReadEpoch: e.cut}
 	}
-	for _, at := range t.Settle {
+	for _, at := range t.Resolve {
 		if p := e.parts[tpOf(at)]; p != nil && !slices.Contains(behind, p.tp) && !e.isFull() && e.settleAt(p, marker()) {
 			continue
 		}
 		e.pass(at.GetTopic(), at.GetPartition(), v.GetTxn().GetId(), &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: marker()}})
 	}
 	if t.Response != nil {
-		t.Response.AbortedLocks = !t.Commit && len(t.Settle) > 0
+		t.Response.AbortedLocks = !t.Commit && len(t.Resolve) > 0
 		e.stats.ended(t.Response)
 		e.answer(v, t.Response)
 		e.tellHome(v.GetTxn(), t.Response)

@@ -81,7 +81,7 @@ func newInbound() *inbound {
 }
 
 func isNumbered(r *record.Record) bool {
-	return r.Sequence != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageNumbers)
+	return r.Sequence != 0 && r.Writer != 0 && !failpoint.Off(failpoint.MessageSequence)
 }
 
 // isDuplicate reports whether r was accepted before.

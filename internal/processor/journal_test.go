@@ -53,7 +53,7 @@ func newCommittingWorker(t *testing.T) (*worker, *committer) {
 		t.Fatal(err)
 	}
 	t.Cleanup(producer.Close)
-	journal, err := journal.Claim(t.Context(), r.cfg, producer, record.TopicPartition{Topic: r.prefix + ".list.journal"})
+	journal, err := journal.Acquire(t.Context(), r.cfg, producer, record.TopicPartition{Topic: r.prefix + ".list.journal"})
 	if err != nil {
 		t.Fatal(err)
 	}

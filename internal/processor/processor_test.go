@@ -103,7 +103,7 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 	if _, err := admin.EnsureTopics(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
-	packer, err := kafka.NewPacker(r.cfg, r.submit)
+	packer, err := kafka.NewAggregator(r.cfg, r.submit)
 	if err != nil {
 		t.Fatal(err)
 	}

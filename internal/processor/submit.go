@@ -39,7 +39,7 @@ type reply struct {
 
 func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answers, err} }
 
-// Submit takes records of first visits without the log: ones that kafka.Packer has numbered. Once
+// Submit takes records of first visits without the log: ones that kafka.Aggregator has numbered. Once
 // it returns nil each record is committed or refused, and answers has what there is to tell the edge by then.
 // A refused record belongs in the log. After an error all do, with their numbers, since
 // they may have been taken. Safe for concurrent use.

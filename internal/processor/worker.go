@@ -150,7 +150,7 @@ func (w *worker) newEngine() *engine {
 		cacheBytes: w.cfg.CacheBytes / n, overlayBytes: w.cfg.OverlayBytes / n,
 		stateRecords: w.cfg.StateRecords, logger: w.cfg.Logger,
 		claimBytes: w.cfg.IdempotencyBytes, claimWindow: w.cfg.IdempotencyWindow, keyFilterBytes: w.cfg.IdempotencyFilterBytes,
-		holdsOff: failpoint.Off(failpoint.Holds), cutsOff: failpoint.Off(failpoint.Cuts), watchdog: &w.watchdog, observer: w.recorder.observer(),
+		holdsOff: failpoint.Off(failpoint.Locks), cutsOff: failpoint.Off(failpoint.ReadEpochs), watchdog: &w.watchdog, observer: w.recorder.observer(),
 		saveCheckpoint: w.saveCheckpoint, exclusive: &w.p.attempts,
 	})
 }

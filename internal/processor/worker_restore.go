@@ -205,7 +205,7 @@ func (w *worker) claim(ctx context.Context) error {
 	if err := w.prove(); err != nil {
 		return err
 	}
-	journal, err := journal.Claim(ctx, w.cfg.Stream, w.fast, w.p.journalOf(home))
+	journal, err := journal.Acquire(ctx, w.cfg.Stream, w.fast, w.p.journalOf(home))
 	if err != nil {
 		return err
 	}

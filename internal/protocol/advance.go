@@ -28,7 +28,7 @@ type Transition struct {
 	// attempt died has been released.
 	Restart *rkcyv1.Visit
 	// Resolve lists the participants that must receive a marker.
-	Settle []*rkcyv1.Participant
+	Resolve []*rkcyv1.Participant
 	// Commit selects commit markers; otherwise the markers are abort markers.
 	Commit bool
 	// Response is the response to the submitter, or nil if the transaction continues.
@@ -45,7 +45,7 @@ type Transition struct {
 func Advance(v *rkcyv1.Visit, results []*rkcyv1.StepResult, at *rkcyv1.Participant, held bool) Transition {
 	if IsLast(v) {
 		return Transition{
-			Settle:   v.GetParticipants(),
+			Resolve:  v.GetParticipants(),
 			Commit:   true,
 			Response: response(v, &rkcyv1.Response{Results: results[:submitted(v.GetTxn(), len(results))]}),
 		}
@@ -83,7 +83,7 @@ func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 		}
 	}
 	return Transition{
-		Settle:   v.GetParticipants(),
+		Resolve:  v.GetParticipants(),
 		Response: response(v, &rkcyv1.Response{Error: withDetails(err.ToProto(), kept(v))}),
 	}
 }
@@ -92,7 +92,7 @@ func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 // participants discard their write intents, and it restarts with its original age.
 func Die(v *rkcyv1.Visit) Transition {
 	return Transition{
-		Settle:  v.GetParticipants(),
+		Resolve: v.GetParticipants(),
 		Restart: &rkcyv1.Visit{Txn: Submitted(v.GetTxn()), Attempt: v.GetAttempt() + 1},
 	}
 }

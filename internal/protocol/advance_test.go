@@ -20,7 +20,7 @@ func TestAdvance(t *testing.T) {
 
 	first := Advance(v, results, here, true)
 	want := &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: 3, Visit: 1, Results: results, Participants: []*rkcyv1.Participant{here}}
-	if !proto.Equal(first.Next, want) || first.Restart != nil || first.Response != nil || first.Settle != nil {
+	if !proto.Equal(first.Next, want) || first.Restart != nil || first.Response != nil || first.Resolve != nil {
 		t.Errorf("after the first visit: %+v", first)
 	}
 	if !proto.Equal(v, before) {
@@ -37,7 +37,7 @@ func TestAdvance(t *testing.T) {
 
 	last := Advance(first.Next, results, &rkcyv1.Participant{Topic: "b"}, true)
 	wantAnswer := &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 9, Results: results, Attempts: 3}
-	if !proto.Equal(last.Response, wantAnswer) || !last.Commit || last.Next != nil || len(last.Settle) != 1 {
+	if !proto.Equal(last.Response, wantAnswer) || !last.Commit || last.Next != nil || len(last.Resolve) != 1 {
 		t.Errorf("after the last visit: %+v", last)
 	}
 }
@@ -57,7 +57,7 @@ func TestAdvanceDoesNotShareParticipants(t *testing.T) {
 func TestRefuse(t *testing.T) {
 	v := goodVisit()
 	got := Reject(v, txn.Errorf(errcode.NotFound, "no"))
-	if got.Commit || got.Next != nil || got.Restart != nil || len(got.Settle) != 1 ||
+	if got.Commit || got.Next != nil || got.Restart != nil || len(got.Resolve) != 1 ||
 		got.Response.GetError().GetCode() != errcode.NotFound || got.Response.GetResults() != nil {
 		t.Errorf("%+v", got)
 	}
@@ -66,7 +66,7 @@ func TestRefuse(t *testing.T) {
 func TestDie(t *testing.T) {
 	v := goodVisit()
 	got := Die(v)
-	if got.Commit || got.Next != nil || got.Response != nil || len(got.Settle) != 1 {
+	if got.Commit || got.Next != nil || got.Response != nil || len(got.Resolve) != 1 {
 		t.Errorf("%+v", got)
 	}
 	if !proto.Equal(got.Restart, &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: 2}) {

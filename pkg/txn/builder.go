@@ -76,7 +76,7 @@ func (b *Builder) Delay(now time.Time) time.Duration {
 
 // TotalTimeout returns timeout plus the retry time of every external call in the transaction.
 // External calls extend it to at most MaxTimeout.
-func (b *Builder) Lasts(timeout time.Duration) time.Duration {
+func (b *Builder) TotalTimeout(timeout time.Duration) time.Duration {
 	all := timeout
 	for _, s := range b.steps {
 		all += s.Within
@@ -208,7 +208,7 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 	t := &rkcyv1.Transaction{
 		Id:              id[:],
 		SubmitTimeMs:    now.UnixMilli(),
-		DeadlineMs:      now.Add(delay + b.Lasts(deadline.Sub(now))).UnixMilli(),
+		DeadlineMs:      now.Add(delay + b.TotalTimeout(deadline.Sub(now))).UnixMilli(),
 		EffectiveTimeMs: now.Add(delay).UnixMilli(),
 		ReplyTo:         replyTo,
 		Mode:            b.mode,

@@ -42,7 +42,7 @@ func Errorf(code errcode.Code, format string, args ...any) *Error {
 // tables. Redact then keeps the code, the details and the part of the message before the cause, and
 // adds a new id as errdetail.ErrorID. The caller should log err with that id. If id is empty,
 // nothing was removed.
-func Withhold(err error) (told *Error, id string) {
+func Redact(err error) (told *Error, id string) {
 	e := AsError(err)
 	if e == nil || e.cause == nil || e.Details[errdetail.ErrorID] != "" {
 		return e, ""

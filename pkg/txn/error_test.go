@@ -72,7 +72,7 @@ func TestWithhold(t *testing.T) {
 		"no cause":                 {txn.Errorf(errcode.Unavailable, "the edge stops"), ""},
 		"from a record":            {protocol.ErrorFromProto(txn.Errorf(errcode.Unavailable, "away").ToProto()), ""},
 	} {
-		told, id := txn.Withhold(c.err)
+		told, id := txn.Redact(c.err)
 		if c.want == "" {
 			if id != "" || told != txn.AsError(c.err) {
 				t.Errorf("%s: %v", name, told)
@@ -82,11 +82,11 @@ func TestWithhold(t *testing.T) {
 		if id == "" || told.Details[errdetail.ErrorID] != id || told.Message != c.want || told.Code != txn.CodeOf(c.err) || errors.Is(told, secret) {
 			t.Errorf("%s: %v, want %q", name, told, c.want)
 		}
-		if again, other := txn.Withhold(told); other != "" || again != told {
+		if again, other := txn.Redact(told); other != "" || again != told {
 			t.Errorf("%s: withheld twice: %v", name, again)
 		}
 	}
-	if told, id := txn.Withhold(nil); told != nil || id != "" {
+	if told, id := txn.Redact(nil); told != nil || id != "" {
 		t.Errorf("nil became %v", told)
 	}
 }

@@ -17,7 +17,7 @@ import (
 type floor struct {
 	child      *child
 	partitions int
-	producer   *kafka.Packer
+	producer   *kafka.Aggregator
 	reader     *kafka.Reader
 	stop       context.CancelFunc
 	wg         sync.WaitGroup
@@ -46,7 +46,7 @@ func newFloor(ctx context.Context, bootstrap string, partitions int) (*floor, er
 	if f.child, err = startChild("floor", floorConfig{Bootstrap: bootstrap, Partitions: partitions}, nil); err != nil {
 		return nil, err
 	}
-	if f.producer, err = kafka.NewPacker(log, nil); err != nil {
+	if f.producer, err = kafka.NewAggregator(log, nil); err != nil {
 		return nil, err
 	}
 	if f.reader, err = kafka.NewReader(log); err != nil {

@@ -39,7 +39,7 @@ func runFloor(ctx context.Context, cfg floorConfig) error {
 		return err
 	}
 	defer p.Close()
-	journal, err := journal.Claim(ctx, log, p, record.TopicPartition{Topic: floorJournal})
+	journal, err := journal.Acquire(ctx, log, p, record.TopicPartition{Topic: floorJournal})
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ type client struct {
 	edge     uint64
 	client   *txnclient.Client
 	tunnel   *tunnel.Client // nil if all requests go through the log
-	producer *kafka.Packer
+	producer *kafka.Aggregator
 	reader   *kafka.Reader
 	stop     context.CancelFunc
 	wg       sync.WaitGroup
@@ -106,7 +106,7 @@ func newClient(ctx context.Context, cfg nodeConfig, logger *slog.Logger) (*clien
 			return choose(refused, kafka.ErrNotTaken, err)
 		}
 	}
-	if c.producer, err = kafka.NewPacker(log, owner); err != nil {
+	if c.producer, err = kafka.NewAggregator(log, owner); err != nil {
 		return nil, err
 	}
 	if c.reader, err = kafka.NewReader(log); err != nil {

@@ -71,7 +71,7 @@ func unguarded(t *testing.T) {
 	}{
 		{failpoint.JournalOrder, failpoint.CommitBefore, true},
 		{failpoint.JournalSeal, failpoint.CommitBefore, true},
-		{failpoint.MessageNumbers, failpoint.CommitSent, false},
+		{failpoint.MessageSequence, failpoint.CommitSent, false},
 	} {
 		t.Run("without-"+string(c.off), func(t *testing.T) {
 			a := shared(t)

@@ -155,12 +155,12 @@ func settle(a *arena) {
 	names := a.site.platform().Names()
 	eventually(a.t, "all locks are released", func() error {
 		for _, c := range concerns {
-			if n, err := audit.Undone(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {
+			if n, err := audit.Lag(a.t.Context(), a.stream(), names.ProcessGroup(), names.ProcessTopic(c), partitions); err != nil || n > 0 {
 				return fmt.Errorf("%d offsets of %s are left (%w)", n, c, err)
 			}
 		}
 		for _, c := range concerns {
-			n, err := audit.OpenHolds(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
+			n, err := audit.OpenLocks(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
 			if err != nil || n > 0 {
 				return fmt.Errorf("%d locks or waiters of %s are left (%w)", n, c, err)
 			}

@@ -284,7 +284,7 @@ func TestRedriveInterrupted(t *testing.T) {
 	}
 	victim := admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(published.Versions[len(published.Versions)-1].GetConfig())})
 	defer failpoint.Reset()
-	for i, at := range []failpoint.Name{failpoint.RedriveBefore, failpoint.RedriveNoted, failpoint.RedriveSent} {
+	for i, at := range []failpoint.Name{failpoint.RedriveBefore, failpoint.RedriveRecorded, failpoint.RedriveSent} {
 		w.broken.Store(true)
 		if _, err := p.runner.Run(ctx, give("c1", "c2", 10)); err == nil {
 			t.Fatal("did not panic")

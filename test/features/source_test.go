@@ -197,7 +197,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 		return func(p kafka.Position) bool { return p == kafka.Position{Offset: offset} }
 	}
 	inUse := func(offset int64) func(kafka.Position) bool {
-		return func(p kafka.Position) bool { return p.Offset == offset && p.Note != "" }
+		return func(p kafka.Position) bool { return p.Offset == offset && p.Metadata != "" }
 	}
 	await("begin", used(1))
 	pay()

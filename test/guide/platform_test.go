@@ -94,7 +94,7 @@ func platformOf(t *testing.T) txn.Runner {
 
 func create[R proto.Message](ctx context.Context, t *testing.T, runner txn.Runner, s txn.TypedStep[R]) {
 	t.Helper()
-	if err := audit.Insist(func() error { _, err := txn.Do(ctx, runner, s); return err }); err != nil {
+	if err := audit.Retry(func() error { _, err := txn.Do(ctx, runner, s); return err }); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -80,7 +80,7 @@ func openHolds(s *system) int {
 	s.t.Helper()
 	sum := 0
 	for _, topic := range s.topicsOf(topology.KindState) {
-		n, err := audit.OpenHolds(s.t.Context(), s.stream(), topic, partitions)
+		n, err := audit.OpenLocks(s.t.Context(), s.stream(), topic, partitions)
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -95,7 +95,7 @@ func undone(s *system) int64 {
 	s.t.Helper()
 	sum := int64(0)
 	for _, topic := range s.topicsOf(topology.KindProcess) {
-		n, err := audit.Undone(s.t.Context(), s.stream(), s.names().ProcessGroup(), topic, partitions)
+		n, err := audit.Lag(s.t.Context(), s.stream(), s.names().ProcessGroup(), topic, partitions)
 		if err != nil {
 			s.t.Fatal(err)
 		}

@@ -130,7 +130,7 @@ func TestServersInterruptDrains(t *testing.T) {
 	select {
 	case err := <-answer:
 		// The processor waited for the database until its read timeout.
-		if !audit.Slow(err) {
+		if !audit.IsSlowLoad(err) {
 			t.Errorf("the request under way got %v, want the processor's own answer", err)
 		}
 	case <-time.After(patience):

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 
 // Negative control: with locks disabled, the checker must find an anomaly.
 func TestMissingLocksAreDetected(t *testing.T) {
-	failpoint.Disable(failpoint.Holds)
+	failpoint.Disable(failpoint.Locks)
 	defer failpoint.Reset()
 	for seed := range uint64(5) {
 		h, stats, err := workload.Run(t.Context(), workload.Config{

@@ -40,13 +40,13 @@ const (
 	// RedriveBefore is hit just before a dead letter is redriven or discarded.
 	RedriveBefore Name = "redrive-before"
 	// RedriveRecorded is hit after the start of a redrive is recorded, before anything is sent.
-	RedriveNoted Name = "redrive-noted"
+	RedriveRecorded Name = "redrive-recorded"
 	// RedriveSent is hit after the records of a redrive are sent, before its completion is
 	// recorded.
 	RedriveSent Name = "redrive-sent"
 	// PlatformRead is hit after a node reads an update from the platform topic, before it applies
 	// the update.
-	PlatformHeard Name = "platform-heard"
+	PlatformRead Name = "platform-read"
 )
 
 // Switch identifies a safety mechanism that tests can disable.
@@ -56,26 +56,26 @@ type Switch string
 const (
 	// Locks isolates transactions that span several instances. A worker reads this switch when it
 	// takes over a partition.
-	Holds Switch = "holds"
+	Locks Switch = "locks"
 	// JournalOrder checks that no other writer has acquired or sealed a journal before an append.
 	JournalOrder Switch = "journal-order"
 	// JournalSeal seals the previous owner's journal during a takeover.
 	JournalSeal Switch = "journal-seal"
 	// MessageSequence drops duplicate and out-of-order messages.
-	MessageNumbers Switch = "message-numbers"
+	MessageSequence Switch = "message-sequence"
 	// AckCheck treats a delivery report without an offset from a broker as an unknown outcome.
 	AckCheck Switch = "ack-check"
 	// FirstRecord waits for the acknowledgement of a producer's first record in a partition before
 	// sending the second.
 	FirstRecord Switch = "first-record"
 	// StorageSequence makes a storage worker apply each change once and in order.
-	StorageNumbers Switch = "storage-numbers"
+	StorageSequence Switch = "storage-sequence"
 	// ListSession makes a list wait until the database has the writes that were acknowledged to its
 	// caller.
 	ListSession Switch = "list-session"
 	// ReadEpochs makes workers adopt the read epochs in the messages they receive. A worker reads
 	// this switch when it takes over a partition.
-	Cuts Switch = "cuts"
+	ReadEpochs Switch = "read-epochs"
 	// SnapshotTail adds the changes that the database lacks to a snapshot.
 	SnapshotTail Switch = "snapshot-tail"
 	// WireCheck rejects a transaction that needs a later protocol version. Disabling it simulates a

@@ -21,15 +21,15 @@ import (
 
 // IsSlowLoad reports whether a transaction was aborted, without effect, because loading an instance
 // from the database timed out. That can happen on a busy machine.
-func Slow(err error) bool {
+func IsSlowLoad(err error) bool {
 	return gateway.StatusOf(err).Code() == codes.Unavailable && strings.Contains(err.Error(), "the database ")
 }
 
 // Retry calls try until its error does not satisfy IsSlowLoad, for up to a minute. Use it for
 // requests that create an instance or need an uncached instance, since both query the database.
-func Insist(try func() error) error {
+func Retry(try func() error) error {
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if err := try(); !Slow(err) || time.Now().After(end) {
+		if err := try(); !IsSlowLoad(err) || time.Now().After(end) {
 			return err
 		}
 	}
@@ -37,7 +37,7 @@ func Insist(try func() error) error {
 
 // Call calls a gRPC method with the retries of Retry.
 func Call[In, Out any](ctx context.Context, call func(context.Context, In, ...grpc.CallOption) (Out, error), in In) (out Out, err error) {
-	err = Insist(func() (err error) { out, err = call(ctx, in); return err })
+	err = Retry(func() (err error) { out, err = call(ctx, in); return err })
 	return out, err
 }
 
@@ -72,7 +72,7 @@ func readAll(ctx context.Context, cfg kafka.Config, topic string, partitions int
 
 // Lag returns the number of offsets in a process topic beyond the group's committed offsets. The
 // effects of all records before those offsets are in the log.
-func Undone(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {
+func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions int32) (int64, error) {
 	admin, err := kafka.NewAdmin(cfg)
 	if err != nil {
 		return 0, err
@@ -99,7 +99,7 @@ func Undone(ctx context.Context, cfg kafka.Config, group, topic string, partitio
 
 // OpenLocks returns the number of locks and suspended visits in a state topic. It is 0 once all
 // transactions have ended.
-func OpenHolds(ctx context.Context, cfg kafka.Config, topic string, partitions int32) (int, error) {
+func OpenLocks(ctx context.Context, cfg kafka.Config, topic string, partitions int32) (int, error) {
 	live, newest := make([]map[string]bool, partitions), make([]order.State, partitions)
 	for p := range live {
 		live[p] = map[string]bool{}

@@ -194,7 +194,7 @@ func (f errorMapper) clientStatus(ctx context.Context, method string, err error)
 	_, ours := errors.AsType[*txn.Error](err)
 	if _, other := errors.AsType[grpcStatus](err); ours || !other && st.Code() == codes.Internal {
 		var public *txn.Error
-		if public, id = txn.Withhold(err); id != "" {
+		if public, id = txn.Redact(err); id != "" {
 			st = StatusOf(public)
 		}
 	}

@@ -34,7 +34,7 @@ type Config struct {
 type Session struct {
 	cfg       Config
 	client    *txnclient.Client
-	producer  *kafka.Packer
+	producer  *kafka.Aggregator
 	remote    *tunnel.Submitter // nil without a tunnel
 	responses record.TopicPartition
 	ready     chan struct{}
@@ -57,7 +57,7 @@ func Open(cfg Config) (*Session, error) {
 		}
 	}
 	var err error
-	if s.producer, err = kafka.NewPacker(cfg.Log, owner); err != nil {
+	if s.producer, err = kafka.NewAggregator(cfg.Log, owner); err != nil {
 		return nil, err
 	}
 	cfg.Client.Sender, cfg.Client.ReplyPartition = s.producer, slot

@@ -155,7 +155,7 @@ func (s *Server) intercept(srv any, stream grpc.ServerStream, info *grpc.StreamS
 	}()
 	if err := next(srv, stream); err != nil {
 		if _, ok := errors.AsType[*txn.Error](err); ok { // the calling edge passes the error on to its client
-			told, id := txn.Withhold(err)
+			told, id := txn.Redact(err)
 			if id != "" {
 				s.cfg.Logger.Error("a call failed", "method", info.FullMethod, errdetail.ErrorID, id, "error", err)
 			}

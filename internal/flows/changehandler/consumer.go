@@ -240,8 +240,8 @@ func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPa
 	}
 	low, note := lows[tp], Note{}
 	switch {
-	case at.Note != "":
-		note, err = ParseNote(at.Note)
+	case at.Metadata != "":
+		note, err = ParseNote(at.Metadata)
 	case at.Offset >= 0:
 		at.Offset, note, err = c.numbered(ctx, admin, tp, at.Offset)
 	default:
@@ -350,7 +350,7 @@ func Keep(ctx context.Context, c Config) error {
 		if err == nil && now.Offset < 0 {
 			var note Note
 			now, note, err = c.place(ctx, admin, tp, now)
-			at[tp] = kafka.Position{Offset: now.Offset, Note: note.String()}
+			at[tp] = kafka.Position{Offset: now.Offset, Metadata: note.String()}
 		}
 	}
 	if err == nil {

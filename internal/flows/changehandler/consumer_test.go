@@ -156,7 +156,7 @@ func (f *feed) position(group string) (int64, changehandler.Note) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	note, _ := changehandler.ParseNote(at[tp].Note)
+	note, _ := changehandler.ParseNote(at[tp].Metadata)
 	return at[tp].Offset, note
 }
 

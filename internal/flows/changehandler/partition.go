@@ -194,7 +194,7 @@ func (p *partition) call(c *change) (err error) {
 // read again.
 func (p *partition) position() (at kafka.Position, ok bool) {
 	offset, note, _ := p.look()
-	return kafka.Position{Offset: offset, Note: note.String()}, p.started && p.read >= p.until
+	return kafka.Position{Offset: offset, Metadata: note.String()}, p.started && p.read >= p.until
 }
 
 // look returns the offset of the first open change, what is open, and when the oldest of it came.

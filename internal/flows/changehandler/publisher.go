@@ -96,9 +96,9 @@ func (p *Publisher) fail(err error) {
 	p.failing.Store(&text)
 	at := map[record.TopicPartition]kafka.Position{}
 	for tp, told := range p.told {
-		if note, bad := ParseNote(told.Note); bad == nil {
+		if note, bad := ParseNote(told.Metadata); bad == nil {
 			note.Error = text
-			at[tp] = kafka.Position{Offset: told.Offset, Note: note.String()}
+			at[tp] = kafka.Position{Offset: told.Offset, Metadata: note.String()}
 			break // once is enough
 		}
 	}
@@ -149,7 +149,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		if part.read < part.until {
 			note.Next = part.until
 		}
-		if now := (kafka.Position{Offset: part.read, Note: note.String()}); now != p.told[tp] {
+		if now := (kafka.Position{Offset: part.read, Metadata: note.String()}); now != p.told[tp] {
 			at[tp] = now
 		}
 	}

@@ -221,7 +221,7 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.Request)
 
 // fail answers every request with err. The cause of an internal error goes only to the log.
 func (in *inbox) fail(requests []storage.Request, err error) []storage.Answer {
-	public, id := txn.Withhold(err)
+	public, id := txn.Redact(err)
 	if id != "" {
 		in.cfg.Logger.Error("an inbox command failed", errdetail.ErrorID, id, "error", err)
 	}

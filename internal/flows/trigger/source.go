@@ -142,7 +142,7 @@ func (p *intake) position() kafka.Position {
 		begun = p.begun
 	}
 	if !begun.IsZero() {
-		at.Note = fmt.Sprintf("%d %d", max(p.next, p.until), begun.UnixMilli())
+		at.Metadata = fmt.Sprintf("%d %d", max(p.next, p.until), begun.UnixMilli())
 	}
 	return at
 }
@@ -263,7 +263,7 @@ func (s *source) start(ctx context.Context) error {
 			p.next = lows[tp]
 		}
 		var begunMs int64
-		if _, err := fmt.Sscanf(at[tp].Note, "%d %d", &p.until, &begunMs); err == nil {
+		if _, err := fmt.Sscanf(at[tp].Metadata, "%d %d", &p.until, &begunMs); err == nil {
 			p.begun = time.UnixMilli(begunMs)
 		}
 		p.ctx, p.stop = context.WithCancel(context.WithoutCancel(ctx))

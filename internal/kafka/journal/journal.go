@@ -62,8 +62,8 @@ func ends(writer uint64, kind byte, by uint64) bool {
 	return kind == journalClaim && by != writer || kind == journalSeal && by == writer
 }
 
-// Claim makes the caller the only writer of a partition.
-func Claim(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
+// Acquire makes the caller the only writer of a partition.
+func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
 	if err != nil {

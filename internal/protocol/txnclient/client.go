@@ -54,10 +54,10 @@ type Config struct {
 	Logger   *slog.Logger
 	// OnSubmit, if not nil, is called with the id of each transaction just before it is sent. It
 	// must not block.
-	Submitted func(txn.ID)
+	OnSubmit func(txn.ID)
 	// OnResponse, if not nil, is called with the response to each transaction, even if its caller
 	// has stopped waiting. It must not block or modify the response.
-	Answered func(*rkcyv1.Response)
+	OnResponse func(*rkcyv1.Response)
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
@@ -154,7 +154,7 @@ func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context
 	}
 	cancel := context.CancelFunc(func() {})
 	if at, ok := ctx.Deadline(); !ok {
-		ctx, cancel = context.WithTimeout(ctx, delay+b.Lasts(timeout)+2*time.Second)
+		ctx, cancel = context.WithTimeout(ctx, delay+b.TotalTimeout(timeout)+2*time.Second)
 	} else if timeout = time.Until(at); delay > 0 && timeout > 0 && timeout <= delay {
 		return ctx, cancel, nil, txn.Errorf(errcode.InvalidArgument,
 			"the transaction starts in %v, but the caller waits only %v; submit it without waiting, or use a longer timeout",
@@ -168,7 +168,7 @@ func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context
 	t, err := b.Build(id, now, deadline, &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID})
 	if err == nil {
 		t.Headers = txnctx.TraceHeaders(ctx)
-		txnctx.NoteRequest(ctx, t)
+		txnctx.SetOrigin(ctx, t)
 		noteID(ctx, id)
 	}
 	return ctx, cancel, t, err
@@ -188,8 +188,8 @@ func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
 // send appends the record that starts the transaction.
 func (c *Client) send(ctx context.Context, p prepared) error {
 	r := p.first
-	if c.cfg.Submitted != nil {
-		c.cfg.Submitted(p.id)
+	if c.cfg.OnSubmit != nil {
+		c.cfg.OnSubmit(p.id)
 	}
 	if err := c.cfg.Sender.Send(ctx, r.topic, r.partition, []byte(r.key), r.value); err != nil {
 		if ctx.Err() != nil {
@@ -443,8 +443,8 @@ func (c *Client) Deliver(value []byte) error {
 	r.Txn = nil // only the history needs it
 	for known := c.cut.Load(); r.GetReadEpoch() > known && !c.cut.CompareAndSwap(known, r.GetReadEpoch()); known = c.cut.Load() {
 	}
-	if c.cfg.Answered != nil && r.GetPartition() == nil {
-		c.cfg.Answered(r)
+	if c.cfg.OnResponse != nil && r.GetPartition() == nil {
+		c.cfg.OnResponse(r)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -50,4 +50,4 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, cu
 }
 
 // NewReadEpoch returns a read epoch later than any that the client has seen.
-func (c *Client) NewCut() uint64 { return (c.cut.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients
+func (c *Client) NewReadEpoch() uint64 { return (c.cut.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients

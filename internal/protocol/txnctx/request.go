@@ -21,7 +21,7 @@ func WithRequest(ctx context.Context, method, caller string) context.Context {
 }
 
 // SetOrigin copies the method and caller given to WithRequest into t.
-func NoteRequest(ctx context.Context, t *rkcyv1.Transaction) {
+func SetOrigin(ctx context.Context, t *rkcyv1.Transaction) {
 	if r, ok := ctx.Value(requestInContext{}).(asked); ok {
 		t.Request, t.Caller = r.method, r.caller
 	}

@@ -88,7 +88,7 @@ func TestBackfillReportsInvalidValues(t *testing.T) {
 		_, err := target.Load(t.Context(), storagetest.Names, []string{"zoe"})
 		if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.Internal {
 			t.Errorf("Load: %v", err)
-		} else if told, _ := txn.Withhold(e); strings.Contains(told.Error(), "zoe") {
+		} else if told, _ := txn.Redact(e); strings.Contains(told.Error(), "zoe") {
 			t.Errorf("the caller's error exposes row data: %v", told)
 		}
 	}

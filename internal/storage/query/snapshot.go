@@ -135,7 +135,7 @@ func (f *Database) tail(ctx context.Context, router *topology.Router, partitions
 // earlier epochs.
 func makeCut(ctx context.Context, client *txnclient.Client, router *topology.Router, partitions []storage.Partition) (uint64, positions, error) {
 	for {
-		cut := client.NewCut()
+		cut := client.NewReadEpoch()
 		ends, err := ask(ctx, client, router, cut, partitions)
 		if err != nil {
 			return 0, nil, err

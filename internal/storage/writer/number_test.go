@@ -61,7 +61,7 @@ func TestNumbers(t *testing.T) {
 		stop()
 		// Processors are told of the number, too.
 		at, err := r.admin.GroupPositions(t.Context(), r.group, []record.TopicPartition{r.tp(0)})
-		if !failpoint.Off(failpoint.StorageNumbers) && (err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Note: fmt.Sprint(end.Number)})) {
+		if !failpoint.Off(failpoint.StorageSequence) && (err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Metadata: fmt.Sprint(end.Number)})) {
 			t.Errorf("the group is at %v, %v", at, err)
 		}
 		return target.Applied(), marks
@@ -86,7 +86,7 @@ func TestNumbers(t *testing.T) {
 			t.Errorf("from %v on, applied: %v\nwatermarks: %v", begin, applied, after)
 		}
 	}
-	failpoint.Disable(failpoint.StorageNumbers)
+	failpoint.Disable(failpoint.StorageSequence)
 	defer failpoint.Reset()
 	if applied, _ := run(record.AppliedOffset{}); right(applied) {
 		t.Error("without the check the same is applied")

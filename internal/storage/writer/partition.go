@@ -100,7 +100,7 @@ func (p *writerPartition) take(r record.Record) {
 	if !p.started || p.damage != nil || r.Offset < p.next {
 		return // it will be read again, or has been
 	}
-	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageNumbers) {
+	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageSequence) {
 		// What was sent too early comes again, and stays in the log until then.
 		if p.waits = p.waits || r.Sequence > p.number; !p.waits {
 			p.next = r.Next()

@@ -24,7 +24,7 @@ func TestRetention(t *testing.T) {
 	}
 	apply := func(before time.Time, groups ...string) {
 		t.Helper()
-		err := kafka.Retention{Topic: r.topic, Partitions: 2, Groups: groups, Behind: 10}.Apply(t.Context(), r.admin, before)
+		err := kafka.Retention{Topic: r.topic, Partitions: 2, Groups: groups, Margin: 10}.Apply(t.Context(), r.admin, before)
 		if err != nil {
 			t.Fatal(err)
 		}

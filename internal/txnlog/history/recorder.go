@@ -127,7 +127,7 @@ func (r *Recorder) turn(ctx context.Context, group *kafka.Group) error {
 	read, offsets := map[int32]span{}, map[record.TopicPartition]kafka.Position{}
 	for partition, s := range r.read {
 		if s.next != s.from {
-			read[partition], offsets[record.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, kafka.Position{Offset: s.next, Note: "recorded"}
+			read[partition], offsets[record.TopicPartition{Topic: r.cfg.Topic, Partition: partition}] = s, kafka.Position{Offset: s.next, Metadata: "recorded"}
 		}
 	}
 	if len(read) == 0 {

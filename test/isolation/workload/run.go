@@ -171,7 +171,7 @@ func readAll(ctx context.Context, cfg Config, keys *keys, txns *txnclient.Client
 
 // connect returns a transaction client and a function that closes it.
 func connect(ctx context.Context, cfg Config, s site) (*txnclient.Client, func(), error) {
-	producer, err := kafka.NewPacker(cfg.Stream, nil)
+	producer, err := kafka.NewAggregator(cfg.Stream, nil)
 	if err != nil {
 		return nil, nil, err
 	}

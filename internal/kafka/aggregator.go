@@ -31,7 +31,7 @@ const (
 	laneLife = 12 * time.Hour
 )
 
-// Packer appends records as a Producer does. Those that are sent while another record
+// Aggregator appends records as a Producer does. Those that are sent while another record
 // of their partition is on its way wait for that, and then share one record of the log.
 // So nobody waits for others while there is little to do, and what a record costs
 // sinks as more come. Their order does not count. Safe for concurrent use.
@@ -39,7 +39,7 @@ const (
 // librdkafka would gather them as well, but its thread does nothing but look at the
 // clock while records wait for others of an idempotent producer: whatever linger.ms is,
 // rd_kafka_toppar_producer_serve asks to be called again at once.
-type Packer struct {
+type Aggregator struct {
 	p     *Producer
 	owner Owner
 
@@ -87,18 +87,18 @@ func (l *lane) add(r *record.Record) *parcel {
 	return w
 }
 
-// NewPacker returns a Packer. It does not fail while the brokers are away. Records go to owner first,
+// NewAggregator returns a Packer. It does not fail while the brokers are away. Records go to owner first,
 // unless it is nil.
-func NewPacker(cfg Config, owner Owner) (*Packer, error) {
+func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
 	p, err := NewProducer(cfg)
 	if err != nil {
 		return nil, err
 	}
-	return &Packer{p: p, owner: owner, lanes: map[record.TopicPartition]*lane{}}, nil
+	return &Aggregator{p: p, owner: owner, lanes: map[record.TopicPartition]*lane{}}, nil
 }
 
 // Send implements txnclient.Sender, as Producer.Send does.
-func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
+func (p *Aggregator) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
 	if value == nil { // a pack cannot hold a tombstone
 		return p.p.send(ctx, r)
@@ -125,7 +125,7 @@ func (p *Packer) Send(ctx context.Context, topic string, partition int32, key, v
 }
 
 // drain sends what has come for a lane, until nothing is left.
-func (p *Packer) drain(l *lane) {
+func (p *Aggregator) drain(l *lane) {
 	// Callers that are about to send, since they were answered together, say, go first.
 	runtime.Gosched()
 	for {
@@ -144,7 +144,7 @@ func (p *Packer) drain(l *lane) {
 
 // send offers a record to the owner of its partition, and appends it to the log if the owner does
 // not confirm it. The sequence numbers are the same on both paths, so each request runs once.
-func (p *Packer) send(l *lane, r record.Record) error {
+func (p *Aggregator) send(l *lane, r record.Record) error {
 	ctx := context.Background() // for SendTimeout at most
 	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.paused) {
 		return p.p.send(ctx, r)
@@ -165,7 +165,7 @@ func (p *Packer) send(l *lane, r record.Record) error {
 }
 
 // Close waits up to 5 s for what is under way, and gives up the rest.
-func (p *Packer) Close() {
+func (p *Aggregator) Close() {
 	p.p.Close()
 	p.wg.Wait()
 }

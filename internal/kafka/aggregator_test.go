@@ -23,7 +23,7 @@ func TestPacker(t *testing.T) {
 	t.Parallel()
 	const senders = 200
 	b, ctx := newBed(t, 2), within(t, time.Minute)
-	packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, nil))
+	packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
 	var sending sync.WaitGroup
 	begin := make(chan struct{})
 	for i := range senders {
@@ -83,7 +83,7 @@ func TestPackerErrors(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
 	b.cfg.SendTimeout = time.Second // it waits that long for a topic
-	packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, nil))
+	packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := packer.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeUnknown {
@@ -103,7 +103,7 @@ func TestPackerOutcomeIsUnknownAfterUnansweredOwner(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
 	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		packer := must[*kafka.Packer](t)(kafka.NewPacker(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
+		packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
 		packer.Close() // every write to the log now fails without effect
 		err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
