@@ -170,7 +170,7 @@ func TestChooseFundsPoorestCharacter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := postgres.ReaderOf(p).Read(ctx, storage.Answered, func(postgres.Tx) error { return nil }); err != nil {
+		if err := postgres.ReaderOf(p).Read(ctx, storage.Acknowledged, func(postgres.Tx) error { return nil }); err != nil {
 			t.Fatal(err)
 		}
 		if err := fund(ctx, p); txn.CodeOf(err) != want {

@@ -40,7 +40,7 @@ func newMigrate(app node.Application) *cobra.Command {
 		for _, name := range applied {
 			t.say("applied %s", name)
 		}
-		if err := t.CheckSchema(ctx); err != nil && !pg.Unasked(err) {
+		if err := t.CheckSchema(ctx); err != nil && !pg.IsUnavailable(err) {
 			return txn.Errorf(errcode.FailedPrecondition, "every migration has run, but something is missing; \"db draft\" writes the next one: %w", err)
 		}
 		t.say("up to date")
@@ -50,11 +50,11 @@ func newMigrate(app node.Application) *cobra.Command {
 
 func newDatabaseResume(app node.Application) *cobra.Command {
 	cmd := targetCommand(app, "resume", "Write the instances that are parked, since a database has refused their rows", true, func(ctx context.Context, t openedTarget) error {
-		before, err := t.Parked(ctx)
+		before, err := t.RejectedRows(ctx)
 		if err != nil {
 			return err
 		}
-		left, err := t.Resume(ctx)
+		left, err := t.RetryRejected(ctx)
 		if err != nil {
 			return err
 		}
@@ -99,7 +99,7 @@ func newDatabaseStatus(app node.Application) *cobra.Command {
 		s, err := tablesStatus{Target: t.name, State: tablesOK}, t.CheckSchema(ctx)
 		if err != nil {
 			s.State, s.Error = tablesAway, pg.Redact(err.Error())
-			if !pg.Unasked(err) {
+			if !pg.IsUnavailable(err) {
 				s.State = tablesDifferent
 				err = txn.Errorf(errcode.FailedPrecondition, "%w; make them so with \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
 			}
@@ -255,7 +255,7 @@ func newGrants(app node.Application) *cobra.Command {
 		}
 		grants := pg.Grants(app.Mappings(), r)
 		if apply {
-			if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.Unasked(err) {
+			if err := pg.Grant(ctx, t.dsn, grants); err != nil && !pg.IsUnavailable(err) {
 				return fmt.Errorf("%w; grants are given by the role that owns the tables, after \"db migrate\"", err)
 			} else if err != nil {
 				return err

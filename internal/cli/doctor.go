@@ -345,7 +345,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 	err = db.CheckSchema(ctx)
 	switch {
 	case err == nil:
-		parked, err := db.Parked(ctx)
+		parked, err := db.RejectedRows(ctx)
 		switch {
 		case err != nil:
 			d.add(check, checkFailed, "", "%v", err)

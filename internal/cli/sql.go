@@ -53,7 +53,7 @@ instance in memory does not see the change and may overwrite it.`,
 
 // runSQL runs statements and prints their results.
 func runSQL(ctx context.Context, s *pg.Session, sql string, out io.Writer) error {
-	answers, err := s.Ask(ctx, sql, maxSQLRows)
+	answers, err := s.Exec(ctx, sql, maxSQLRows)
 	for _, a := range answers {
 		if err := printAnswer(out, a); err != nil {
 			return err
@@ -62,7 +62,7 @@ func runSQL(ctx context.Context, s *pg.Session, sql string, out io.Writer) error
 	return err
 }
 
-func printAnswer(out io.Writer, a pg.Answer) error {
+func printAnswer(out io.Writer, a pg.Result) error {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	line := func(n int, value func(int) string) {
 		for i := range n {

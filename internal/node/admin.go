@@ -102,7 +102,7 @@ const (
 
 // ParkedText says which instances a storage target refuses, some of them, and why; "" if
 // there are none.
-func ParkedText(target string, parked []storage.Parked) string {
+func ParkedText(target string, parked []storage.RejectedRow) string {
 	if len(parked) == 0 {
 		return ""
 	}
@@ -120,7 +120,7 @@ func ParkedText(target string, parked []storage.Parked) string {
 func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target, db Target, published *rkcyv1.PlatformConfig) (problems []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, databaseWait)
 	defer cancel()
-	parked, err := db.Parked(ctx)
+	parked, err := db.RejectedRows(ctx)
 	if len(parked) > 0 {
 		problems = append(problems, admin.Problem(ParkedText(t.GetName(), parked), fmt.Sprintf("fix the cause; then \"%s db resume\" writes them", a.Name)))
 	}

@@ -182,7 +182,7 @@ func (a Application) AllConcerns() []Concern {
 		c.Definition.Before = slices.ContainsFunc(a.ChangeHandlers, func(o ChangeHandler) bool { return a.concernOf(o) == c.Definition.Name })
 		out = append(out, c)
 		for _, u := range c.Definition.Unique {
-			out = append(out, Concern{Definition: u.Definition(), Mapping: storage.UniqueMapping(u.Index, &storage.Values{
+			out = append(out, Concern{Definition: u.Definition(), Mapping: storage.UniqueMapping(u.Index, &storage.UniqueValues{
 				Of: c.Mapping, Field: u.Field, Value: u.Value,
 			})})
 		}

@@ -214,6 +214,6 @@ type serviceRunner struct {
 }
 
 // Read implements postgres.Reader.
-func (r serviceRunner) Read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx) error) error {
+func (r serviceRunner) Read(ctx context.Context, seen storage.Consistency, fn func(postgres.Tx) error) error {
 	return r.database.Read(ctx, seen, fn)
 }

@@ -8,22 +8,21 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // Watermarks is the part of a storage.Target that tells how far it is.
-type Watermarks interface {
-	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error)
+type AppliedOffsets interface {
+	AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error)
 }
 
 // PrimaryLacks returns what a storage target has to have before processors may read from it,
 // and does not: former generations of Concerns, in words. The storage topics of a generation
 // begin with what the primary of that time did not have, so another one has to have all that
 // was before.
-func PrimaryLacks(ctx context.Context, target Watermarks, name string, p *rkcyv1.PlatformConfig) ([]string, error) {
+func PrimaryLacks(ctx context.Context, target AppliedOffsets, name string, p *rkcyv1.PlatformConfig) ([]string, error) {
 	return lacking(name, p, func(concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
 		return hasPassed(ctx, target, concern, r)
 	})
@@ -46,14 +45,14 @@ func lacking(name string, p *rkcyv1.PlatformConfig, passed func(concern string, 
 }
 
 // hasPassed reports whether a target has all of a former generation of a Concern.
-func hasPassed(ctx context.Context, target Watermarks, name string, r *rkcyv1.RetiredGeneration) (bool, error) {
+func hasPassed(ctx context.Context, target AppliedOffsets, name string, r *rkcyv1.RetiredGeneration) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	ask := make([]storage.Partition, r.GetPartitions())
 	for i := range ask {
 		ask[i] = storage.Partition{Concern: name, Generation: r.GetGeneration(), Partition: int32(i)} //nolint:gosec // below Partitions
 	}
-	marks, err := target.Watermarks(ctx, ask)
+	marks, err := target.AppliedOffsets(ctx, ask)
 	if err != nil {
 		return false, fmt.Errorf("watermarks: %w", err)
 	}

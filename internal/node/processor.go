@@ -149,8 +149,8 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 					return record.AppliedOffset{}, err
 				}
 				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
-				marks, err := r.targets[primary.GetName()].Watermarks(ctx, []storage.Partition{at})
-				return marks[at], err
+				marks, err := r.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
+				return record.AppliedOffset(marks[at]), err
 			},
 			Parent:  c.Mapping.Related,
 			Retired: retiredTopics(v.GetConfig(), names, name),

@@ -7,8 +7,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
-	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -69,7 +69,7 @@ type listRequest interface {
 }
 
 func listInstances(ctx context.Context, db query.Target, p platformfile.Config, in listRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
-	page, err := db.List(ctx, storage.List{
+	page, err := db.List(ctx, pg.ListRequest{
 		Concern: in.GetConcern(), Filter: in.GetFilter(), OrderBy: in.GetOrderBy(), PageSize: int(in.GetPageSize()), PageToken: in.GetPageToken(),
 		Slow: p.GetEdge().GetSlowLists() == "report",
 	})

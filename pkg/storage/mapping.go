@@ -37,7 +37,7 @@ type Mapping struct {
 	// Children has the parts of an instance that are rows of other tables.
 	Children []ChildTable
 	// Values, where set, says whose unique values the table has.
-	Values *Values
+	Unique *UniqueValues
 }
 
 // Column is one column of a table.
@@ -83,7 +83,7 @@ func (m Mapping) Validate() error {
 	if !validIdentifier.MatchString(m.Table) {
 		faults = append(faults, fmt.Errorf("table %q does not match %s", m.Table, validIdentifier))
 	}
-	faults = append(faults, columnFaults(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
+	faults = append(faults, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
 	if m.Existing && len(m.Children) > 0 {
 		faults = append(faults, errors.New("a table that was there before cannot have child tables"))
 	}
@@ -93,7 +93,7 @@ func (m Mapping) Validate() error {
 			faults = append(faults, fmt.Errorf("table %q is there twice", c.Table))
 		}
 		tables[c.Table] = true
-		if err := errors.Join(c.faults()...); err != nil {
+		if err := errors.Join(c.check()...); err != nil {
 			faults = append(faults, fmt.Errorf("child table %q: %w", c.Table, err))
 		}
 	}
@@ -103,8 +103,8 @@ func (m Mapping) Validate() error {
 	return nil
 }
 
-// columnFaults are those of columns, whose names must not have been seen.
-func columnFaults(columns []Column, seen map[string]bool) (faults []error) {
+// checkColumns are those of columns, whose names must not have been seen.
+func checkColumns(columns []Column, seen map[string]bool) (faults []error) {
 	keys := 0
 	for _, c := range columns {
 		if !validIdentifier.MatchString(c.Name) || seen[c.Name] {
@@ -158,8 +158,8 @@ func (m Mapping) KeyOf(values []any) string {
 	return txn.JoinKey(parts...)
 }
 
-// Values are those that a unique field has.
-type Values struct {
+// UniqueValues are those that a unique field has.
+type UniqueValues struct {
 	// Of is the mapping of the instances with the field. A target takes the values of rows
 	// that are there before the platform is.
 	Of    Mapping
@@ -170,9 +170,9 @@ type Values struct {
 
 // UniqueMapping returns the mapping of the Concern that has the values of a
 // unique field. Concern and table have the same name.
-func UniqueMapping(index string, values *Values) Mapping {
+func UniqueMapping(index string, values *UniqueValues) Mapping {
 	return Mapping{
-		Values:  values,
+		Unique:  values,
 		Concern: index,
 		Table:   index,
 		Columns: []Column{

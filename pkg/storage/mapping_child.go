@@ -42,15 +42,15 @@ func (c ChildTable) RowKeyIndex() int {
 	return slices.IndexFunc(c.Columns, func(col Column) bool { return col.Name == c.RowKey })
 }
 
-// faults are those of the table alone.
-func (c ChildTable) faults() (faults []error) {
+// check are those of the table alone.
+func (c ChildTable) check() (faults []error) {
 	if c.Encode == nil || c.Decode == nil {
 		faults = append(faults, errors.New("a function is missing"))
 	}
 	if !validIdentifier.MatchString(c.Table) {
 		faults = append(faults, fmt.Errorf("the name does not match %s", validIdentifier))
 	}
-	faults = append(faults, columnFaults(c.Columns, map[string]bool{})...)
+	faults = append(faults, checkColumns(c.Columns, map[string]bool{})...)
 	keys := 0
 	for _, col := range c.Columns {
 		if col.Key {
@@ -142,10 +142,10 @@ func compareRowKeys(a, b any) int {
 		y, _ := b.(string)
 		return cmp.Compare(x, y)
 	}
-	return cmp.Compare(wholeNumber(a), wholeNumber(b))
+	return cmp.Compare(asInt64(a), asInt64(b))
 }
 
-func wholeNumber(v any) int64 {
+func asInt64(v any) int64 {
 	switch n := v.(type) {
 	case int32:
 		return int64(n)

@@ -12,14 +12,14 @@ import (
 
 func TestMappingFaults(t *testing.T) {
 	k := storagetest.NewKind()
-	if err := k.OwnMapping("thing", "thing").Validate(); err != nil {
+	if err := k.ChildMapping("thing", "thing").Validate(); err != nil {
 		t.Error(err)
 	}
-	m := k.OwnMapping("thing", "thing")
+	m := k.ChildMapping("thing", "thing")
 	m.Children[0].RowKey = "nowhere"
 	m.Children[1].Table, m.Children[1].Encode = "thing", nil
 	m.Children[2].Columns = append(m.Children[2].Columns, storage.Column{Name: "note", Type: "text", Key: true})
-	more := k.OwnMapping("thing", "other").Children
+	more := k.ChildMapping("thing", "other").Children
 	more[0].Table, more[0].RowKey = "", "thing_id"
 	m.Children = append(m.Children, more[0])
 	err := m.Validate()
@@ -48,13 +48,13 @@ func TestRowsFaults(t *testing.T) {
 		"too short":  {0, func(proto.Message) ([][]any, error) { return [][]any{{"a"}}, nil }, "1 values for 3 columns"},
 		"two notes":  {2, func(proto.Message) ([][]any, error) { return [][]any{{"a", "x"}, {"a", "y"}}, nil }, "2 rows where one is allowed"},
 	} {
-		m := k.OwnMapping("thing", "thing")
+		m := k.ChildMapping("thing", "thing")
 		m.Children[c.table].Encode = c.encode
 		if _, err := m.Rows("a", k.Thing("a", nil)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := k.OwnMapping("thing", "thing").Rows("b", k.Thing("a", nil)); err == nil || !strings.Contains(err.Error(), `has the key "a"`) {
+	if _, err := k.ChildMapping("thing", "thing").Rows("b", k.Thing("a", nil)); err == nil || !strings.Contains(err.Error(), `has the key "a"`) {
 		t.Errorf("got %v", err)
 	}
 }

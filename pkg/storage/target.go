@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -15,6 +14,11 @@ type Partition struct {
 	Concern    string
 	Generation uint32
 	Partition  int32
+}
+
+type AppliedOffset struct {
+	Next   int64
+	Number uint64
 }
 
 // Batch is a run of changes of one partition.
@@ -29,14 +33,14 @@ type Batch struct {
 	// Changes in order of offset. There may be none: records that do not count move
 	// the watermark, too. A change whose Idempotency field is set has no key.
 	Changes []*rkcyv1.Change
-	// Parked has the keys of instances whose changes are set aside instead of written,
+	// Rejected has the keys of instances whose changes are set aside instead of written,
 	// each with the reason. An instance that is written is not parked any more.
-	Parked map[string]string
+	Rejected map[string]string
 }
 
-// Parked is an instance that a target refuses. Its last change is set aside, in the
+// RejectedRow is an instance that a target refuses. Its last change is set aside, in the
 // target, and is what Load returns: the row may be older.
-type Parked struct {
+type RejectedRow struct {
 	Concern string `json:"concern"`
 	Key     string `json:"key"`
 	Reason  string `json:"reason"`
@@ -45,7 +49,7 @@ type Parked struct {
 }
 
 // String says which instance it is, and why.
-func (p Parked) String() string {
+func (p RejectedRow) String() string {
 	return fmt.Sprintf("%s %q since %s: %s", p.Concern, p.Key, p.Since.UTC().Format(time.RFC3339), p.Reason)
 }
 
@@ -57,14 +61,14 @@ var ErrStale = errors.New("storage: another writer has moved the watermark")
 // change that cannot be decoded, a row that the database refuses.
 var ErrPermanent = errors.New("storage: trying again does not help")
 
-// ErrRefused is in the chain of errors that a single row is to blame for, whose instance
+// ErrRejected is in the chain of errors that a single row is to blame for, whose instance
 // can be parked. It is permanent.
-var ErrRefused error = refused{}
+var ErrRejected error = rejectedError{}
 
-type refused struct{}
+type rejectedError struct{}
 
-func (refused) Error() string { return "storage: the target refuses a row" }
-func (refused) Unwrap() error { return ErrPermanent }
+func (rejectedError) Error() string { return "storage: the target refuses a row" }
+func (rejectedError) Unwrap() error { return ErrPermanent }
 
 // ChangeError says which change cannot be written. It is permanent.
 type ChangeError struct {
@@ -92,18 +96,18 @@ type Target interface {
 	// ErrPermanent if trying again is of no use, as a *ChangeError where it is
 	// known which change is to blame.
 	Apply(ctx context.Context, batches []Batch) error
-	// Watermarks returns how far the target is, the zero value for partitions that
+	// AppliedOffsets returns how far the target is, the zero value for partitions that
 	// were never written.
-	Watermarks(ctx context.Context, partitions []Partition) (map[Partition]record.AppliedOffset, error)
-	// Parked returns the instances that are parked, the oldest first.
-	Parked(ctx context.Context) ([]Parked, error)
-	// Resume tries to write what is parked, and returns what is refused still. What one
+	AppliedOffsets(ctx context.Context, partitions []Partition) (map[Partition]AppliedOffset, error)
+	// RejectedRow returns the instances that are parked, the oldest first.
+	RejectedRows(ctx context.Context) ([]RejectedRow, error)
+	// RetryRejected tries to write what is parked, and returns what is refused still. What one
 	// transaction has changed is written in one, for rows that refer to each other.
-	Resume(ctx context.Context) ([]Parked, error)
+	RetryRejected(ctx context.Context) ([]RejectedRow, error)
 }
 
-// Request is a command that another program has asked for, in a transaction of a database.
-type Request struct {
+// InboxRequest is a command that another program has asked for, in a transaction of a database.
+type InboxRequest struct {
 	Number int64
 	// Transaction is the same of those that run as one.
 	Transaction           string
@@ -113,9 +117,9 @@ type Request struct {
 	Begun time.Time
 }
 
-// Answer is what became of a Request. One without Result and Code says that it had no effect and is
+// InboxResponse is what became of a Request. One without Result and Code says that it had no effect and is
 // to be tried again.
-type Answer struct {
+type InboxResponse struct {
 	Number      int64
 	Result      []byte // JSON
 	Code, Error string
@@ -125,52 +129,17 @@ type Answer struct {
 type Inbox interface {
 	// Serve has run answer what was asked, and returns how much it has answered. It does so in one
 	// process at a time, as a rule; run may get a request again that it has answered.
-	Serve(ctx context.Context, run func(context.Context, []Request) []Answer) (answered int, err error)
+	Serve(ctx context.Context, run func(context.Context, []InboxRequest) []InboxResponse) (answered int, err error)
 }
 
-// Seen is what a read of the database must have seen.
-type Seen int
+// Consistency is what a read of the database must have seen.
+type Consistency int
 
 const (
 	// Eventual is what the database has.
-	Eventual Seen = iota
-	// Answered is everything that had been answered, to anybody, when the read began.
-	Answered
+	Eventual Consistency = iota
+	// Acknowledged is everything that had been answered, to anybody, when the read began.
+	Acknowledged
 	// Snapshot is a moment after that, with each transaction as a whole or not at all.
 	Snapshot
 )
-
-// Tail returns what a snapshot has besides the rows of a database: the changes behind its
-// watermarks, in order for each instance.
-type Tail func(ctx context.Context, marks map[Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error)
-
-// List asks for a page of the instances of a Concern. The fields are those of
-// rkcy.edge.v1.ListRequest.
-type List struct {
-	Concern, Filter, OrderBy, PageToken string
-	PageSize                            int
-	// Slow allows a list that reads most of a large table; else it is refused.
-	Slow bool
-}
-
-// Sizes of a page.
-const (
-	DefaultPageSize = 50
-	MaxPageSize     = 1000
-)
-
-// Page is an answer to a List.
-type Page struct {
-	Instances []Listed
-	// Next is the token of the next page, "" if there is none.
-	Next string
-	// MissingIndex is the statement that makes the index which a list needs that now reads most
-	// of a large table; else "".
-	MissingIndex string
-}
-
-// Listed is an instance and its key.
-type Listed struct {
-	Key string
-	*rkcyv1.Instance
-}

@@ -133,7 +133,7 @@ func (r *registers) list(ctx context.Context, client int, in *edgev1.ListRequest
 }
 
 // query reads all registers in one database transaction.
-func (r *registers) query(ctx context.Context, client int, seen storage.Seen) error {
+func (r *registers) query(ctx context.Context, client int, seen storage.Consistency) error {
 	steps := make([]isolation.Step, len(r.keys))
 	for i, k := range r.keys {
 		steps[i] = isolation.Step{Verb: isolation.ReadRegister, Object: k}
@@ -213,7 +213,7 @@ func TestLists(t *testing.T) {
 // all, together with the transactions that it depends on.
 func TestSnapshots(t *testing.T) {
 	r := newRegisters(t)
-	check := func(seen storage.Seen) *isolation.Report {
+	check := func(seen storage.Consistency) *isolation.Report {
 		r.begin(t)
 		load(t, 6, func(ctx context.Context, client int, rng *rand.Rand) error {
 			if client < 2 {
@@ -232,7 +232,7 @@ func TestSnapshots(t *testing.T) {
 	if report := check(storage.Snapshot); !report.Valid() {
 		t.Error(report)
 	}
-	if report := check(storage.Answered); report.Valid() {
+	if report := check(storage.Acknowledged); report.Valid() {
 		t.Error("negative control: no anomaly was found without a snapshot")
 	}
 	failpoint.Disable(failpoint.SnapshotTail)

@@ -77,7 +77,7 @@ func Run(ctx context.Context, cfg Config) {
 
 // poll runs one round, and returns the number of requests that it finished.
 func (in *inbox) poll(ctx context.Context) int {
-	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []storage.Request) []storage.Answer {
+	finished, err := in.cfg.Table.Serve(ctx, func(round context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
 		if in.client == nil {
 			client, err := in.cfg.Connect(ctx)
 			if err != nil {
@@ -96,7 +96,7 @@ func (in *inbox) poll(ctx context.Context) int {
 
 // task is one transaction of a round.
 type task struct {
-	requests []storage.Request
+	requests []storage.InboxRequest
 	// predecessors are the earlier tasks that last used one of the same instances.
 	predecessors []*task
 	// done is closed when the task has finished or was skipped.
@@ -106,7 +106,7 @@ type task struct {
 }
 
 // plan groups requests into tasks, in the order of their first requests.
-func plan(requests []storage.Request) (tasks []*task) {
+func plan(requests []storage.InboxRequest) (tasks []*task) {
 	byID := map[string]*task{}
 	for _, r := range requests {
 		t := byID[r.Transaction]
@@ -131,7 +131,7 @@ func plan(requests []storage.Request) (tasks []*task) {
 
 // runRound runs requests concurrently, except that a transaction starts only after the outcomes of
 // its predecessors are known.
-func (in *inbox) runRound(ctx context.Context, requests []storage.Request) (answers []storage.Answer) {
+func (in *inbox) runRound(ctx context.Context, requests []storage.InboxRequest) (answers []storage.InboxResponse) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	slots := make(chan struct{}, maxConcurrent)
@@ -146,7 +146,7 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.Request) (answ
 			}
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			var out []storage.Answer
+			var out []storage.InboxResponse
 			if blocked || time.Now().After(deadline) {
 				out = postpone(t.requests)
 			} else {
@@ -164,10 +164,10 @@ func (in *inbox) runRound(ctx context.Context, requests []storage.Request) (answ
 
 // postpone returns answers without a code, which record that the requests have had no effect. It
 // omits requests that an earlier round started, because those may have had one.
-func postpone(requests []storage.Request) (out []storage.Answer) {
+func postpone(requests []storage.InboxRequest) (out []storage.InboxResponse) {
 	for _, r := range requests {
 		if r.Begun.IsZero() {
-			out = append(out, storage.Answer{Number: r.Number})
+			out = append(out, storage.InboxResponse{Number: r.Number})
 		}
 	}
 	return out
@@ -175,7 +175,7 @@ func postpone(requests []storage.Request) (out []storage.Answer) {
 
 // runTransaction runs requests as one transaction. It returns no answers if the outcome is not known
 // yet.
-func (in *inbox) runTransaction(ctx context.Context, requests []storage.Request) []storage.Answer {
+func (in *inbox) runTransaction(ctx context.Context, requests []storage.InboxRequest) []storage.InboxResponse {
 	// The margin covers the time until the command reaches its idempotency record.
 	window := in.cfg.IdempotencyWindow()
 	if start := requests[0].Begun; !start.IsZero() && time.Since(start) > window-window/24 {
@@ -205,9 +205,9 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.Request)
 	case err != nil:
 		return in.fail(requests, err)
 	}
-	out := make([]storage.Answer, len(requests))
+	out := make([]storage.InboxResponse, len(requests))
 	for i, r := range requests {
-		out[i] = storage.Answer{Number: r.Number, Code: "OK"}
+		out[i] = storage.InboxResponse{Number: r.Number, Code: "OK"}
 		m, err := handles[i].Result(result)
 		if err == nil {
 			out[i].Result, err = protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
@@ -220,14 +220,14 @@ func (in *inbox) runTransaction(ctx context.Context, requests []storage.Request)
 }
 
 // fail answers every request with err. The cause of an internal error goes only to the log.
-func (in *inbox) fail(requests []storage.Request, err error) []storage.Answer {
+func (in *inbox) fail(requests []storage.InboxRequest, err error) []storage.InboxResponse {
 	public, id := txn.Redact(err)
 	if id != "" {
 		in.cfg.Logger.Error("an inbox command failed", errdetail.ErrorID, id, "error", err)
 	}
-	out := make([]storage.Answer, len(requests))
+	out := make([]storage.InboxResponse, len(requests))
 	for i, r := range requests {
-		out[i] = storage.Answer{Number: r.Number, Code: errcode.Name(public.Code), Error: public.Error()}
+		out[i] = storage.InboxResponse{Number: r.Number, Code: errcode.Name(public.Code), Error: public.Error()}
 	}
 	return out
 }

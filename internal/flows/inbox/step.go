@@ -16,7 +16,7 @@ import (
 )
 
 // newStep converts a row of the inbox to a step.
-func newStep(concerns []concern.Definition, r storage.Request) (step txn.TypedStep[proto.Message], err error) {
+func newStep(concerns []concern.Definition, r storage.InboxRequest) (step txn.TypedStep[proto.Message], err error) {
 	i := slices.IndexFunc(concerns, func(d concern.Definition) bool { return d.Name == r.Concern })
 	if i < 0 {
 		return step, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", r.Concern)

@@ -60,7 +60,7 @@ func TestTLSAlertBeforeFirstMessageIsReported(t *testing.T) {
 	}
 	_, err = pgx.ConnectConfig(t.Context(), cfg.ConnConfig)
 	tells(t, Describe(err), "rejected the client certificate")
-	if err := unasked(err); txn.CodeOf(err) != errcode.Unauthenticated {
+	if err := unavailable(err); txn.CodeOf(err) != errcode.Unauthenticated {
 		t.Errorf("%v", err)
 	}
 }

@@ -16,7 +16,6 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -24,7 +23,7 @@ import (
 )
 
 const (
-	watermarkTable = "rkcy_applied_offset"
+	appliedOffsetTable = "rkcy_applied_offset"
 	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
 	endedTable = "rkcy_ended"
 
@@ -43,14 +42,14 @@ CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', t
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
 
 	// A watermark that was never written counts as 0.
-	firstWatermark = `INSERT INTO ` + watermarkTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
+	insertAppliedOffset = `INSERT INTO ` + appliedOffsetTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (concern, generation, partition) DO UPDATE
 SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0 AND w.last_number = 0`
-	nextWatermark = `UPDATE ` + watermarkTable + ` SET next_offset = $4, last_number = $5, updated = now()
+	advanceAppliedOffset = `UPDATE ` + appliedOffsetTable + ` SET next_offset = $4, last_number = $5, updated = now()
 WHERE concern = $1 AND generation = $2 AND partition = $3 AND next_offset = $6 AND last_number = $7`
-	readWatermarks = `SELECT w.concern, w.generation, w.partition, w.next_offset, w.last_number
+	selectAppliedOffsets = `SELECT w.concern, w.generation, w.partition, w.next_offset, w.last_number
 FROM unnest($1::text[], $2::bigint[], $3::integer[]) AS u(concern, generation, partition)
-JOIN ` + watermarkTable + ` AS w USING (concern, generation, partition)`
+JOIN ` + appliedOffsetTable + ` AS w USING (concern, generation, partition)`
 
 	// maxStatementBytes limits the size of the rows in one statement. A protocol message cannot
 	// exceed 1 GiB, and both client and server hold it in memory.
@@ -71,9 +70,9 @@ func (l batchChange) fail(err error) error {
 	}
 }
 
-// refuse returns an error that rejects only this change.
-func (l batchChange) refuse(err error) error {
-	return l.fail(fmt.Errorf("%w: %w", storage.ErrRefused, err))
+// reject returns an error that rejects only this change.
+func (l batchChange) reject(err error) error {
+	return l.fail(fmt.Errorf("%w: %w", storage.ErrRejected, err))
 }
 
 // row is a change encoded as column values.
@@ -104,9 +103,9 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 		}
 		p := b.Partition
 		if b.From == 0 && b.FromNumber == 0 {
-			work.Queue(firstWatermark, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // counted from 1
+			work.Queue(insertAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number)) //nolint:gosec // counted from 1
 		} else {
-			work.Queue(nextWatermark, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // counted from 1
+			work.Queue(advanceAppliedOffset, p.Concern, int64(p.Generation), p.Partition, b.Next, int64(b.Number), b.From, int64(b.FromNumber)) //nolint:gosec // counted from 1
 		}
 	}
 	if err := t.queueRows(work, batches); err != nil {
@@ -208,15 +207,15 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 		}
 	}
 	for i := range batches {
-		if b := &batches[i]; len(b.Parked) > 0 {
+		if b := &batches[i]; len(b.Rejected) > 0 {
 			var aside []batchChange
-			for key := range b.Parked {
+			for key := range b.Rejected {
 				if l, ok := last[b.Partition.Concern][key]; ok && l.batch == b {
 					aside = append(aside, l)
 					delete(last[b.Partition.Concern], key)
 				}
 			}
-			if err := queueParked(work, b, aside); err != nil {
+			if err := queueRejected(work, b, aside); err != nil {
 				return err
 			}
 		}
@@ -229,7 +228,7 @@ func (t *Target) queueRows(work *pgx.Batch, batches []storage.Batch) error {
 			}
 		}
 		if len(keys) > 0 {
-			work.Queue(unpark, name, keys)
+			work.Queue(deleteRejected, name, keys)
 		}
 		if err := t.tables[name].queue(work, last[name]); err != nil {
 			return err
@@ -300,7 +299,7 @@ func (t *table) queuePut(work *pgx.Batch, rows []row) error {
 func (t *table) encode(l batchChange) (row, error) {
 	m := t.mapping.New()
 	if err := proto.Unmarshal(l.change.GetAfter().GetValue(), m); err != nil {
-		return row{}, l.refuse(fmt.Errorf("the instance cannot be decoded: %w", err))
+		return row{}, l.reject(fmt.Errorf("the instance cannot be decoded: %w", err))
 	}
 	if in, number := txnplan.UnknownField(m); in != nil { // the row would silently drop the field
 		// Stall instead of rejecting the row: all other changes by the newer program also need a
@@ -309,11 +308,11 @@ func (t *table) encode(l batchChange) (row, error) {
 			number, in.FullName()))
 	}
 	if l.change.GetAfter().GetVersion() > math.MaxInt64 {
-		return row{}, l.refuse(fmt.Errorf("version %d is too large", l.change.GetAfter().GetVersion()))
+		return row{}, l.reject(fmt.Errorf("version %d is too large", l.change.GetAfter().GetVersion()))
 	}
 	rows, err := t.mapping.Rows(l.change.GetKey(), m)
 	if err != nil {
-		return row{}, l.refuse(err)
+		return row{}, l.reject(err)
 	}
 	r := row{change: l, values: rows.Values, children: rows.Children, bytes: 16 + sizeOf(rows.Values)}
 	for _, table := range rows.Children {
@@ -323,7 +322,7 @@ func (t *table) encode(l batchChange) (row, error) {
 	}
 	if related := l.change.GetAfter().GetRelated(); t.mapping.Related && len(related) > 0 {
 		if r.related, err = proto.Marshal(&rkcyv1.Instance{Related: related}); err != nil {
-			return row{}, l.refuse(fmt.Errorf("related instances: %w", err))
+			return row{}, l.reject(fmt.Errorf("related instances: %w", err))
 		}
 		r.bytes += len(r.related)
 	}
@@ -365,38 +364,38 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 	return nil
 }
 
-// Watermarks implements storage.Target.
-func (t *Target) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
-	for _, p := range partitions { // a writer calls Watermarks before its first write
+// AppliedOffsets implements storage.Target.
+func (t *Target) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
+	for _, p := range partitions { // a writer calls AppliedOffsets before its first write
 		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			return nil, fmt.Errorf("postgres: watermarks: %w", Describe(err))
 		}
 	}
-	out, err := watermarks(ctx, t.pool, partitions)
+	out, err := appliedOffsets(ctx, t.pool, partitions)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: watermarks: %w", Describe(err))
 	}
 	return out, nil
 }
 
-func watermarks(ctx context.Context, db querier, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
-	out := make(map[storage.Partition]record.AppliedOffset, len(partitions))
+func appliedOffsets(ctx context.Context, db querier, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
+	out := make(map[storage.Partition]storage.AppliedOffset, len(partitions))
 	var concerns []string
 	var generations []int64
 	var numbers []int32
 	for _, p := range partitions {
-		out[p] = record.AppliedOffset{}
+		out[p] = storage.AppliedOffset{}
 		concerns, generations, numbers = append(concerns, p.Concern), append(generations, int64(p.Generation)), append(numbers, p.Partition)
 	}
-	rows, err := db.Query(ctx, readWatermarks, concerns, generations, numbers)
+	rows, err := db.Query(ctx, selectAppliedOffsets, concerns, generations, numbers)
 	if err != nil {
 		return nil, err
 	}
 	var p storage.Partition
 	var generation, next, number int64
 	_, err = pgx.ForEachRow(rows, []any{&p.Concern, &generation, &p.Partition, &next, &number}, func() error {
-		p.Generation = uint32(generation)                                 //nolint:gosec // written from a uint32
-		out[p] = record.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // written from a uint64
+		p.Generation = uint32(generation)                                  //nolint:gosec // written from a uint32
+		out[p] = storage.AppliedOffset{Next: next, Number: uint64(number)} //nolint:gosec // written from a uint64
 		return nil
 	})
 	return out, err

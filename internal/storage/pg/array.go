@@ -62,7 +62,7 @@ func collect[T any](rows []row, c int, convert func(any) (T, bool)) (cells[T], e
 		}
 		var ok bool
 		if out[i], ok = convert(v); !ok {
-			return nil, r.change.refuse(fmt.Errorf("the mapping returned an unexpected %T for column number %d", v, c+1))
+			return nil, r.change.reject(fmt.Errorf("the mapping returned an unexpected %T for column number %d", v, c+1))
 		}
 	}
 	return out, nil

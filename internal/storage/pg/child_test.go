@@ -35,7 +35,7 @@ func query[T any](t *testing.T, target *Target, sql string) (out T) {
 // Unchanged child rows are not rewritten, and no child row outlives its instance.
 func TestChildRows(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
+	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
 	apply := func(from int64, m proto.Message, version uint64) {
 		t.Helper()
 		if err := target.Apply(t.Context(), batch("own", from, storagetest.Put(m, version))); err != nil {
@@ -64,7 +64,7 @@ func TestChildRows(t *testing.T) {
 // Rows are written in an order that satisfies a child table's foreign key.
 func TestChildForeignKey(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
+	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
 	if _, err := target.pool.Exec(t.Context(), `ALTER TABLE own_word ADD FOREIGN KEY (thing_id) REFERENCES own (id)`); err != nil {
 		t.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func TestChildForeignKey(t *testing.T) {
 // A read concurrent with writes sees an instance and its child rows at the same version.
 func TestChildSnapshot(t *testing.T) {
 	k := storagetest.NewKind()
-	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
+	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	desc := k.New().ProtoReflect().Descriptor().Fields()
@@ -129,7 +129,7 @@ func TestChildSnapshot(t *testing.T) {
 
 func TestChildSchema(t *testing.T) {
 	k := storagetest.NewKind()
-	m := k.OwnMapping("own", "own")
+	m := k.ChildMapping("own", "own")
 	const want = `CREATE TABLE own_word (
     thing_id text    NOT NULL,
     "order"  integer NOT NULL,
@@ -169,10 +169,10 @@ CREATE TABLE own_note (
 		t.Errorf("other faults too: %v", err)
 	}
 	// Names that are already in use.
-	other := k.OwnMapping("other", "own_word")
-	other.Children[0].Table = watermarkTable
+	other := k.ChildMapping("other", "own_word")
+	other.Children[0].Table = appliedOffsetTable
 	err = Config{DSN: dsn, Mappings: []storage.Mapping{m, other}}.WithDefaults().Validate()
-	for _, want := range []string{"share the table own_word", watermarkTable + " is reserved for the platform"} {
+	for _, want := range []string{"share the table own_word", appliedOffsetTable + " is reserved for the platform"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q is not in: %v", want, err)
 		}

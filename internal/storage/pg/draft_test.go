@@ -55,7 +55,7 @@ func TestDraft(t *testing.T) {
 		}
 	}
 	kind := storagetest.NewKind()
-	own := kind.OwnMapping(storagetest.Own, "own")
+	own := kind.ChildMapping(storagetest.WithChildren, "own")
 	if _, err := pg.Migrate(t.Context(), dsn, nil, nil); err != nil {
 		t.Fatal(err)
 	}

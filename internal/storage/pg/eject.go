@@ -40,7 +40,7 @@ END $$`}
 			continue
 		}
 		shared, all := m.Shared()
-		unique := slices.ContainsFunc(mappings, func(v storage.Mapping) bool { return v.Values != nil && v.Values.Of.Concern == m.Concern })
+		unique := slices.ContainsFunc(mappings, func(v storage.Mapping) bool { return v.Unique != nil && v.Unique.Of.Concern == m.Concern })
 		events := "TRUNCATE"
 		if !all {
 			var own []string
@@ -70,7 +70,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 	}
 	conn, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
-		return unasked(fmt.Errorf("postgres: eject: %w", Describe(err)))
+		return unavailable(fmt.Errorf("postgres: eject: %w", Describe(err)))
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	names := append(slices.Clone(platformTables), platformVersions, applicationVersions)
@@ -79,7 +79,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 	}
 	return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 		var left int
-		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+parkedTable).Scan(&left); err != nil {
+		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+rejectedTable).Scan(&left); err != nil {
 			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
 		}
 		if left > 0 {
@@ -100,7 +100,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 // transaction. Use it when discarding a platform: its topics restart at offset 0, so old applied
 // offsets would cause new records to be skipped. Imported tables keep their rows.
 func (t *Target) Empty(ctx context.Context) error {
-	names := []string{watermarkTable, parkedTable, instanceTable, endedTable, idempotencyTable}
+	names := []string{appliedOffsetTable, rejectedTable, instanceTable, endedTable, idempotencyTable}
 	for _, m := range t.cfg.Mappings {
 		if m.Existing {
 			continue

@@ -86,7 +86,7 @@ func Describe(err error) error {
 func applyError(err error) error {
 	switch classify(err) {
 	case classRow:
-		return fmt.Errorf("postgres: %w: %w", storage.ErrRefused, Describe(err))
+		return fmt.Errorf("postgres: %w: %w", storage.ErrRejected, Describe(err))
 	case classRejected:
 		return fmt.Errorf("postgres: %w: %w", storage.ErrPermanent, Describe(err))
 	case classUnavailable, classRetry, classSchema:
@@ -98,7 +98,7 @@ func applyError(err error) error {
 func schemaError(err error) error {
 	err = fmt.Errorf("postgres: read the schema: %w", Describe(err))
 	if c := classify(err); c == classUnavailable || c == classRetry {
-		return unasked(err)
+		return unavailable(err)
 	}
 	return err
 }

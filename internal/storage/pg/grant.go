@@ -45,11 +45,11 @@ func Grants(mappings []storage.Mapping, r Roles) []string {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	written := strings.Join(append(names, parkedTable, instanceTable, inboxTable, endedTable, idempotencyTable), ", ")
+	written := strings.Join(append(names, rejectedTable, instanceTable, inboxTable, endedTable, idempotencyTable), ", ")
 	return []string{
 		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO %s", written, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", watermarkTable, role(r.Storage)),
-		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, watermarkTable, changedTable, role(r.Read)),
+		fmt.Sprintf("GRANT SELECT, INSERT, UPDATE ON %s TO %s", appliedOffsetTable, role(r.Storage)),
+		fmt.Sprintf("GRANT SELECT ON %s, %s, %s TO %s", written, appliedOffsetTable, changedTable, role(r.Read)),
 	}
 }
 
@@ -101,7 +101,7 @@ func grantError(err error) error {
 	}
 	err = fmt.Errorf("postgres: grant: %w", Describe(err))
 	if c := classify(err); c == classUnavailable || c == classRetry {
-		return unasked(err)
+		return unavailable(err)
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 }

@@ -28,7 +28,7 @@ FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[]) AS a(number, resul
 )
 
 // Serve implements storage.Inbox.
-func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.Request) []storage.Answer) (answered int, err error) {
+func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (answered int, err error) {
 	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		var mine bool
 		if err := tx.QueryRow(ctx, "SELECT pg_try_advisory_xact_lock($1)", int64(inboxLock)).Scan(&mine); err != nil || !mine {
@@ -38,7 +38,7 @@ func (t *Target) Serve(ctx context.Context, run func(context.Context, []storage.
 		if err != nil {
 			return err
 		}
-		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.Request, err error) {
+		requests, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r storage.InboxRequest, err error) {
 			err = row.Scan(&r.Number, &r.Transaction, &r.Concern, &r.Key, &r.Command, &r.Payload, &r.Begun)
 			if r.Begun.Equal(time.Unix(0, 0)) {
 				r.Begun = time.Time{}

@@ -26,7 +26,7 @@ const pageBytes = 2 << 20
 
 // List returns a page of instances from the tables. It returns the same errors as Load, and
 // errcode.InvalidArgument for an invalid request.
-func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, error) {
+func (t *Target) List(ctx context.Context, in ListRequest) (*Page, error) {
 	tbl := t.tables[in.Concern]
 	if tbl == nil {
 		return nil, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", in.Concern)
@@ -45,7 +45,7 @@ func (t *Target) List(ctx context.Context, in storage.List) (*storage.Page, erro
 	if missing != "" && !in.Slow {
 		return nil, errScan(in.Concern, missing)
 	}
-	var page *storage.Page
+	var page *Page
 	read := func(db querier) error { page, err = q.read(ctx, db); return err }
 	if tbl.several() { // read all tables from one snapshot
 		err = pgx.BeginTxFunc(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error { return read(tx) })
@@ -75,7 +75,7 @@ func listError(concern string, err error) error {
 	return loadError(concern, err)
 }
 
-// listQuery is a storage.List compiled to SQL.
+// listQuery is a ListRequest compiled to SQL.
 type listQuery struct {
 	*table
 	sql    string
@@ -88,15 +88,15 @@ type listQuery struct {
 	state string
 }
 
-func (t *table) query(in storage.List) (*listQuery, error) {
+func (t *table) query(in ListRequest) (*listQuery, error) {
 	q := &listQuery{table: t, filter: filter{table: t}, size: in.PageSize}
 	switch {
 	case q.size < 0:
 		return nil, txn.Errorf(errcode.InvalidArgument, "page_size: %d is negative", q.size).With(errdetail.Field, "page_size")
 	case q.size == 0:
-		q.size = storage.DefaultPageSize
+		q.size = DefaultPageSize
 	}
-	q.size = min(q.size, storage.MaxPageSize)
+	q.size = min(q.size, MaxPageSize)
 	where, err := q.filter.parse(in.Filter)
 	if err != nil {
 		return nil, err
@@ -185,14 +185,14 @@ func (q *listQuery) after(text string) (string, error) {
 }
 
 // read runs the query.
-func (q *listQuery) read(ctx context.Context, db querier) (*storage.Page, error) {
+func (q *listQuery) read(ctx context.Context, db querier) (*Page, error) {
 	rows, err := db.Query(ctx, q.sql, q.args...)
 	if err != nil {
 		return nil, err
 	}
 	defer rows.Close()
 	var keys []string
-	page, found, size := &storage.Page{}, map[string]*loaded{}, 0
+	page, found, size := &Page{}, map[string]*loaded{}, 0
 	var last []any
 	n := len(q.mapping.Columns)
 	for rows.Next() {
@@ -221,13 +221,13 @@ func (q *listQuery) read(ctx context.Context, db querier) (*storage.Page, error)
 			return nil, err
 		}
 	}
-	page.Instances = make([]storage.Listed, len(keys))
+	page.Instances = make([]PageItem, len(keys))
 	for i, key := range keys {
 		instance, err := q.decode(key, found[key])
 		if err != nil {
 			return nil, err
 		}
-		page.Instances[i] = storage.Listed{Key: key, Instance: instance}
+		page.Instances[i] = PageItem{Key: key, Instance: instance}
 	}
 	return page, nil
 }

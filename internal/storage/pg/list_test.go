@@ -29,7 +29,7 @@ func listable(t *testing.T, things ...*rkcyv1.Change) *Target {
 }
 
 // keys returns the keys from all pages of a list.
-func keys(t *testing.T, target *Target, in storage.List) (out []string) {
+func keys(t *testing.T, target *Target, in ListRequest) (out []string) {
 	t.Helper()
 	for {
 		page, err := target.List(t.Context(), in)
@@ -111,7 +111,7 @@ func TestListFilters(t *testing.T) {
 		"user\t=\nBrock":                        "a",
 		`order=1 OR order=2 AND id=a OR id="c"`: "ac",
 	} {
-		if got := strings.Join(keys(t, target, storage.List{Concern: "thing", Filter: filter}), ""); got != want {
+		if got := strings.Join(keys(t, target, ListRequest{Concern: "thing", Filter: filter}), ""); got != want {
 			t.Errorf("%s: %q, want %q", filter, got, want)
 		}
 	}
@@ -119,11 +119,11 @@ func TestListFilters(t *testing.T) {
 
 func TestListRejectsInvalidRequests(t *testing.T) {
 	target := listable(t, storagetest.Put(storagetest.NewKind().Thing("a", nil), 1), storagetest.Put(storagetest.NewKind().Thing("b", nil), 1))
-	first, err := target.List(t.Context(), storage.List{Concern: "thing", PageSize: 1})
+	first, err := target.List(t.Context(), ListRequest{Concern: "thing", PageSize: 1})
 	if err != nil || first.Next == "" {
 		t.Fatal(first, err)
 	}
-	for want, in := range map[string]storage.List{
+	for want, in := range map[string]ListRequest{
 		"no field \"usr\" (did you mean \"user\"?)": {Filter: "usr = x"},
 		"no field \"m\"":                           {Filter: "part.m = 1"},
 		"user is not a message":                    {Filter: "user.x = 1"},
@@ -157,7 +157,7 @@ func TestListRejectsInvalidRequests(t *testing.T) {
 			t.Errorf("%+v: %v, want %q", in, err, want)
 		}
 	}
-	if _, err := target.List(t.Context(), storage.List{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
+	if _, err := target.List(t.Context(), ListRequest{Concern: "thin"}); txn.CodeOf(err) != errcode.Unimplemented {
 		t.Error(err)
 	}
 }
@@ -181,7 +181,7 @@ func TestListPages(t *testing.T) {
 		for _, f := range fields[:rng.IntN(4)] {
 			by = append(by, f+[]string{"", " desc", " asc"}[rng.IntN(3)])
 		}
-		in := storage.List{Concern: "thing", OrderBy: strings.Join(by, ", "), PageSize: 1000}
+		in := ListRequest{Concern: "thing", OrderBy: strings.Join(by, ", "), PageSize: 1000}
 		if rng.IntN(2) == 0 {
 			in.Filter = "order != 1"
 		}
@@ -201,7 +201,7 @@ func TestListInstances(t *testing.T) {
 	k := storagetest.NewKind()
 	large := k.Thing("a", map[string]any{"user": strings.Repeat("x", 1<<20), "order": int32(4), "part": part(k, "p", 1)})
 	target := listable(t, storagetest.Put(large, 7), storagetest.Put(k.Thing("b", map[string]any{"user": strings.Repeat("y", 3<<20)}), 1), storagetest.Put(k.Thing("c", nil), 1))
-	page, err := target.List(t.Context(), storage.List{Concern: "thing"})
+	page, err := target.List(t.Context(), ListRequest{Concern: "thing"})
 	if err != nil || len(page.Instances) != 2 || page.Next == "" {
 		t.Fatal(len(page.Instances), err)
 	}
@@ -209,7 +209,7 @@ func TestListInstances(t *testing.T) {
 	if err := proto.Unmarshal(page.Instances[0].GetValue(), got); err != nil || !proto.Equal(got, large) || page.Instances[0].GetVersion() != 7 {
 		t.Error(err, page.Instances[0].GetVersion())
 	}
-	if page, err = target.List(t.Context(), storage.List{Concern: "thing", PageToken: page.Next}); err != nil || len(page.Instances) != 1 || page.Next != "" {
+	if page, err = target.List(t.Context(), ListRequest{Concern: "thing", PageToken: page.Next}); err != nil || len(page.Instances) != 1 || page.Next != "" {
 		t.Error(page, err)
 	}
 }
@@ -233,16 +233,16 @@ func TestListNeedsIndex(t *testing.T) {
 	}
 	execute(t, dsn, fmt.Sprintf("INSERT INTO thing (%s, rkcy_version, rkcy_time) SELECT %s, 1, now() FROM generate_series(1, %d) AS i", strings.Join(names, ", "), strings.Join(values, ", "), largeTable))
 	execute(t, dsn, "ANALYZE thing")
-	list := func(in storage.List) (*storage.Page, error) {
+	list := func(in ListRequest) (*Page, error) {
 		in.Concern, in.PageSize = "thing", 10
 		return target.List(t.Context(), in)
 	}
-	for _, in := range []storage.List{{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"}, {Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"}} {
+	for _, in := range []ListRequest{{}, {OrderBy: "id desc"}, {Filter: "id = 77"}, {Filter: "user = u7"}, {Filter: "user = u7 AND order = 7", OrderBy: "double"}, {Filter: "flag = true"}} {
 		if _, err := list(in); err != nil {
 			t.Errorf("%+v: %v", in, err)
 		}
 	}
-	for _, in := range []storage.List{
+	for _, in := range []ListRequest{
 		{Filter: "order = 7"}, {OrderBy: "double desc"}, {Filter: "flag = true", OrderBy: "huge desc, double"}, {Filter: "real > 5"}, {Filter: "user = zz*"},
 		{Filter: "words:x"}, {Filter: "part.n = 7"}, {Filter: "order = 7 OR unsigned = 7"},
 	} {

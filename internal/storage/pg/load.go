@@ -156,7 +156,7 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 		return nil, nil, err
 	}
 	found := map[string]*loaded{}
-	parked, err := t.readTables(ctx, tbl, keys, found)
+	rejected, err := t.readTables(ctx, tbl, keys, found)
 	if _, ok := errors.AsType[scanError](err); ok {
 		return t.bisect(ctx, tbl, keys, err)
 	}
@@ -165,7 +165,7 @@ func (t *Target) read(ctx context.Context, tbl *table, keys []string) (out map[s
 	}
 	out = make(map[string]*rkcyv1.Instance, len(found))
 	shared, _ := tbl.mapping.Shared()
-	for key, instance := range parked {
+	for key, instance := range rejected {
 		l := found[key]
 		delete(found, key)
 		if shared && l != nil && instance.GetVersion() > 0 {
@@ -215,7 +215,7 @@ func (t *table) errUnreadable(key string, err error) error {
 // spans several tables, it uses a snapshot, because a writer may commit between two statements.
 // Otherwise it is enough to read rejected changes first: a row read afterward is at least as
 // recent.
-func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
+func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, found map[string]*loaded) (rejected map[string]*rkcyv1.Instance, err error) {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return nil, err
@@ -226,7 +226,7 @@ func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, foun
 	if tbl.several() {
 		work.Queue(beginRead)
 	}
-	work.Queue(selectParked, tbl.mapping.Concern, keys)
+	work.Queue(selectRejected, tbl.mapping.Concern, keys)
 	args, _ := tbl.keyArgs(keys)
 	work.Queue(tbl.selectRows, args...)
 	for _, c := range tbl.children {
@@ -239,16 +239,16 @@ func (t *Target) readTables(ctx context.Context, tbl *table, keys []string, foun
 		work.Queue("COMMIT")
 	}
 	results := conn.SendBatch(ctx, work)
-	if parked, err = tbl.collectTables(results, found); err != nil {
+	if rejected, err = tbl.collectTables(results, found); err != nil {
 		return nil, errors.Join(err, closeAfter(results))
 	}
-	return parked, results.Close()
+	return rejected, results.Close()
 }
 
 // several reports whether an instance is stored in more than one table.
 func (t *table) several() bool { return len(t.children) > 0 || t.mapping.Existing }
 
-func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded) (parked map[string]*rkcyv1.Instance, err error) {
+func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded) (rejected map[string]*rkcyv1.Instance, err error) {
 	if t.several() {
 		if _, err := results.Exec(); err != nil {
 			return nil, err
@@ -258,7 +258,7 @@ func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded
 	if err != nil {
 		return nil, err
 	}
-	if parked, err = collectParked(rows); err != nil {
+	if rejected, err = collectRejected(rows); err != nil {
 		return nil, err
 	}
 	if rows, err = results.Query(); err != nil {
@@ -284,7 +284,7 @@ func (t *table) collectTables(results pgx.BatchResults, found map[string]*loaded
 	if t.several() {
 		_, err = results.Exec()
 	}
-	return parked, err
+	return rejected, err
 }
 
 // collect reads the rows of instances.

@@ -41,7 +41,7 @@ func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Log
 			return err
 		}
 		defer unlock()
-		if err := refuseUnfinished(ctx, providers[1:], migrations); err != nil { // the first is the platform's
+		if err := rejectUnfinished(ctx, providers[1:], migrations); err != nil { // the first is the platform's
 			return err
 		}
 		for _, p := range providers {
@@ -64,9 +64,9 @@ func Migrate(ctx context.Context, dsn string, migrations fs.FS, logger *slog.Log
 	return applied, err
 }
 
-// refuseUnfinished returns an error if a pending migration contains a line that Draft marked for
+// rejectUnfinished returns an error if a pending migration contains a line that Draft marked for
 // manual attention.
-func refuseUnfinished(ctx context.Context, providers []*goose.Provider, migrations fs.FS) error {
+func rejectUnfinished(ctx context.Context, providers []*goose.Provider, migrations fs.FS) error {
 	for _, p := range providers {
 		status, err := p.Status(ctx)
 		if err != nil {
@@ -139,7 +139,7 @@ func withProviders(
 	db := stdlib.OpenDBFromPool(pool)
 	defer func() { _ = db.Close() }()
 	if err := db.PingContext(ctx); err != nil {
-		return unasked(fmt.Errorf("postgres: migrations: the database cannot be reached: %w", Describe(err)))
+		return unavailable(fmt.Errorf("postgres: migrations: the database cannot be reached: %w", Describe(err)))
 	}
 	own, err := fs.Sub(platformMigrations, "migrations")
 	if err != nil {

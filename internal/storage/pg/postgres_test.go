@@ -150,15 +150,15 @@ func TestRowsThatReferToEachOther(t *testing.T) {
 		t.Helper()
 		c := storagetest.Put(k.Thing(key, map[string]any{"user": to}), 1)
 		c.TxnId = id[:]
-		marks, err := target.Watermarks(t.Context(), []storage.Partition{{Concern: concern, Generation: 1}})
+		offsets, err := target.AppliedOffsets(t.Context(), []storage.Partition{{Concern: concern, Generation: 1}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := batch(concern, marks[storage.Partition{Concern: concern, Generation: 1}].Next, c)
-		if err := target.Apply(t.Context(), b); !errors.Is(err, storage.ErrRefused) {
+		b := batch(concern, offsets[storage.Partition{Concern: concern, Generation: 1}].Next, c)
+		if err := target.Apply(t.Context(), b); !errors.Is(err, storage.ErrRejected) {
 			t.Fatalf("%s %s gave %v", concern, key, err)
 		}
-		b[0].Parked = map[string]string{key: "a test"}
+		b[0].Rejected = map[string]string{key: "a test"}
 		if err := target.Apply(t.Context(), b); err != nil {
 			t.Fatal(err)
 		}
@@ -167,7 +167,7 @@ func TestRowsThatReferToEachOther(t *testing.T) {
 	park(storagetest.Second, "b", "a")
 	id = txn.NewID()
 	park(storagetest.First, "lost", "nobody") // an unrelated failure must not block them
-	left, err := target.Resume(t.Context())
+	left, err := target.RetryRejected(t.Context())
 	if err != nil || len(left) != 1 || left[0].Key != "lost" || !strings.Contains(left[0].Reason, "there") {
 		t.Errorf("parked still: %v, %v", left, err)
 	}
@@ -237,7 +237,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 		if _, err := target.Load(ctx, storagetest.First, []string{"0"}); txn.CodeOf(err) != errcode.Unavailable {
 			t.Errorf("got %v", err)
 		}
-		if _, err := target.Watermarks(ctx, []storage.Partition{{Concern: storagetest.First, Generation: 1}}); err == nil {
+		if _, err := target.AppliedOffsets(ctx, []storage.Partition{{Concern: storagetest.First, Generation: 1}}); err == nil {
 			t.Error("there are watermarks without a database")
 		}
 		if err := target.Ping(ctx); err == nil {
@@ -423,7 +423,7 @@ func TestBadConfig(t *testing.T) {
 		"limits":       {Config{DSN: good, MaxConns: -1}, []string{"negative"}},
 		"twice": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
 			[]string{"two mappings of a", "share the table t"}},
-		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", watermarkTable)}}, []string{watermarkTable}},
+		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
 		"type":     {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}}, []string{"odd", "user", "varchar(9)", "function is missing"}},
 	} {
 		target, err := Open(c.cfg)

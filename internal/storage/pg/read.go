@@ -18,7 +18,7 @@ import (
 // Read calls fn with a read-only transaction. If tail is not nil, the transaction sees the rows of
 // the given partitions plus the unapplied changes that tail returns. Each affected table is
 // shadowed by a temporary view of the same name, so queries must not schema-qualify it.
-func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail storage.Tail, fn func(pgx.Tx) error) error {
+func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail Tail, fn func(pgx.Tx) error) error {
 	if tail == nil {
 		return readOnly(ctx, t.pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, fn)
 	}
@@ -29,11 +29,11 @@ func (t *Target) Read(ctx context.Context, partitions []storage.Partition, tail 
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	return readOnly(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
-		marks, err := watermarks(ctx, tx, partitions) // the first query establishes the snapshot
+		offsets, err := appliedOffsets(ctx, tx, partitions) // the first query establishes the snapshot
 		if err != nil {
 			return snapshotError(err)
 		}
-		changes, err := tail(ctx, marks)
+		changes, err := tail(ctx, offsets)
 		if err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Par
 		concerns[p.Concern] = true
 	}
 	for n, name := range slices.Sorted(maps.Keys(concerns)) {
-		last, err := t.parkedOf(ctx, tx, name)
+		last, err := t.rejectedChanges(ctx, tx, name)
 		if err != nil {
 			return err
 		}
@@ -89,16 +89,16 @@ func (t *Target) shadow(ctx context.Context, tx pgx.Tx, partitions []storage.Par
 	return nil
 }
 
-// parkedOf returns a Concern's rejected changes, which are committed even though the table lacks
+// rejectedChanges returns a Concern's rejected changes, which are committed even though the table lacks
 // them.
-func (t *Target) parkedOf(ctx context.Context, tx pgx.Tx, concern string) (map[string]batchChange, error) {
-	rows, err := tx.Query(ctx, `SELECT key, change FROM `+parkedTable+` WHERE concern = $1`, concern)
+func (t *Target) rejectedChanges(ctx context.Context, tx pgx.Tx, concern string) (map[string]batchChange, error) {
+	rows, err := tx.Query(ctx, `SELECT key, change FROM `+rejectedTable+` WHERE concern = $1`, concern)
 	if err != nil {
 		return nil, err
 	}
-	parked, err := collectParked(rows)
+	rejected, err := collectRejected(rows)
 	out := map[string]batchChange{}
-	for key, after := range parked {
+	for key, after := range rejected {
 		out[key] = batchChange{batch: &storage.Batch{}, change: &rkcyv1.Change{Key: key, After: after}}
 	}
 	return out, err

@@ -7,7 +7,6 @@ import (
 	"github.com/jackc/pgx/v5"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -24,27 +23,27 @@ func TestReadSnapshot(t *testing.T) {
 		}
 		return storagetest.Put(k.Thing(id, map[string]any{"user": user, "words": list}), 1)
 	}
-	target := ready(t, []storage.Mapping{k.OwnMapping("own", "own")})
+	target := ready(t, []storage.Mapping{k.ChildMapping("own", "own")})
 	rows := batch("own", 0, thing("a", "a1", "x", "y"), thing("b", "b1", "x"), thing("c", "c1", "z"), thing("d", "d1"))
 	rows[0].Number = 4
 	if err := target.Apply(t.Context(), rows); err != nil {
 		t.Fatal(err)
 	}
-	parked := batch("own", 4, thing("d", "d2", "p"))
-	parked[0].FromNumber, parked[0].Number = 4, 5
-	parked[0].Parked = map[string]string{"d": "a test"}
-	if err := target.Apply(t.Context(), parked); err != nil {
+	rejected := batch("own", 4, thing("d", "d2", "p"))
+	rejected[0].FromNumber, rejected[0].Number = 4, 5
+	rejected[0].Rejected = map[string]string{"d": "a test"}
+	if err := target.Apply(t.Context(), rejected); err != nil {
 		t.Fatal(err)
 	}
 	ask := []storage.Partition{rows[0].Partition}
-	tail := func(_ context.Context, marks map[storage.Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
-		if marks[ask[0]].Next != 5 {
-			t.Errorf("the watermark is %v", marks)
+	tail := func(_ context.Context, offsets map[storage.Partition]storage.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
+		if offsets[ask[0]].Next != 5 {
+			t.Errorf("the watermark is %v", offsets)
 		}
 		return map[string][]*rkcyv1.Change{"own": {thing("a", "a2", "q"), thing("a", "a3", "w", "v"), storagetest.Delete("c"), thing("e", "e1", "u")}}, nil
 	}
 	const query = `SELECT string_agg(o.id || o."user" || coalesce((SELECT string_agg(word, '' ORDER BY w."order") FROM own_word w WHERE w.thing_id = o.id), ''), ' ' ORDER BY o.id) FROM own o`
-	read := func(tail storage.Tail) (got string) {
+	read := func(tail Tail) (got string) {
 		t.Helper()
 		if err := target.Read(t.Context(), ask, tail, func(tx pgx.Tx) error {
 			if err := tx.QueryRow(t.Context(), query).Scan(&got); err != nil {

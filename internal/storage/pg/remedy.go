@@ -63,15 +63,15 @@ func hbaRemedy(err error) string {
 	return strings.TrimPrefix(says, "; ")
 }
 
-// Unasked reports whether err means that the database could not be queried, because it is
+// IsUnavailable reports whether err means that the database could not be queried, because it is
 // unavailable (errcode.Unavailable) or authentication failed (errcode.Unauthenticated).
-func Unasked(err error) bool {
+func IsUnavailable(err error) bool {
 	code := txn.CodeOf(err)
 	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
-// unasked wraps err so that Unasked reports true for it.
-func unasked(err error) error {
+// unavailable wraps err so that Unasked reports true for it.
+func unavailable(err error) error {
 	code := errcode.Unavailable
 	if connectRemedy(err) != "" {
 		code = errcode.Unauthenticated

@@ -14,8 +14,8 @@ import (
 // Session is a connection for ad hoc SQL statements.
 type Session struct{ conn *pgx.Conn }
 
-// Answer is the result of one statement.
-type Answer struct {
+// Result is the result of one statement.
+type Result struct {
 	Columns []string
 	// Rows holds the first rows as text, with nil for NULL. More is the number of rows omitted.
 	Rows [][]*string
@@ -35,7 +35,7 @@ func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) 
 	}
 	conn, err := pgx.ConnectConfig(ctx, cfg.ConnConfig)
 	if err != nil {
-		return nil, unasked(fmt.Errorf("postgres: %w", Describe(err)))
+		return nil, unavailable(fmt.Errorf("postgres: %w", Describe(err)))
 	}
 	return &Session{conn}, nil
 }
@@ -43,13 +43,13 @@ func OpenSession(ctx context.Context, dsn string, write bool) (*Session, error) 
 // Close ends the session.
 func (s *Session) Close(ctx context.Context) error { return s.conn.Close(ctx) }
 
-// Ask runs semicolon-separated statements and returns the results of the successful ones. Each
+// Exec runs semicolon-separated statements and returns the results of the successful ones. Each
 // result is limited to the number of rows given by most.
-func (s *Session) Ask(ctx context.Context, sql string, most int) (answers []Answer, err error) {
+func (s *Session) Exec(ctx context.Context, sql string, most int) (answers []Result, err error) {
 	results := s.conn.PgConn().Exec(ctx, sql)
 	for results.NextResult() {
 		r := results.ResultReader()
-		a := Answer{}
+		a := Result{}
 		for _, f := range r.FieldDescriptions() {
 			a.Columns = append(a.Columns, f.Name)
 		}

@@ -101,9 +101,9 @@ func (t *Target) unwatched(ctx context.Context) (out []storage.Mapping, err erro
 
 // current updates the read-only columns of a rejected instance from its row, because other programs
 // own them.
-func (t *table) current(parked *rkcyv1.Instance, row []any) (*rkcyv1.Instance, error) {
+func (t *table) current(rejected *rkcyv1.Instance, row []any) (*rkcyv1.Instance, error) {
 	m := t.mapping.New()
-	if err := proto.Unmarshal(parked.GetValue(), m); err != nil {
+	if err := proto.Unmarshal(rejected.GetValue(), m); err != nil {
 		return nil, err
 	}
 	values, err := t.mapping.Encode(m)
@@ -119,5 +119,5 @@ func (t *table) current(parked *rkcyv1.Instance, row []any) (*rkcyv1.Instance, e
 		return nil, errors.Join(errors.New("decode a rejected row"), err)
 	}
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
-	return &rkcyv1.Instance{Value: value, Version: parked.GetVersion(), Related: parked.GetRelated()}, err
+	return &rkcyv1.Instance{Value: value, Version: rejected.GetVersion(), Related: rejected.GetRelated()}, err
 }

@@ -191,7 +191,7 @@ func TestTLSErrorsIncludeRemedy(t *testing.T) {
 			for what, err := range map[string]error{
 				"schema": target.CheckSchema(t.Context()), "migrate": migrating, "grant": Grant(t.Context(), c.dsn, []string{"SELECT 1"}),
 			} {
-				if txn.CodeOf(err) != errcode.Unauthenticated || !Unasked(err) {
+				if txn.CodeOf(err) != errcode.Unauthenticated || !IsUnavailable(err) {
 					t.Errorf("%s: %v", what, err)
 				}
 				tells(t, err, c.want...)

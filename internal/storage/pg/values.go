@@ -17,8 +17,8 @@ import (
 
 const (
 	// A watermark for the nonexistent partition -1 marks a table of unique values as backfilled.
-	markComplete = `INSERT INTO ` + watermarkTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, 0)`
-	isComplete   = `SELECT EXISTS (SELECT FROM ` + watermarkTable + ` WHERE concern = $1)`
+	markComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, 0)`
+	isComplete   = `SELECT EXISTS (SELECT FROM ` + appliedOffsetTable + ` WHERE concern = $1)`
 
 	// valuesAtOnce is the number of rows read or written per statement.
 	valuesAtOnce = 1000
@@ -26,7 +26,7 @@ const (
 
 // CompleteValues backfills the tables of unique values from the rows that predate the platform's
 // first write. It does so only once per table, because afterward a row may lag behind its reserved
-// values. If two rows have the same value, the error names them. Load and Watermarks also backfill
+// values. If two rows have the same value, the error names them. Load and AppliedOffsets also backfill
 // if necessary, but with shorter timeouts.
 func (t *Target) CompleteValues(ctx context.Context) error {
 	for _, m := range t.cfg.Mappings {
@@ -41,7 +41,7 @@ func (t *Target) CompleteValues(ctx context.Context) error {
 }
 
 func (t *Target) completeValues(ctx context.Context, tbl *table) error {
-	if tbl == nil || tbl.mapping.Values == nil || tbl.complete.Load() {
+	if tbl == nil || tbl.mapping.Unique == nil || tbl.complete.Load() {
 		return nil
 	}
 	var done bool
@@ -65,7 +65,7 @@ const notAllowed = "42501"
 
 // takeValues backfills a table of unique values, unless the platform has already written to it.
 func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
-	index, of := tbl.mapping, tbl.mapping.Values.Of
+	index, of := tbl.mapping, tbl.mapping.Unique.Of
 	// Block writers and concurrent backfills.
 	if _, err := tx.Exec(ctx, "LOCK TABLE "+quote(index.Table)+" IN SHARE ROW EXCLUSIVE MODE"); err != nil {
 		return err
@@ -97,7 +97,7 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 				return err
 			}
 			owner := of.KeyOf(row)
-			value, err := valueOf(index.Values, owner, row)
+			value, err := valueOf(index.Unique, owner, row)
 			if err != nil {
 				rows.Close()
 				return err
@@ -124,7 +124,7 @@ func (t *Target) takeValues(ctx context.Context, tx pgx.Tx, tbl *table) error {
 }
 
 // valueOf returns a row's unique value, or "" if it has none.
-func valueOf(v *storage.Values, owner string, row []any) (string, error) {
+func valueOf(v *storage.UniqueValues, owner string, row []any) (string, error) {
 	m, err := v.Of.Decode(row)
 	if err != nil {
 		return "", txn.Errorf(errcode.Internal, "a row of table %s cannot be read: %w", v.Of.Table, fmt.Errorf("%q: %w", owner, err))
@@ -156,5 +156,5 @@ JOIN %s AS t USING (value) WHERE t.owner <> u.owner ORDER BY 1, 2, 3 LIMIT 1`, t
 		return err
 	}
 	return txn.Errorf(errcode.Internal, "rows of table %s have the same %s, which has to be unique; change all but one: %w",
-		index.Values.Of.Table, index.Values.Field, fmt.Errorf("%q and %q have %q", one, other, value))
+		index.Unique.Of.Table, index.Unique.Field, fmt.Errorf("%q and %q have %q", one, other, value))
 }

@@ -19,7 +19,7 @@ import (
 // uniqueUsers are mappings in which the user field is unique, ignoring case.
 func uniqueUsers(k storagetest.Kind) []storage.Mapping {
 	first := k.Mapping(storagetest.First, "first")
-	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.Values{Of: first, Field: "user", Value: func(m proto.Message) string {
+	return []storage.Mapping{first, storage.UniqueMapping(storagetest.Names, &storage.UniqueValues{Of: first, Field: "user", Value: func(m proto.Message) string {
 		r := m.ProtoReflect()
 		return strings.ToLower(r.Get(r.Descriptor().Fields().ByName("user")).String())
 	}})}
@@ -125,7 +125,7 @@ func TestReadersWaitForValues(t *testing.T) {
 		t.Errorf("before: %v", err)
 	}
 	// A storage worker calls this first.
-	if _, err := target.Watermarks(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
+	if _, err := target.AppliedOffsets(t.Context(), []storage.Partition{{Concern: storagetest.Names, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}
 	if got := owner(t, reader, "zoe"); got != "a" {

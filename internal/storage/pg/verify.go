@@ -17,16 +17,16 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Verified is the result of Verify.
-type Verified struct {
+// Verification is the result of Verify.
+type Verification struct {
 	// Rows is the number of rows checked. Faults is the number that did not survive the round trip.
-	Rows, Faults int
+	Rows, Failures int
 	// First describes the first ten failures, each with the key of its row.
 	First []string
 }
 
-func (v *Verified) fault(key string, err error) {
-	if v.Faults++; v.Faults <= 10 {
+func (v *Verification) fault(key string, err error) {
+	if v.Failures++; v.Failures <= 10 {
 		v.First = append(v.First, fmt.Sprintf("row %s: %v", key, err))
 	}
 }
@@ -38,14 +38,14 @@ const copyTable = "rkcy_copy"
 // row, applies fit as a commit would (see concern.Definition.Fit), writes the result to a temporary
 // table, and compares it with the original. It does not modify the table, but needs the privilege
 // to create temporary tables.
-func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verified, err error) {
+func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time, proto.Message) error) (out Verification, err error) {
 	if t.tables[concern] == nil {
 		return out, txn.Errorf(errcode.Unimplemented, "no mapping for the Concern %q", concern)
 	}
 	m := t.tables[concern].mapping
 	tx, err := t.pool.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 	if err != nil {
-		return out, unasked(fmt.Errorf("postgres: verify: %w", Describe(err)))
+		return out, unavailable(fmt.Errorf("postgres: verify: %w", Describe(err)))
 	}
 	defer func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }()
 	if err := verify(ctx, tx, m, fit, &out); err != nil {
@@ -54,7 +54,7 @@ func (t *Target) Verify(ctx context.Context, concern string, fit func(time.Time,
 	return out, nil
 }
 
-func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Time, proto.Message) error, out *Verified) error {
+func verify(ctx context.Context, tx pgx.Tx, m storage.Mapping, fit func(time.Time, proto.Message) error, out *Verification) error {
 	columns, read, key := make([]string, len(m.Columns)), make([]string, len(m.Columns)), []string{}
 	different := make([]string, len(m.Columns))
 	for i, c := range m.Columns {

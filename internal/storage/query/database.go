@@ -14,7 +14,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -36,7 +36,7 @@ const (
 
 type (
 	positions  = map[storage.Partition]*rkcyv1.Response // responses to AskPosition
-	watermarks = map[storage.Partition]record.AppliedOffset
+	watermarks = map[storage.Partition]storage.AppliedOffset
 )
 
 // Database makes reads wait until the database has applied acknowledged transactions. It is safe
@@ -61,13 +61,13 @@ func (f *Database) Close() { f.readers.close() }
 
 // Target is a database that can be queried.
 type Target interface {
-	// Watermarks returns the applied offset of each partition.
-	Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error)
+	// AppliedOffsets returns the applied offset of each partition.
+	AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error)
 	// List returns a page of instances from the database's current state.
-	List(ctx context.Context, in storage.List) (*storage.Page, error)
+	List(ctx context.Context, in pg.ListRequest) (*pg.Page, error)
 	// Read calls fn in a read-only transaction. If tail is not nil, fn sees a consistent snapshot
 	// that includes the changes tail returns.
-	Read(ctx context.Context, partitions []storage.Partition, tail storage.Tail, fn func(postgres.Tx) error) error
+	Read(ctx context.Context, partitions []storage.Partition, tail pg.Tail, fn func(postgres.Tx) error) error
 }
 
 // concernState is the state shared by all reads of a Concern.
@@ -124,7 +124,7 @@ func (f *Database) reach(ctx context.Context, name string, want positions) error
 		ask = append(ask, p)
 	}
 	for {
-		have, err := c.watermarks.do(ctx, func(ctx context.Context) (watermarks, error) { return f.Target.Watermarks(ctx, ask) })
+		have, err := c.watermarks.do(ctx, func(ctx context.Context) (watermarks, error) { return f.Target.AppliedOffsets(ctx, ask) })
 		missing := uint64(0)
 		for p, position := range want {
 			if at, number := have[p].Number, position.GetChanges(); at < number {

@@ -66,7 +66,7 @@ func (p *readerPool) close() {
 
 // Read calls fn in a read-only transaction over all tables, with the consistency that seen
 // requests.
-func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres.Tx) error) error {
+func (f *Database) Read(ctx context.Context, seen storage.Consistency, fn func(postgres.Tx) error) error {
 	if f.Target == nil {
 		return ErrNoDatabase()
 	}
@@ -77,7 +77,7 @@ func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres
 	}
 	switch seen {
 	case storage.Eventual:
-	case storage.Answered:
+	case storage.Acknowledged:
 		var g errgroup.Group
 		for _, name := range names {
 			g.Go(func() error { return f.Await(ctx, name, nil) })
@@ -88,7 +88,7 @@ func (f *Database) Read(ctx context.Context, seen storage.Seen, fn func(postgres
 	case storage.Snapshot:
 		router := topology.NewRouter(config)
 		partitions := partitionsOf(router, names...)
-		return f.Target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]record.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
+		return f.Target.Read(ctx, partitions, func(ctx context.Context, marks map[storage.Partition]storage.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
 			return f.tail(ctx, router, partitions, marks)
 		}, fn)
 	default:
@@ -169,7 +169,7 @@ func moved(err error) error {
 // storageTail is the part of a storage partition that a snapshot needs.
 type storageTail struct {
 	concern string
-	read    record.AppliedOffset
+	read    storage.AppliedOffset
 	last    uint64 // sequence number of the last change needed
 }
 

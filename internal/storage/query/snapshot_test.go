@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -47,7 +48,7 @@ func TestReadTails(t *testing.T) {
 	must(err)
 	defer reader.Close()
 	read := func(ctx context.Context, last, cut uint64) (keys string, err error) {
-		tail := &storageTail{concern: "player", read: record.AppliedOffset{Next: 1, Number: 1}, last: last}
+		tail := &storageTail{concern: "player", read: storage.AppliedOffset{Next: 1, Number: 1}, last: last}
 		changes, err := readTails(ctx, reader, map[record.TopicPartition]*storageTail{tp: tail}, cut)
 		for _, c := range changes["player"] {
 			keys += c.GetKey()

@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -27,17 +26,17 @@ type Memory struct {
 
 	mappings map[string]storage.Mapping
 
-	mu    sync.Mutex
-	rows  map[string]map[string]memoryRow
-	marks map[storage.Partition]record.AppliedOffset
-	log   []*rkcyv1.Change
-	keys  idempotency.Table
-	// parked are in the order in which they were refused.
-	parked []memoryParked
+	mu      sync.Mutex
+	rows    map[string]map[string]memoryRow
+	offsets map[storage.Partition]storage.AppliedOffset
+	log     []*rkcyv1.Change
+	keys    idempotency.Table
+	// rejected are in the order in which they were refused.
+	rejected []rejectedChange
 }
 
-type memoryParked struct {
-	storage.Parked
+type rejectedChange struct {
+	storage.RejectedRow
 	partition storage.Partition
 	change    *rkcyv1.Change
 }
@@ -55,7 +54,7 @@ var _ Target = (*Memory)(nil)
 func NewMemory(mappings ...storage.Mapping) *Memory {
 	m := &Memory{
 		Now:      time.Now,
-		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, marks: map[storage.Partition]record.AppliedOffset{},
+		mappings: map[string]storage.Mapping{}, rows: map[string]map[string]memoryRow{}, offsets: map[storage.Partition]storage.AppliedOffset{},
 	}
 	for _, mapping := range mappings {
 		m.mappings[mapping.Concern] = mapping
@@ -88,11 +87,11 @@ func (m *Memory) apply(batches []storage.Batch) error {
 	defer m.mu.Unlock()
 	var encoded []storage.Rows // of each change
 	for _, b := range batches {
-		if m.marks[b.Partition] != (record.AppliedOffset{Next: b.From, Number: b.FromNumber}) {
+		if m.offsets[b.Partition] != (storage.AppliedOffset{Next: b.From, Number: b.FromNumber}) {
 			return storage.ErrStale
 		}
 		for i, c := range b.Changes {
-			if _, ok := b.Parked[c.GetKey()]; ok {
+			if _, ok := b.Rejected[c.GetKey()]; ok {
 				encoded = append(encoded, storage.Rows{})
 				continue
 			}
@@ -104,13 +103,13 @@ func (m *Memory) apply(batches []storage.Batch) error {
 		}
 	}
 	for _, b := range batches {
-		m.marks[b.Partition] = record.AppliedOffset{Next: b.Next, Number: b.Number}
+		m.offsets[b.Partition] = storage.AppliedOffset{Next: b.Next, Number: b.Number}
 		if err := m.keys.Insert(b.Partition.Generation, b.Partition.Partition, b.Changes, m.Now()); err != nil {
 			return err
 		}
 		for _, c := range b.Changes {
-			if reason, ok := b.Parked[c.GetKey()]; ok {
-				m.park(b.Partition, c, reason)
+			if reason, ok := b.Rejected[c.GetKey()]; ok {
+				m.reject(b.Partition, c, reason)
 				encoded = encoded[1:]
 				continue
 			}
@@ -123,33 +122,33 @@ func (m *Memory) apply(batches []storage.Batch) error {
 	return nil
 }
 
-func (m *Memory) park(p storage.Partition, c *rkcyv1.Change, reason string) {
-	for i := range m.parked {
-		if o := &m.parked[i]; o.Concern == p.Concern && o.Key == c.GetKey() {
+func (m *Memory) reject(p storage.Partition, c *rkcyv1.Change, reason string) {
+	for i := range m.rejected {
+		if o := &m.rejected[i]; o.Concern == p.Concern && o.Key == c.GetKey() {
 			o.partition, o.change = p, c
 			return
 		}
 	}
-	m.parked = append(m.parked, memoryParked{storage.Parked{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
+	m.rejected = append(m.rejected, rejectedChange{storage.RejectedRow{Concern: p.Concern, Key: c.GetKey(), Reason: reason, Since: time.Now()}, p, c})
 }
 
-// Parked implements storage.Target.
-func (m *Memory) Parked(ctx context.Context) ([]storage.Parked, error) {
+// RejectedRow implements storage.Target.
+func (m *Memory) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out []storage.Parked
-	for _, p := range m.parked {
-		out = append(out, p.Parked)
+	var out []storage.RejectedRow
+	for _, p := range m.rejected {
+		out = append(out, p.RejectedRow)
 	}
 	return out, ctx.Err()
 }
 
-// Resume implements storage.Target.
-func (m *Memory) Resume(ctx context.Context) ([]storage.Parked, error) {
+// RetryRejected implements storage.Target.
+func (m *Memory) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var left []memoryParked
-	for _, p := range slices.Clone(m.parked) {
+	var left []rejectedChange
+	for _, p := range slices.Clone(m.rejected) {
 		rows, err := m.encode(p.Concern, p.change)
 		if err == nil && m.Before != nil {
 			err = m.Before([]storage.Batch{{Partition: p.partition, Changes: []*rkcyv1.Change{p.change}}})
@@ -161,16 +160,16 @@ func (m *Memory) Resume(ctx context.Context) ([]storage.Parked, error) {
 		}
 		m.write(p.Concern, p.change, rows)
 	}
-	m.parked = left
-	var out []storage.Parked
+	m.rejected = left
+	var out []storage.RejectedRow
 	for _, p := range left {
-		out = append(out, p.Parked)
+		out = append(out, p.RejectedRow)
 	}
 	return out, ctx.Err()
 }
 
 func (m *Memory) write(concern string, c *rkcyv1.Change, rows storage.Rows) {
-	m.parked = slices.DeleteFunc(m.parked, func(p memoryParked) bool { return p.Concern == concern && p.Key == c.GetKey() })
+	m.rejected = slices.DeleteFunc(m.rejected, func(p rejectedChange) bool { return p.Concern == concern && p.Key == c.GetKey() })
 	m.log = append(m.log, c)
 	if a := c.GetAfter(); a.GetVersion() == 0 {
 		delete(m.rows[concern], c.GetKey())
@@ -203,13 +202,13 @@ func (m *Memory) decode(concern string, r memoryRow) (*rkcyv1.Instance, error) {
 	return &rkcyv1.Instance{Value: value, Version: r.version, Related: r.related}, err
 }
 
-// Watermarks implements storage.Target.
-func (m *Memory) Watermarks(_ context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
+// AppliedOffsets implements storage.Target.
+func (m *Memory) AppliedOffsets(_ context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := map[storage.Partition]record.AppliedOffset{}
+	out := map[storage.Partition]storage.AppliedOffset{}
 	for _, p := range partitions {
-		out[p] = m.marks[p]
+		out[p] = m.offsets[p]
 	}
 	return out, nil
 }
@@ -227,7 +226,7 @@ func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[str
 			}
 		}
 	}
-	for _, p := range m.parked {
+	for _, p := range m.rejected {
 		if p.Concern != concern || !slices.Contains(keys, p.Key) {
 			continue
 		}

@@ -14,7 +14,6 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/dynamicpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -32,15 +31,15 @@ const (
 	Second = "second"
 	// Names has the values of a unique field.
 	Names = "first_name"
-	// Own has tables of its own for parts of an instance.
-	Own = "own"
+	// WithChildren has tables of its own for parts of an instance.
+	WithChildren = "own"
 )
 
 // Mappings returns those that a target for Run must have been made with.
 func Mappings(k Kind) []storage.Mapping {
 	first := k.Mapping(First, "first")
 	first.Related = true
-	return []storage.Mapping{first, k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.OwnMapping(Own, "own")}
+	return []storage.Mapping{first, k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
 }
 
 // Run checks a kind of target. open returns a fresh, empty one.
@@ -52,11 +51,11 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 		{"EveryKind", (*suite).everyKind},
 		{"LastVersionWins", (*suite).lastVersionWins},
 		{"DeleteAndAgain", (*suite).deleteAndAgain},
-		{"Watermarks", (*suite).watermarks},
+		{"Watermarks", (*suite).appliedOffsets},
 		{"Replay", (*suite).replay},
 		{"AllOrNothing", (*suite).allOrNothing},
 		{"Damaged", (*suite).damaged},
-		{"Parked", (*suite).parked},
+		{"Parked", (*suite).rejected},
 		{"TwoWriters", (*suite).twoWriters},
 		{"ManyRows", (*suite).manyRows},
 		{"Children", (*suite).children},
@@ -115,17 +114,17 @@ func (s *suite) want(concern, key string, want *rkcyv1.Change) {
 	}
 }
 
-func (s *suite) mark(p storage.Partition) int64 {
+func (s *suite) appliedOffset(p storage.Partition) int64 {
 	s.Helper()
-	got, err := s.target.Watermarks(s.Context(), []storage.Partition{p})
+	got, err := s.target.AppliedOffsets(s.Context(), []storage.Partition{p})
 	if err != nil {
 		s.Fatal(err)
 	}
 	return got[p].Next
 }
 
-// weird are texts that are easily broken on their way.
-var weird = []string{
+// awkwardStrings are texts that are easily broken on their way.
+var awkwardStrings = []string{
 	"", "NULL", "null", `{}`, `{"a":"b"}`, `"`, `\`, `\\"`, `,`, `{a,b}`, `'; DROP TABLE first; --`, "$1", "\n\r\t\x01\x7f",
 	"äöü€😀", "e\u0301", "\ufeff", "\u2028", "%s%d", strings.Repeat("long ", 200_000),
 }
@@ -154,7 +153,7 @@ func (s *suite) everyKind() {
 		return m.Interface()
 	}
 	var changes []*rkcyv1.Change
-	for i, text := range weird {
+	for i, text := range awkwardStrings {
 		changes = append(changes, Put(full(fmt.Sprintf("full-%d", i), text), uint64(i+1))) //nolint:gosec // small
 		if text != "" && len(text) < 500 {
 			changes = append(changes, Put(s.k.Thing(text, nil), 1))
@@ -207,7 +206,7 @@ func (s *suite) deleteAndAgain() {
 	s.want(First, "a", s.k.number("a", 2))
 }
 
-func (s *suite) watermarks() {
+func (s *suite) appliedOffsets() {
 	ask := []storage.Partition{part(First, 0), part(First, 1), part(Second, 0), {Concern: First, Generation: 2, Partition: 0}}
 	s.apply(First, 0, 10, s.k.number("a", 1))
 	// Without a change, and with numbers.
@@ -216,13 +215,13 @@ func (s *suite) watermarks() {
 			s.Fatal(err)
 		}
 	}
-	got, err := s.target.Watermarks(s.Context(), ask)
-	none := record.AppliedOffset{}
-	if err != nil || len(got) != len(ask) || got[ask[0]] != (record.AppliedOffset{Next: 25, Number: 7}) || got[ask[1]] != (record.AppliedOffset{Next: 9, Number: 3}) ||
+	got, err := s.target.AppliedOffsets(s.Context(), ask)
+	none := storage.AppliedOffset{}
+	if err != nil || len(got) != len(ask) || got[ask[0]] != (storage.AppliedOffset{Next: 25, Number: 7}) || got[ask[1]] != (storage.AppliedOffset{Next: 9, Number: 3}) ||
 		got[ask[2]] != none || got[ask[3]] != none {
 		s.Errorf("got %v, %v", got, err)
 	}
-	if got, err := s.target.Watermarks(s.Context(), nil); err != nil || len(got) != 0 {
+	if got, err := s.target.AppliedOffsets(s.Context(), nil); err != nil || len(got) != 0 {
 		s.Errorf("got %v, %v", got, err)
 	}
 	if err := s.target.Apply(s.Context(), nil); err != nil {
@@ -259,7 +258,7 @@ func (s *suite) replay() {
 	}
 	s.want(First, "a", s.k.number("a", 2))
 	s.want(First, "b", nil)
-	if got := s.mark(part(First, 0)); got != 4 {
+	if got := s.appliedOffset(part(First, 0)); got != 4 {
 		s.Errorf("watermark %d", got)
 	}
 }
@@ -276,7 +275,7 @@ func (s *suite) allOrNothing() {
 	s.want(First, "a", nil)
 	s.want(Second, "b", nil)
 	s.want(Second, "old", s.k.number("old", 1))
-	if a, b := s.mark(part(First, 0)), s.mark(part(Second, 0)); a != 0 || b != 5 {
+	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 0)); a != 0 || b != 5 {
 		s.Errorf("watermarks %d, %d", a, b)
 	}
 	// The target goes on.
@@ -303,14 +302,14 @@ func (s *suite) damaged() {
 	if !errors.Is(err, storage.ErrPermanent) {
 		s.Errorf("an unknown Concern: got %v", err)
 	}
-	if a, b := s.mark(part(First, 0)), s.mark(part(Second, 7)); a != 0 || b != 0 {
+	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 7)); a != 0 || b != 0 {
 		s.Errorf("watermarks %d, %d", a, b)
 	}
 }
 
 // parked: what is set aside counts instead of the row until it is written.
-func (s *suite) parked() {
-	keys := func(list []storage.Parked, err error) (out []string) {
+func (s *suite) rejected() {
+	keys := func(list []storage.RejectedRow, err error) (out []string) {
 		s.Helper()
 		if err != nil {
 			s.Fatal(err)
@@ -322,13 +321,13 @@ func (s *suite) parked() {
 		return out
 	}
 	s.apply(First, 0, 2, s.k.number("a", 1), s.k.number("b", 1))
-	s.apply(Own, 0, 1, s.k.number("c", 1))
+	s.apply(WithChildren, 0, 1, s.k.number("c", 1))
 	aside := map[string]string{"a": "too odd", "b": "too even", "c": "so-so"}
 	bad := &rkcyv1.Change{Key: "c", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 2}}
 	for _, b := range []storage.Batch{
-		{Partition: part(First, 0), From: 2, Next: 6, Changes: []*rkcyv1.Change{s.k.number("a", 2), s.k.number("d", 1), s.k.number("a", 3), Delete("b")}, Parked: aside},
-		{Partition: part(Own, 0), From: 1, Next: 2, Changes: []*rkcyv1.Change{bad}, Parked: aside},
-		{Partition: part(Own, 0), From: 2, Next: 3, Changes: []*rkcyv1.Change{s.k.number("c", 3)}, Parked: map[string]string{"c": "later"}},
+		{Partition: part(First, 0), From: 2, Next: 6, Changes: []*rkcyv1.Change{s.k.number("a", 2), s.k.number("d", 1), s.k.number("a", 3), Delete("b")}, Rejected: aside},
+		{Partition: part(WithChildren, 0), From: 1, Next: 2, Changes: []*rkcyv1.Change{bad}, Rejected: aside},
+		{Partition: part(WithChildren, 0), From: 2, Next: 3, Changes: []*rkcyv1.Change{s.k.number("c", 3)}, Rejected: map[string]string{"c": "later"}},
 	} {
 		if err := s.target.Apply(s.Context(), []storage.Batch{b}); err != nil {
 			s.Fatal(err)
@@ -337,16 +336,16 @@ func (s *suite) parked() {
 	s.want(First, "a", s.k.number("a", 3))
 	s.want(First, "b", nil)
 	s.want(First, "d", s.k.number("d", 1))
-	s.want(Own, "c", s.k.number("c", 3))
-	if got := keys(s.target.Parked(s.Context())); !slices.Equal(got, []string{"first a: too odd", "first b: too even", "own c: so-so"}) {
+	s.want(WithChildren, "c", s.k.number("c", 3))
+	if got := keys(s.target.RejectedRows(s.Context())); !slices.Equal(got, []string{"first a: too odd", "first b: too even", "own c: so-so"}) {
 		s.Errorf("parked are %q", got)
 	}
-	s.apply(Own, 3, 4, s.k.number("c", 4)) // written, whoever thought that it is refused
-	s.want(Own, "c", s.k.number("c", 4))
-	if got := keys(s.target.Parked(s.Context())); len(got) != 2 {
+	s.apply(WithChildren, 3, 4, s.k.number("c", 4)) // written, whoever thought that it is refused
+	s.want(WithChildren, "c", s.k.number("c", 4))
+	if got := keys(s.target.RejectedRows(s.Context())); len(got) != 2 {
 		s.Errorf("parked are %q", got)
 	}
-	if got := keys(s.target.Resume(s.Context())); len(got) != 0 {
+	if got := keys(s.target.RetryRejected(s.Context())); len(got) != 0 {
 		s.Errorf("parked still: %q", got)
 	}
 	s.want(First, "a", s.k.number("a", 3))

@@ -11,8 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// own returns an instance with words, parts and, if not "", a note.
-func (k Kind) own(id string, words, parts []string, note string) proto.Message {
+// withChildren returns an instance with words, parts and, if not "", a note.
+func (k Kind) withChildren(id string, words, parts []string, note string) proto.Message {
 	m := k.Thing(id, map[string]any{"order": int32(len(words))}) //nolint:gosec // small
 	r := m.ProtoReflect()
 	for _, w := range words {
@@ -54,31 +54,31 @@ func (s *suite) children() {
 			c := Delete(key)
 			if random.IntN(4) > 0 {
 				version := state[key].GetAfter().GetVersion() + 1
-				c = Put(s.k.own(key, some(false), some(true), texts[random.IntN(len(texts))]), version)
+				c = Put(s.k.withChildren(key, some(false), some(true), texts[random.IntN(len(texts))]), version)
 			}
 			state[key] = c
 			changes = append(changes, c)
 		}
 		next := offset + int64(len(changes))
-		s.apply(Own, offset, next, changes...)
+		s.apply(WithChildren, offset, next, changes...)
 		offset = next
 		for key, c := range state {
 			if c.GetAfter().GetVersion() == 0 {
 				c = nil
 			}
-			s.want(Own, key, c)
+			s.want(WithChildren, key, c)
 		}
 	}
 	// Deleted and made again in one batch, with less.
-	again := Put(s.k.own("k0", []string{"only"}, nil, ""), 1)
-	s.apply(Own, offset, offset+3, Put(s.k.own("k0", texts, texts, "note"), 9), Delete("k0"), again)
-	s.want(Own, "k0", again)
+	again := Put(s.k.withChildren("k0", []string{"only"}, nil, ""), 1)
+	s.apply(WithChildren, offset, offset+3, Put(s.k.withChildren("k0", texts, texts, "note"), 9), Delete("k0"), again)
+	s.want(WithChildren, "k0", again)
 	// Nothing of a batch that is refused, or comes too late, is there.
-	late := Put(s.k.own("k0", texts, texts, "late"), 10)
-	if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part(Own, 0), From: offset, Next: offset + 1, Changes: []*rkcyv1.Change{late}}}); err == nil {
+	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
+	if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part(WithChildren, 0), From: offset, Next: offset + 1, Changes: []*rkcyv1.Change{late}}}); err == nil {
 		s.Error("a batch from the past was applied")
 	}
-	s.want(Own, "k0", again)
+	s.want(WithChildren, "k0", again)
 }
 
 // manyChildren need several statements.
@@ -89,16 +89,16 @@ func (s *suite) manyChildren() {
 		for j := range words {
 			words[j] = fmt.Sprintf("%d-%d-%0300d", i, j, j)
 		}
-		changes = append(changes, Put(s.k.own(fmt.Sprint(i), words, nil, ""), 1))
+		changes = append(changes, Put(s.k.withChildren(fmt.Sprint(i), words, nil, ""), 1))
 	}
-	s.apply(Own, 0, 30, changes...)
+	s.apply(WithChildren, 0, 30, changes...)
 	for _, c := range changes {
-		s.want(Own, c.GetKey(), c)
+		s.want(WithChildren, c.GetKey(), c)
 	}
 	var gone []*rkcyv1.Change
 	for _, c := range changes {
 		gone = append(gone, Delete(c.GetKey()))
 	}
-	s.apply(Own, 30, 60, gone...)
-	s.want(Own, "7", nil)
+	s.apply(WithChildren, 30, 60, gone...)
+	s.want(WithChildren, "7", nil)
 }

@@ -20,7 +20,7 @@ type unfenced struct{ storagetest.Target }
 func (u unfenced) Apply(ctx context.Context, batches []storage.Batch) error {
 	moved := make([]storage.Batch, len(batches))
 	for i, b := range batches {
-		marks, err := u.Watermarks(ctx, []storage.Partition{b.Partition})
+		marks, err := u.AppliedOffsets(ctx, []storage.Partition{b.Partition})
 		if err != nil {
 			return err
 		}

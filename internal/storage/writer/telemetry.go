@@ -14,11 +14,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
-// tracedMax is how many traced changes of a partition are kept for spans.
-const tracedMax = 256
+// maxTraced is how many traced changes of a partition are kept for spans.
+const maxTraced = 256
 
-// writerTelemetry traces and measures what a writer does. nil does neither.
-type writerTelemetry struct {
+// instruments traces and measures what a writer does. nil does neither.
+type instruments struct {
 	tracer               trace.Tracer // nil: nobody traces
 	attributes           []attribute.KeyValue
 	apply, delay         metric.Float64Histogram
@@ -33,7 +33,7 @@ type tracedChange struct {
 	time   time.Time
 }
 
-func newWriterTelemetry(cfg Config) (*writerTelemetry, error) {
+func newInstruments(cfg Config) (*instruments, error) {
 	if cfg.TracerProvider == nil && cfg.MeterProvider == nil {
 		return nil, nil //nolint:nilnil // nobody is told
 	}
@@ -42,7 +42,7 @@ func newWriterTelemetry(cfg Config) (*writerTelemetry, error) {
 	option := func(more ...attribute.KeyValue) []metric.RecordOption {
 		return []metric.RecordOption{metric.WithAttributeSet(attribute.NewSet(append(more, concern, target)...))}
 	}
-	t := &writerTelemetry{
+	t := &instruments{
 		apply: i.Histogram("rkcy.storage.apply.duration"), delay: i.Histogram("rkcy.storage.delay"),
 		labels: option(),
 		done:   option(attribute.String(telemetry.LabelOutcome, telemetry.OutcomeDone)),
@@ -58,12 +58,12 @@ func newWriterTelemetry(cfg Config) (*writerTelemetry, error) {
 	return t, i.Err()
 }
 
-// took notes a record that has become pending.
-func (t *writerTelemetry) took(p *writerPartition, r *record.Record) {
+// recordPending notes a record that has become pending.
+func (t *instruments) recordPending(p *partition, r *record.Record) {
 	if len(p.pending) == 1 {
 		p.oldest = r.Time
 	}
-	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(p.traced) == tracedMax {
+	if t == nil || t.tracer == nil || len(r.Headers) == 0 || len(p.traced) == maxTraced {
 		return
 	}
 	if parent := txnctx.Trace(r.Header(txnctx.HeaderTraceparent), r.Header(txnctx.HeaderTracestate)); parent.IsValid() {
@@ -73,8 +73,8 @@ func (t *writerTelemetry) took(p *writerPartition, r *record.Record) {
 	}
 }
 
-// applied records a database transaction that began and has just ended.
-func (t *writerTelemetry) applied(parts []*writerPartition, began time.Time, changes int, failure error) {
+// recordFlush records a database transaction that began and has just ended.
+func (t *instruments) recordFlush(parts []*partition, began time.Time, changes int, failure error) {
 	if t == nil {
 		return
 	}
@@ -104,7 +104,7 @@ func (t *writerTelemetry) applied(parts []*writerPartition, began time.Time, cha
 // trace makes the span of a database transaction, in the trace of the first
 // traced change and with links to all of them; and one for each of them, in its
 // own trace, from when it came into the log until it was written.
-func (t *writerTelemetry) trace(parts []*writerPartition, began, ended time.Time, changes int, failure error) trace.SpanContext {
+func (t *instruments) trace(parts []*partition, began, ended time.Time, changes int, failure error) trace.SpanContext {
 	var apply trace.Span
 	for _, p := range parts {
 		for _, c := range p.traced {

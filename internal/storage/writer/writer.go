@@ -105,30 +105,30 @@ type Writer struct {
 	group *kafka.Group
 	admin *kafka.Admin
 
-	parts map[record.TopicPartition]*writerPartition
-	// away is how the target as a whole fails.
-	away retryState
-	// alone applies one partition at a time, to find out which one is refused.
-	alone bool
-	// parked has the instances that the target refuses, as far as is known, with the
+	parts map[record.TopicPartition]*partition
+	// outage is how the target as a whole fails.
+	outage backoff
+	// isolating applies one partition at a time, to find out which one is refused.
+	isolating bool
+	// rejected has the instances that the target refuses, as far as is known, with the
 	// reason. Their changes are not tried, which would have others wait.
-	parked map[string]string
-	resume retryState
-	// resumed is closed when an attempt to write what is parked has ended; nil: there is none.
-	resumed    chan struct{}
+	rejected      map[string]string
+	rejectedRetry backoff
+	// retryDone is closed when an attempt to write what is parked has ended; nil: there is none.
+	retryDone  chan struct{}
 	background sync.WaitGroup
-	// lingers is until when the next batch gathers.
-	lingers time.Time
-	// untold are positions that the group could not be told yet, with the number of the
+	// nextFlush is until when the next batch gathers.
+	nextFlush time.Time
+	// uncommitted are positions that the group could not be told yet, with the number of the
 	// last change: processors go by it.
-	untold map[record.TopicPartition]kafka.Position
-	tell   retryState
+	uncommitted map[record.TopicPartition]kafka.Position
+	commitRetry backoff
 
-	applied atomic.Uint64
-	rows    atomic.Uint64
-	failing atomic.Pointer[Status] // only Failing, Unavailable and Stopped are set
-	oldest  atomic.Pointer[time.Time]
-	tells   *writerTelemetry
+	flushes   atomic.Uint64
+	changes   atomic.Uint64
+	failure   atomic.Pointer[Status] // only Failing, Unavailable and Stopped are set
+	oldest    atomic.Pointer[time.Time]
+	telemetry *instruments
 }
 
 // New returns a writer. Run starts it.
@@ -137,12 +137,12 @@ func New(cfg Config) (*Writer, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
-	tells, err := newWriterTelemetry(cfg)
+	telemetry, err := newInstruments(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
 	return &Writer{
-		cfg: cfg, tells: tells, parts: map[record.TopicPartition]*writerPartition{}, untold: map[record.TopicPartition]kafka.Position{},
+		cfg: cfg, telemetry: telemetry, parts: map[record.TopicPartition]*partition{}, uncommitted: map[record.TopicPartition]kafka.Position{},
 	}, nil
 }
 
@@ -164,8 +164,8 @@ type Status struct {
 
 // Status is safe for concurrent use.
 func (w *Writer) Status() Status {
-	s := Status{Batches: w.applied.Load(), Changes: w.rows.Load()}
-	if f := w.failing.Load(); f != nil {
+	s := Status{Batches: w.flushes.Load(), Changes: w.changes.Load()}
+	if f := w.failure.Load(); f != nil {
 		s.Failing, s.Unavailable, s.Stopped = f.Failing, f.Unavailable, f.Stopped
 	}
 	if at := w.oldest.Load(); at != nil {
@@ -191,7 +191,7 @@ func (w *Writer) Run(ctx context.Context) error {
 	w.group, w.admin = group, admin
 	defer w.background.Wait()
 	for ctx.Err() == nil {
-		if err := w.turn(ctx); err != nil {
+		if err := w.step(ctx); err != nil {
 			return errors.Join(fmt.Errorf("storage writer: %w", err), group.Close())
 		}
 	}
@@ -202,7 +202,7 @@ func (w *Writer) Run(ctx context.Context) error {
 // Assigned implements kafka.Listener.
 func (w *Writer) Assigned(tps []record.TopicPartition) {
 	for _, tp := range tps {
-		w.parts[tp] = &writerPartition{tp: tp, paused: true}
+		w.parts[tp] = &partition{tp: tp, paused: true}
 	}
 }
 
@@ -210,13 +210,13 @@ func (w *Writer) Assigned(tps []record.TopicPartition) {
 func (w *Writer) Revoked(tps []record.TopicPartition, _ bool) {
 	for _, tp := range tps {
 		delete(w.parts, tp)
-		delete(w.untold, tp)
+		delete(w.uncommitted, tp)
 	}
 }
 
-// turn does one round: start, read, write, tell.
-func (w *Writer) turn(ctx context.Context) error {
-	if w.away.over() {
+// step does one round: start, read, write, tell.
+func (w *Writer) step(ctx context.Context) error {
+	if w.outage.due() {
 		w.start(ctx)
 	}
 	if err := w.regulate(); err != nil {
@@ -225,10 +225,10 @@ func (w *Writer) turn(ctx context.Context) error {
 	if err := w.read(ctx); err != nil {
 		return err
 	}
-	if w.away.over() {
-		w.apply(ctx)
+	if w.outage.due() {
+		w.flush(ctx)
 	}
-	w.resumeParked(ctx)
+	w.retryRejected(ctx)
 	w.commit()
 	w.report()
 	return nil
@@ -237,12 +237,12 @@ func (w *Writer) turn(ctx context.Context) error {
 // start reads the watermarks of new partitions, and of those that have to begin
 // again, and starts them.
 func (w *Writer) start(ctx context.Context) {
-	var fresh []*writerPartition
+	var fresh []*partition
 	var ask []storage.Partition
 	var tps []record.TopicPartition
 	for _, p := range w.sorted() {
-		if !p.started && p.held.over() {
-			fresh, ask, tps = append(fresh, p), append(ask, w.partition(p.tp)), append(tps, p.tp)
+		if !p.started && p.blockage.due() {
+			fresh, ask, tps = append(fresh, p), append(ask, w.storagePartition(p.tp)), append(tps, p.tp)
 		}
 	}
 	if len(fresh) == 0 {
@@ -250,23 +250,23 @@ func (w *Writer) start(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 	defer cancel()
-	marks, err := w.cfg.Target.Watermarks(ctx, ask)
+	marks, err := w.cfg.Target.AppliedOffsets(ctx, ask)
 	if err != nil {
-		w.failed(ctx, fmt.Errorf("watermarks: %w", err))
+		w.noteOutage(ctx, fmt.Errorf("watermarks: %w", err))
 		return
 	}
-	if err := w.readParked(ctx); err != nil {
-		w.failed(ctx, err)
+	if err := w.loadRejected(ctx); err != nil {
+		w.noteOutage(ctx, err)
 		return
 	}
 	low, err := w.admin.LowWatermarks(ctx, tps)
 	if err != nil {
-		w.failed(ctx, err)
+		w.noteOutage(ctx, err)
 		return
 	}
 	high, err := w.admin.EndOffsets(ctx, tps)
 	if err != nil {
-		w.failed(ctx, err)
+		w.noteOutage(ctx, err)
 		return
 	}
 	for i, p := range fresh {
@@ -274,18 +274,18 @@ func (w *Writer) start(ctx context.Context) {
 		at := mark.Next
 		if at < low[p.tp] || at > high[p.tp] {
 			// Reading would begin elsewhere, without a word.
-			w.hold(p, fmt.Errorf("the target has %s[%d] up to offset %d, but the log has %d to %d: changes are missing, or the topic is not the one that was written from",
+			w.block(p, fmt.Errorf("the target has %s[%d] up to offset %d, but the log has %d to %d: changes are missing, or the topic is not the one that was written from",
 				p.tp.Topic, p.tp.Partition, at, low[p.tp], high[p.tp]))
 			continue
 		}
 		if err := w.group.Start(p.tp, at); err != nil {
-			w.failed(ctx, err)
+			w.noteOutage(ctx, err)
 			return
 		}
-		w.free(p)
-		*p = writerPartition{tp: p.tp, started: true, position: mark, next: at, number: mark.Number}
+		w.unblock(p)
+		*p = partition{tp: p.tp, started: true, position: mark, next: at, number: mark.Number}
 		p.order.Begin(mark.Number)
-		w.untold[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: mark.Number}) // also 0: the database may be another than the group was told of
+		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: mark.Number}) // also 0: the database may be another than the group was told of
 		w.cfg.Logger.Debug("storage partition starts", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
 	}
 	for _, p := range w.parts {
@@ -293,10 +293,10 @@ func (w *Writer) start(ctx context.Context) {
 			return // only writing will show whether the target can be written
 		}
 	}
-	w.succeeded()
+	w.endOutage()
 }
 
-func (w *Writer) partition(tp record.TopicPartition) storage.Partition {
+func (w *Writer) storagePartition(tp record.TopicPartition) storage.Partition {
 	return storage.Partition{Concern: w.cfg.Concern, Generation: w.cfg.Generation, Partition: tp.Partition}
 }
 
@@ -305,7 +305,7 @@ func (w *Writer) partition(tp record.TopicPartition) storage.Partition {
 func (w *Writer) regulate() error {
 	var stop, goOn []record.TopicPartition
 	for tp, p := range w.parts {
-		pause := !p.started || p.damage != nil || !w.away.ok() || !p.held.ok()
+		pause := !p.started || p.corruption != nil || !w.outage.ok() || !p.blockage.ok()
 		if p.paused == pause {
 			continue
 		}
@@ -322,8 +322,8 @@ func (w *Writer) regulate() error {
 	return w.group.Resume(goOn...)
 }
 
-// pieceMax is how many records are taken before their size is looked at.
-const pieceMax = 16
+// pollSize is how many records are taken before their size is looked at.
+const pollSize = 16
 
 // read takes what there is, up to one batch. While all is paused the member
 // goes on polling, so that the group does not take it for dead.
@@ -331,16 +331,16 @@ func (w *Writer) read(ctx context.Context) error {
 	changes, bytes := 0, 0
 	for _, p := range w.parts {
 		// What is held up counts on its own: it was one batch when it was read.
-		if p.ready() && p.held.ok() {
+		if p.ready() && p.blockage.ok() {
 			changes, bytes = changes+len(p.pending), bytes+p.bytes
 		}
 	}
 	wait := 50 * time.Millisecond
-	if changes > 0 && w.away.ok() {
-		wait = max(0, time.Until(w.lingers))
+	if changes > 0 && w.outage.ok() {
+		wait = max(0, time.Until(w.nextFlush))
 	}
 	for ctx.Err() == nil && changes < w.cfg.BatchMax && bytes < w.cfg.BatchBytes {
-		records, err := w.group.Poll(ctx, min(pieceMax, w.cfg.BatchMax-changes), wait)
+		records, err := w.group.Poll(ctx, min(pollSize, w.cfg.BatchMax-changes), wait)
 		if err != nil {
 			return err
 		}
@@ -348,13 +348,13 @@ func (w *Writer) read(ctx context.Context) error {
 		for _, r := range records {
 			changes, bytes = changes+1, bytes+len(r.Value)
 		}
-		left := time.Until(w.lingers)
+		left := time.Until(w.nextFlush)
 		if len(records) == 0 && (changes == 0 || left <= 0) {
 			return nil
 		}
 		wait = max(0, left)
 	}
-	if !w.away.ok() { // full, and not to be written yet
+	if !w.outage.ok() { // full, and not to be written yet
 		records, err := w.group.Poll(ctx, 1, wait)
 		w.take(records)
 		return err
@@ -365,11 +365,11 @@ func (w *Writer) read(ctx context.Context) error {
 func (w *Writer) take(records []record.Record) {
 	for _, r := range records {
 		if p := w.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil {
-			n, waited := len(p.pending), p.waits
+			n, waited := len(p.pending), p.gap
 			if p.take(r); len(p.pending) > n {
-				w.tells.took(p, &r)
+				w.telemetry.recordPending(p, &r)
 			}
-			if p.waits && !waited {
+			if p.gap && !waited {
 				w.cfg.Logger.Warn("a change has not arrived, while a later one has; both come again", "concern", w.cfg.Concern,
 					"topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "sequence", p.number+1)
 			}
@@ -377,45 +377,45 @@ func (w *Writer) take(records []record.Record) {
 	}
 }
 
-// apply writes what is pending, of all partitions in one transaction, unless
+// flush writes what is pending, of all partitions in one transaction, unless
 // one of them was refused.
-func (w *Writer) apply(ctx context.Context) {
-	var ready []*writerPartition
+func (w *Writer) flush(ctx context.Context) {
+	var ready []*partition
 	for _, p := range w.sorted() {
-		if p.ready() && p.held.over() {
+		if p.ready() && p.blockage.due() {
 			ready = append(ready, p)
 		}
 	}
-	if len(ready) == 0 || time.Now().Before(w.lingers) && !slices.ContainsFunc(ready, func(p *writerPartition) bool { return len(p.pending) > 0 }) {
+	if len(ready) == 0 || time.Now().Before(w.nextFlush) && !slices.ContainsFunc(ready, func(p *partition) bool { return len(p.pending) > 0 }) {
 		return // what does not count is not worth a transaction each time
 	}
-	if !w.alone {
-		w.applyTo(ctx, ready)
+	if !w.isolating {
+		w.flushPartitions(ctx, ready)
 		return
 	}
 	for _, p := range ready {
 		for began := time.Now(); ; {
-			if !w.applyTo(ctx, []*writerPartition{p}) {
+			if !w.flushPartitions(ctx, []*partition{p}) {
 				return
 			}
-			if p.most == 0 || !p.ready() || !p.held.ok() || ctx.Err() != nil || time.Since(began) > time.Second {
+			if p.batchLimit == 0 || !p.ready() || !p.blockage.ok() || ctx.Err() != nil || time.Since(began) > time.Second {
 				break
 			}
 		}
 	}
-	w.alone = false
+	w.isolating = false
 	for _, p := range w.parts {
-		w.alone = w.alone || !p.held.ok() || p.most > 0
+		w.isolating = w.isolating || !p.blockage.ok() || p.batchLimit > 0
 	}
 }
 
-// applyTo writes what some partitions have pending. false: the target is away.
-func (w *Writer) applyTo(ctx context.Context, parts []*writerPartition) bool {
+// flushPartitions writes what some partitions have pending. false: the target is away.
+func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 	batches := make([]storage.Batch, len(parts))
 	changes := 0
 	for i, p := range parts {
-		batches[i] = p.batch(w.partition(p.tp), w.parked)
-		changes += p.tried
+		batches[i] = p.batch(w.storagePartition(p.tp), w.rejected)
+		changes += p.batchSize
 	}
 	// A transaction that has begun is finished after ctx has ended, if it does
 	// not take long.
@@ -430,44 +430,44 @@ func (w *Writer) applyTo(ctx context.Context, parts []*writerPartition) bool {
 	})()
 	began := time.Now()
 	err := w.cfg.Target.Apply(applyCtx, batches)
-	w.tells.applied(parts, began, changes, err)
+	w.telemetry.recordFlush(parts, began, changes, err)
 	switch {
 	case errors.Is(err, storage.ErrStale):
 		w.cfg.Logger.Warn("another writer has moved a watermark; reading it again", "concern", w.cfg.Concern)
 		for _, p := range parts {
 			p.started = false
-			p.forget()
+			p.clear()
 		}
 		return true
 	case errors.Is(err, storage.ErrPermanent):
-		w.refused(parts, err)
+		w.handlePermanent(parts, err)
 		return true
 	case err != nil:
-		w.failed(ctx, err)
+		w.noteOutage(ctx, err)
 		return false
 	}
 	for i, p := range parts {
-		p.written(batches[i])
-		w.untold[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: batches[i].Next, Number: batches[i].Number})
-		w.free(p)
+		p.advance(batches[i])
+		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: batches[i].Next, Number: batches[i].Number})
+		w.unblock(p)
 	}
-	w.tell, w.lingers = retryState{}, time.Now().Add(w.cfg.Linger*time.Duration(min(1+changes/1000, 4)))
-	w.applied.Add(1)
-	w.rows.Add(uint64(changes)) //nolint:gosec // a length
-	w.succeeded()
+	w.commitRetry, w.nextFlush = backoff{}, time.Now().Add(w.cfg.Linger*time.Duration(min(1+changes/1000, 4)))
+	w.flushes.Add(1)
+	w.changes.Add(uint64(changes)) //nolint:gosec // a length
+	w.endOutage()
 	return true
 }
 
 // commit tells the processors how far the target has come.
 func (w *Writer) commit() {
-	if len(w.untold) == 0 || !w.tell.over() {
+	if len(w.uncommitted) == 0 || !w.commitRetry.due() {
 		return
 	}
-	if err := w.group.Commit(w.untold); err != nil {
-		w.tell.next(w.cfg.RetryMax, err)
+	if err := w.group.Commit(w.uncommitted); err != nil {
+		w.commitRetry.fail(w.cfg.RetryMax, err)
 		w.cfg.Logger.Debug("group offsets could not be committed", "group", w.cfg.Group, "error", err)
 		return
 	}
-	w.tell = retryState{}
-	clear(w.untold)
+	w.commitRetry = backoff{}
+	clear(w.uncommitted)
 }

@@ -674,7 +674,7 @@ func TestPostgresFaults(t *testing.T) {
 	for p := range r.partitions {
 		ask = append(ask, storage.Partition{Concern: storagetest.First, Generation: 1, Partition: p})
 	}
-	marks, err := target.Watermarks(t.Context(), ask)
+	marks, err := target.AppliedOffsets(t.Context(), ask)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -174,7 +174,7 @@ func infinite(ctx context.Context, session *pg.Session, t *Table) error {
 }
 
 func ask(ctx context.Context, session *pg.Session, sql string) ([][]*string, error) {
-	answers, err := session.Ask(ctx, sql, 10_000)
+	answers, err := session.Exec(ctx, sql, 10_000)
 	if err != nil {
 		return nil, err
 	}

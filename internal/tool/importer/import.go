@@ -115,8 +115,8 @@ func (c Config) verify(ctx context.Context, file string, stdout io.Writer) error
 		if err != nil {
 			return err
 		}
-		mismatches += found.Faults
-		if _, err := fmt.Fprintf(stdout, "%s: %d rows, %d would change\n", c.Mapping.Table, found.Rows, found.Faults); err != nil {
+		mismatches += found.Failures
+		if _, err := fmt.Fprintf(stdout, "%s: %d rows, %d would change\n", c.Mapping.Table, found.Rows, found.Failures); err != nil {
 			return err
 		}
 		for _, f := range found.First {
@@ -143,7 +143,7 @@ func (c Config) Guard(ctx context.Context, stdout io.Writer) error {
 	for _, m := range concerns {
 		mappings, tables = append(mappings, m.Mapping), append(tables, m.Mapping.Table)
 		for _, values := range m.Values {
-			mappings = append(mappings, storage.UniqueMapping(values, &storage.Values{Of: m.Mapping}))
+			mappings = append(mappings, storage.UniqueMapping(values, &storage.UniqueValues{Of: m.Mapping}))
 		}
 	}
 	if err := pg.Grant(ctx, c.DSN, pg.Guards(mappings, c.StorageRole)); txn.CodeOf(err) == errcode.FailedPrecondition {

@@ -124,7 +124,7 @@ func TestSharedTables(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Parked: parked,
+		if err := target.Apply(t.Context(), []storage.Batch{{Partition: storage.Partition{Concern: "seat", Generation: 1}, From: from, Next: from + 1, Rejected: parked,
 			Changes: []*rkcyv1.Change{{Key: seat, After: &rkcyv1.Instance{Value: value, Version: 2}}}}}); err != nil {
 			t.Fatal(err)
 		}

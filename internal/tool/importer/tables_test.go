@@ -309,8 +309,8 @@ func TestRealTables(t *testing.T) {
 	for i, c := range concerns {
 		verified := func() {
 			t.Helper()
-			if got, err := target.Verify(t.Context(), c.Mapping.Concern, c.Fit); err != nil || got.Faults > 0 || got.Rows == 0 {
-				t.Errorf("%s: %d rows, %d faults, %v\n%s", c.Mapping.Table, got.Rows, got.Faults, err, strings.Join(got.First, "\n"))
+			if got, err := target.Verify(t.Context(), c.Mapping.Concern, c.Fit); err != nil || got.Failures > 0 || got.Rows == 0 {
+				t.Errorf("%s: %d rows, %d faults, %v\n%s", c.Mapping.Table, got.Rows, got.Failures, err, strings.Join(got.First, "\n"))
 			}
 		}
 		verified()

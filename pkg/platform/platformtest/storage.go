@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/storagetest"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/storage/postgres"
@@ -25,7 +25,7 @@ func (memory) CheckSchema(context.Context) error { return nil }
 func (memory) CompleteValues(context.Context) error { return nil }
 
 // List implements node.Target.
-func (memory) List(context.Context, storage.List) (*storage.Page, error) {
+func (memory) List(context.Context, pg.ListRequest) (*pg.Page, error) {
 	return nil, txn.Errorf(errcode.Unimplemented, "lists need PostgreSQL: set DSN: platformtest.Database(t)")
 }
 
@@ -35,12 +35,12 @@ func (memory) Changed(context.Context, string) (map[string][]string, string, err
 }
 
 // Read implements node.Target.
-func (memory) Read(context.Context, []storage.Partition, storage.Tail, func(postgres.Tx) error) error {
+func (memory) Read(context.Context, []storage.Partition, pg.Tail, func(postgres.Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "queries need PostgreSQL: set DSN: platformtest.Database(t)")
 }
 
 // Serve implements storage.Inbox. The in-memory target never has requests.
-func (memory) Serve(context.Context, func(context.Context, []storage.Request) []storage.Answer) (int, error) {
+func (memory) Serve(context.Context, func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (int, error) {
 	return 0, nil
 }
 
@@ -68,16 +68,16 @@ func (o outage) Apply(ctx context.Context, batches []storage.Batch) error {
 	return o.Target.Apply(ctx, batches)
 }
 
-// Watermarks implements storage.Target.
-func (o outage) Watermarks(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]record.AppliedOffset, error) {
+// AppliedOffsets implements storage.Target.
+func (o outage) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
-	return o.Target.Watermarks(ctx, partitions)
+	return o.Target.AppliedOffsets(ctx, partitions)
 }
 
 // List implements node.Target.
-func (o outage) List(ctx context.Context, in storage.List) (*storage.Page, error) {
+func (o outage) List(ctx context.Context, in pg.ListRequest) (*pg.Page, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func (o outage) List(ctx context.Context, in storage.List) (*storage.Page, error
 }
 
 // Read implements node.Target.
-func (o outage) Read(ctx context.Context, partitions []storage.Partition, tail storage.Tail, fn func(postgres.Tx) error) error {
+func (o outage) Read(ctx context.Context, partitions []storage.Partition, tail pg.Tail, fn func(postgres.Tx) error) error {
 	if err := o.check(); err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func (o outage) Changed(ctx context.Context, since string) (map[string][]string,
 }
 
 // Serve implements storage.Inbox.
-func (o outage) Serve(ctx context.Context, run func(context.Context, []storage.Request) []storage.Answer) (int, error) {
+func (o outage) Serve(ctx context.Context, run func(context.Context, []storage.InboxRequest) []storage.InboxResponse) (int, error) {
 	if err := o.check(); err != nil {
 		return 0, err
 	}

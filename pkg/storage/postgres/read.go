@@ -23,7 +23,7 @@ type Reader interface {
 	// specifies how fresh the snapshot must be. Errors from fn are returned unchanged. Other errors
 	// are of type *txn.Error, with errcode.Unavailable if the database is unavailable or lags too
 	// far.
-	Read(ctx context.Context, seen storage.Seen, fn func(Tx) error) error
+	Read(ctx context.Context, seen storage.Consistency, fn func(Tx) error) error
 }
 
 // ReaderOf returns the Reader associated with the runner that an edge passes to its services. If
@@ -44,7 +44,7 @@ func ReaderOf(runner txn.Runner) Reader {
 
 type noReader struct{}
 
-func (noReader) Read(context.Context, storage.Seen, func(Tx) error) error {
+func (noReader) Read(context.Context, storage.Consistency, func(Tx) error) error {
 	return txn.Errorf(errcode.Unimplemented, "this edge has no database to read from; in tests use platformtest with a DSN")
 }
 
@@ -70,7 +70,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 			return err
 		}); err != nil {
 			if seen == storage.Eventual && ctx.Err() == nil { // the database may just be lagging
-				seen = storage.Answered
+				seen = storage.Acknowledged
 				continue
 			}
 			return nil, err
@@ -79,7 +79,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 		if err == nil || txn.AsError(err).Details[errdetail.Precondition] == "" {
 			return result, err
 		}
-		seen = storage.Answered
+		seen = storage.Acknowledged
 		select {
 		case <-time.After(rand.N(time.Duration(min(attempt, 20)) * chooseStep)): //nolint:gosec // so that not all try again at once
 		case <-ctx.Done():

@@ -16,27 +16,27 @@ import (
 )
 
 const (
-	parkedTable = "rkcy_rejected"
+	rejectedTable = "rkcy_rejected"
 
-	park = `INSERT INTO ` + parkedTable + ` (concern, generation, partition, key, change, reason)
+	insertRejected = `INSERT INTO ` + rejectedTable + ` (concern, generation, partition, key, change, reason)
 SELECT $1, $2, $3, u.key, u.change, u.reason FROM unnest($4::text[], $5::bytea[], $6::text[]) AS u(key, change, reason)
 ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, partition = EXCLUDED.partition, change = EXCLUDED.change`
-	selectParked = `SELECT key, change FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
-	listParked   = `SELECT concern, key, reason, since FROM ` + parkedTable + ` ORDER BY since, concern, key`
+	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+	listRejected   = `SELECT concern, key, reason, since FROM ` + rejectedTable + ` ORDER BY since, concern, key`
 
 	// Resuming locks the rejected changes. A writer with a later change touches this table before
 	// any row, so it waits for the lock. Changes that another process is resuming are skipped.
-	lockParked = `SELECT concern, key, generation, partition, change FROM ` + parkedTable + `
+	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
-	lockSome = `SELECT concern, key, generation, partition, change FROM ` + parkedTable + `
+	lockSome = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE (concern, key) IN (SELECT * FROM unnest($1::text[], $2::text[])) ORDER BY concern, key FOR UPDATE SKIP LOCKED`
-	// unpark removes the rejected changes of instances whose rows are being written.
-	unpark       = `DELETE FROM ` + parkedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
-	updateReason = `UPDATE ` + parkedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
+	// deleteRejected removes the rejected changes of instances whose rows are being written.
+	deleteRejected = `DELETE FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
+	updateReason   = `UPDATE ` + rejectedTable + ` SET reason = $3 WHERE concern = $1 AND key = $2`
 )
 
-// queueParked adds the statement that stores rejected changes, sorted by key.
-func queueParked(work *pgx.Batch, b *storage.Batch, last []batchChange) error {
+// queueRejected adds the statement that stores rejected changes, sorted by key.
+func queueRejected(work *pgx.Batch, b *storage.Batch, last []batchChange) error {
 	slices.SortFunc(last, func(a, b batchChange) int { return strings.Compare(a.change.GetKey(), b.change.GetKey()) })
 	var keys, reasons pgxtype.FlatArray[string]
 	var changes pgxtype.FlatArray[[]byte]
@@ -49,15 +49,15 @@ func queueParked(work *pgx.Batch, b *storage.Batch, last []batchChange) error {
 		if err != nil {
 			return l.fail(err)
 		}
-		reason := strings.ReplaceAll(strings.ToValidUTF8(b.Parked[key], "\uFFFD"), "\x00", "\uFFFD")
+		reason := strings.ReplaceAll(strings.ToValidUTF8(b.Rejected[key], "\uFFFD"), "\x00", "\uFFFD")
 		keys, changes, reasons = append(keys, key), append(changes, raw), append(reasons, reason)
 	}
-	work.Queue(park, b.Partition.Concern, int64(b.Partition.Generation), b.Partition.Partition, keys, changes, reasons)
+	work.Queue(insertRejected, b.Partition.Concern, int64(b.Partition.Generation), b.Partition.Partition, keys, changes, reasons)
 	return nil
 }
 
-// collectParked returns the instances in rejected changes, by key. They supersede the table's rows.
-func collectParked(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
+// collectRejected returns the instances in rejected changes, by key. They supersede the table's rows.
+func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	var out map[string]*rkcyv1.Instance
 	var key string
 	var raw []byte
@@ -75,14 +75,14 @@ func collectParked(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	return out, err
 }
 
-// Parked implements storage.Target.
-func (t *Target) Parked(ctx context.Context) ([]storage.Parked, error) {
-	rows, err := t.pool.Query(ctx, listParked)
+// RejectedRow implements storage.Target.
+func (t *Target) RejectedRows(ctx context.Context) ([]storage.RejectedRow, error) {
+	rows, err := t.pool.Query(ctx, listRejected)
 	if err != nil {
 		return nil, fmt.Errorf("postgres: list rejected rows: %w", Describe(err))
 	}
-	var out []storage.Parked
-	var p storage.Parked
+	var out []storage.RejectedRow
+	var p storage.RejectedRow
 	if _, err = pgx.ForEachRow(rows, []any{&p.Concern, &p.Key, &p.Reason, &p.Since}, func() error {
 		out = append(out, p)
 		return nil
@@ -92,17 +92,17 @@ func (t *Target) Parked(ctx context.Context) ([]storage.Parked, error) {
 	return out, nil
 }
 
-// Resume implements storage.Target.
-func (t *Target) Resume(ctx context.Context) ([]storage.Parked, error) {
+// RetryRejected implements storage.Target.
+func (t *Target) RetryRejected(ctx context.Context) ([]storage.RejectedRow, error) {
 	concerns := make([]string, 0, len(t.tables))
 	for name := range t.tables {
 		concerns = append(concerns, name)
 	}
 	// Try all changes together first. This usually succeeds once the cause has been fixed.
-	all, err := t.resume(ctx, lockParked, concerns)
+	all, err := t.retry(ctx, lockRejected, concerns)
 	if errors.Is(err, storage.ErrPermanent) {
 		for _, group := range byTransaction(all) {
-			if err = t.resumeGroup(ctx, group); err != nil {
+			if err = t.retryGroup(ctx, group); err != nil {
 				break
 			}
 		}
@@ -110,7 +110,7 @@ func (t *Target) Resume(ctx context.Context) ([]storage.Parked, error) {
 	if err != nil {
 		return nil, err
 	}
-	return t.Parked(ctx)
+	return t.RejectedRows(ctx)
 }
 
 // byTransaction groups changes by the transaction that made them.
@@ -128,14 +128,14 @@ func byTransaction(all []storage.Batch) (groups [][]storage.Batch) {
 	return groups
 }
 
-// resumeGroup retries one group of changes. If they are rejected again, it records the reason and
+// retryGroup retries one group of changes. If they are rejected again, it records the reason and
 // returns nil. It returns an error only if the database itself fails.
-func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
+func (t *Target) retryGroup(ctx context.Context, group []storage.Batch) error {
 	var concerns, keys []string
 	for _, b := range group {
 		concerns, keys = append(concerns, b.Partition.Concern), append(keys, b.Changes[0].GetKey())
 	}
-	_, err := t.resume(ctx, lockSome, concerns, keys)
+	_, err := t.retry(ctx, lockSome, concerns, keys)
 	if !errors.Is(err, storage.ErrPermanent) {
 		return err
 	}
@@ -147,9 +147,9 @@ func (t *Target) resumeGroup(ctx context.Context, group []storage.Batch) error {
 	return nil
 }
 
-// resume writes rejected changes in one transaction, with deferrable constraints deferred. It
+// retry writes rejected changes in one transaction, with deferrable constraints deferred. It
 // returns each change as a separate batch.
-func (t *Target) resume(ctx context.Context, lock string, args ...any) (all []storage.Batch, err error) {
+func (t *Target) retry(ctx context.Context, lock string, args ...any) (all []storage.Batch, err error) {
 	err = pgx.BeginFunc(ctx, t.pool, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, setWriterSession, transactionTimeout(ctx)); err != nil {
 			return err

@@ -27,13 +27,13 @@ func TestParked(t *testing.T) {
 			target.Before = func(batches []storage.Batch) error {
 				for _, b := range batches {
 					for _, c := range b.Changes {
-						_, parked := b.Parked[c.GetKey()]
+						_, parked := b.Rejected[c.GetKey()]
 						m := r.kind.New()
 						if err := proto.Unmarshal(c.GetAfter().GetValue(), m); err != nil {
 							return err
 						}
 						if !mended.Load() && !parked && strings.Contains(fmt.Sprint(m), "rude") {
-							return fmt.Errorf("%w: decent", storage.ErrRefused)
+							return fmt.Errorf("%w: decent", storage.ErrRejected)
 						}
 					}
 				}
@@ -96,7 +96,7 @@ func TestParked(t *testing.T) {
 			loaded()
 			mend()
 			r.await("all is written", func() bool {
-				left, err := target.Parked(t.Context())
+				left, err := target.RejectedRows(t.Context())
 				return err == nil && len(left) == 0 && w.Status().Failing == ""
 			})
 			for key, c := range r.want { // whatever the order was

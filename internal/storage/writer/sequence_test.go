@@ -38,12 +38,12 @@ func TestNumbers(t *testing.T) {
 		8, 1,
 	)...)
 	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
-	end := record.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
+	end := storage.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
 	// run returns what a writer applies that begins at a watermark, and the watermarks
 	// that it leaves.
-	run := func(begin record.AppliedOffset) (applied []*rkcyv1.Change, marks []record.AppliedOffset) {
+	run := func(begin storage.AppliedOffset) (applied []*rkcyv1.Change, marks []storage.AppliedOffset) {
 		target := memory(r)
-		if begin != (record.AppliedOffset{}) {
+		if begin != (storage.AppliedOffset{}) {
 			if err := target.Apply(t.Context(), []storage.Batch{{Partition: partition, Next: begin.Next, Number: begin.Number, Changes: r.sent[0][:begin.Number]}}); err != nil {
 				t.Fatal(err)
 			}
@@ -52,7 +52,7 @@ func TestNumbers(t *testing.T) {
 		target.After = func(batches []storage.Batch) error {
 			mu.Lock()
 			defer mu.Unlock()
-			marks = append(marks, record.AppliedOffset{Next: batches[0].Next, Number: batches[0].Number})
+			marks = append(marks, storage.AppliedOffset{Next: batches[0].Next, Number: batches[0].Number})
 			return nil
 		}
 		r.group = kafkatest.Name("storage")
@@ -77,7 +77,7 @@ func TestNumbers(t *testing.T) {
 		}
 		return true
 	}
-	applied, marks := run(record.AppliedOffset{})
+	applied, marks := run(storage.AppliedOffset{})
 	if !right(applied) || len(marks) < changes || marks[len(marks)-1] != end {
 		t.Fatalf("applied: %v\nwatermarks: %v, want %v at last", applied, marks, end)
 	}
@@ -88,7 +88,7 @@ func TestNumbers(t *testing.T) {
 	}
 	failpoint.Disable(failpoint.StorageSequence)
 	defer failpoint.Reset()
-	if applied, _ := run(record.AppliedOffset{}); right(applied) {
+	if applied, _ := run(storage.AppliedOffset{}); right(applied) {
 		t.Error("without the check the same is applied")
 	}
 }
@@ -112,12 +112,12 @@ func TestWatermarkWithinPack(t *testing.T) {
 	target.Before = func(batches []storage.Batch) error {
 		var keys []string
 		for _, c := range batches[0].Changes {
-			if _, parked := batches[0].Parked[c.GetKey()]; !parked {
+			if _, parked := batches[0].Rejected[c.GetKey()]; !parked {
 				keys = append(keys, c.GetKey())
 			}
 		}
 		if slices.Contains(keys, "key-5") {
-			return storage.ErrRefused
+			return storage.ErrRejected
 		}
 		written = append(written, keys...)
 		return nil

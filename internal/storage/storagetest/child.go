@@ -11,11 +11,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// OwnMapping returns a mapping of a Concern of this kind with child tables of
+// ChildMapping returns a mapping of a Concern of this kind with child tables of
 // each form: the words are in table_word, told apart by a number, the map of
 // parts is in table_part, told apart by a text, and maybe_text, where set, is
 // the one row of table_note.
-func (k Kind) OwnMapping(concern, table string) storage.Mapping {
+func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 	m := k.Mapping(concern, table)
 	apart := []string{"words", "parts", "maybe_text"}
 	var kept []storage.Column
