@@ -38,7 +38,7 @@ test-all: ## run the full suite; SLICE=kafka-core runs one slice, SLICE=list lis
 
 .PHONY: simulate
 simulate: ## run the deterministic simulation with 10,000 seeds
-	$(GO) test ./internal/processor -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m
+	$(GO) test ./internal/engine -run 'TestSimulation$$' -sim.seeds=10000 -v -timeout 30m
 
 DURATION ?= 5m
 SEED ?=

@@ -84,7 +84,7 @@ func TestDecodeBytes(t *testing.T) {
 
 // Every kind of record can be decoded, as each release has written it.
 func TestDecodeRecorded(t *testing.T) {
-	files, err := filepath.Glob("../../internal/processor/testdata/wire/*.pb")
+	files, err := filepath.Glob("../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) < 10 {
 		t.Fatalf("%d recorded records, %v", len(files), err)
 	}

@@ -16,7 +16,7 @@ import (
 // that a processor takes, at a place that there is.
 func FuzzErrorLog(f *testing.F) {
 	for _, pattern := range []string{"dead_letter*.pb", "process*.pb"} {
-		files, err := filepath.Glob("../../internal/processor/testdata/wire/" + pattern)
+		files, err := filepath.Glob("../../internal/engine/testdata/wire/" + pattern)
 		if err != nil || len(files) == 0 {
 			f.Fatalf("no recordings: %v", err)
 		}

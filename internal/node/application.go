@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -74,7 +74,7 @@ func (a Application) eventTopics() (topics []string) {
 		}
 		seen[f.Path()] = true
 		for i := range f.Messages().Len() {
-			if topic := processor.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
+			if topic := engine.EventTopic(f.Messages().Get(i)); topic != "" && !slices.Contains(topics, topic) {
 				topics = append(topics, topic)
 			}
 		}

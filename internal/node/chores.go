@@ -13,6 +13,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -135,7 +136,7 @@ func (c *chores) resolveLocks(ctx context.Context) {
 	var overdue []record.TopicPartition
 	for _, m := range c.presence.state.Load().Members() {
 		for _, s := range m.GetStalls() {
-			if s.GetReason() != processor.StallLockOverdue {
+			if s.GetReason() != engine.ReasonLockOverdue {
 				continue
 			}
 			for _, p := range s.GetPartitions() {

@@ -10,6 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -138,9 +139,9 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c.Definition,
 			Generation: names.Generation(name),
-			Topics: processor.Topics{
+			Topics: engine.Topics{
 				Process: names.ProcessTopic(name), State: names.StateTopic(name),
-				Storage: names.StorageTopic(name), Error: names.DeadLetterTopic(name), Journal: names.JournalTopic(name),
+				Storage: names.StorageTopic(name), DeadLetter: names.DeadLetterTopic(name), Journal: names.JournalTopic(name),
 			},
 			StorageGroup: names.StorageGroup(name, primary.GetName()),
 			Applied: func(ctx context.Context, partition int32) (record.AppliedOffset, error) {

@@ -6,6 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/edge/reads"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
@@ -19,7 +20,7 @@ func (n *Node) newReads() *reads.Service {
 		types[c.Definition.Name] = string(c.Definition.New().ProtoReflect().Descriptor().FullName())
 	}
 	return reads.New(reads.Config{
-		Types: types, MaxKeys: processor.MaxReadKeys, MaxAfter: processor.MaxSession,
+		Types: types, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
 		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform}, Logger: n.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
 			if p := n.processors.get(); p == nil || !p.Serves(r.Concern) {

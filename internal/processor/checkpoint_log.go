@@ -9,30 +9,29 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
 // placeBids writes the checkpoints of bids, at most one per partition, and sets the outcome of each.
 // A bid with an error may still be the current checkpoint, but its epoch must not be used.
-func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []*bid) {
+func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []*engine.Bid) {
 	records := make([]record.Record, len(bids))
 	for i, b := range bids {
-		records[i] = b.first.record(b.state)
+		records[i] = b.First.Record(b.State)
 	}
 	offsets, sendErr := p.Deliver(ctx, records).Wait(ctx)
 	var g errgroup.Group
 	g.SetLimit(8)
 	for _, b := range bids {
 		var acknowledged bool
-		if b.offset, acknowledged = offsets[b.state]; !acknowledged {
-			b.err = fmt.Errorf("write checkpoint: %w", sendErr)
+		if b.Offset, acknowledged = offsets[b.State]; !acknowledged {
+			b.Err = fmt.Errorf("write checkpoint: %w", sendErr)
 			continue
 		}
 		g.Go(func() error {
-			b.err = b.decide(func(from, end int64, fn func(record.Record) error) error {
+			b.Err = b.Decide(func(from, end int64, fn func(record.Record) error) error {
 				reader, err := kafka.NewReader(log)
 				if err != nil {
 					return err
@@ -40,7 +39,7 @@ func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []
 				defer reader.Close()
 				ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 				defer cancel()
-				_, err = reader.ReadUntil(ctx, b.state, from, end, fn)
+				_, err = reader.ReadUntil(ctx, b.State, from, end, fn)
 				return err
 			})
 			return nil
@@ -49,26 +48,10 @@ func placeBids(ctx context.Context, log kafka.Config, p *kafka.Producer, bids []
 	_ = g.Wait() // the errors are in the bids
 }
 
-// checkRetained returns a DATA_LOSS error unless a partition can resume at c. low and end are the
-// bounds of its process partition, and used reports whether its state or storage partition has ever had a record.
-func (c checkpoint) checkRetained(tp record.TopicPartition, low, end int64, used bool) error {
-	switch {
-	case c.epoch == 0 && used:
-		return txn.Errorf(errcode.DataLoss, "%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
-			tp.Topic, tp.Partition, dataLossRemedy)
-	case c.next < low || c.next > end:
-		return txn.Errorf(errcode.DataLoss, "%s[%d] must resume at offset %d, but the log has only offsets %d to %d; %s",
-			tp.Topic, tp.Partition, c.next, low, end, dataLossRemedy)
-	}
-	return nil
-}
-
-const dataLossRemedy = "records were deleted or the topic was recreated: see the runbook partition-stalled"
-
 // Checkpoints tracks the current checkpoints of state partitions, to decide how far journals can be
 // trimmed. The zero value is ready to use. It is not safe for concurrent use.
 type Checkpoints struct {
-	current map[record.TopicPartition]checkpoint
+	current map[record.TopicPartition]engine.Checkpoint
 	read    map[record.TopicPartition]int64 // offset of the next record to read
 }
 
@@ -79,7 +62,7 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 	if err != nil {
 		return err
 	}
-	current, read := map[record.TopicPartition]checkpoint{}, map[record.TopicPartition]int64{}
+	current, read := map[record.TopicPartition]engine.Checkpoint{}, map[record.TopicPartition]int64{}
 	for _, tp := range states {
 		current[tp], read[tp] = c.current[tp], c.read[tp]
 		if ends[tp] < read[tp] { // the topic was recreated, or a former leader has answered
@@ -92,7 +75,7 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 		for _, r := range records {
 			tp := record.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 			at := current[tp]
-			if err := at.read(r); err != nil {
+			if err := at.Read(r); err != nil {
 				return err
 			}
 			current[tp], read[tp] = at, r.Offset+1
@@ -114,9 +97,15 @@ func (c *Checkpoints) Update(ctx context.Context, log kafka.Config, admin *kafka
 func (c *Checkpoints) JournalStarts() map[record.TopicPartition]int64 {
 	starts := map[record.TopicPartition]int64{}
 	for _, at := range c.current {
-		if from, known := starts[at.journal]; at.writer != 0 && (!known || at.from < from) {
-			starts[at.journal] = at.from
+		if from, known := starts[at.Journal]; at.Writer != 0 && (!known || at.From < from) {
+			starts[at.Journal] = at.From
 		}
 	}
 	return starts
+}
+
+// groupPosition returns the group offset that mirrors a checkpoint. It shows the lag and bounds the
+// retention of the process partition; no owner reads it.
+func groupPosition(c engine.Checkpoint) kafka.Position {
+	return kafka.Position{Offset: c.Next, Metadata: fmt.Sprint("epoch ", c.Epoch)}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"reflect"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,55 +20,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
-
-func TestBidWinsOnlyIfFirstOfItsEpoch(t *testing.T) {
-	state := record.TopicPartition{Topic: "state"}
-	at := func(offset int64, epoch, sequence uint64) record.Record {
-		r := checkpoint{epoch: epoch, sequence: sequence}.record(state)
-		r.Offset = offset
-		return r
-	}
-	for name, c := range map[string]struct {
-		offset int64
-		gap    []record.Record
-		wins   bool
-	}{
-		"directly after the read":              {10, nil, true},
-		"after a late checkpoint":              {11, []record.Record{at(10, 4, 9)}, true},
-		"after a rival":                        {11, []record.Record{at(10, 5, 0)}, false},
-		"after a later epoch":                  {11, []record.Record{at(10, 6, 3)}, false},
-		"after a record that was deleted":      {12, []record.Record{at(11, 4, 9)}, false},
-		"after only records that were deleted": {12, nil, false},
-		"before the end of the read":           {0, nil, false},
-	} {
-		b := &bid{state: state, first: checkpoint{epoch: 5}, read: 10, offset: c.offset}
-		err := b.decide(func(_, _ int64, fn func(record.Record) error) error {
-			for _, r := range c.gap {
-				if err := fn(r); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if (err == nil) != c.wins {
-			t.Errorf("%s: got %v, want a win: %v", name, err, c.wins)
-		}
-	}
-}
-
-func TestLosingCheckpointIsNotCurrent(t *testing.T) {
-	winner := checkpoint{epoch: 5, next: 7, changes: 3, storageEnd: 2, writer: 1, journal: record.TopicPartition{Topic: "journal", Partition: 1}, from: 9,
-		announcement: 4, crashes: 2, suspects: []suspect{{suspectID: suspectID{txn.NewID(), 1, true}, attempts: 2, lastMs: 3}}}
-	var got checkpoint
-	for _, c := range []checkpoint{{epoch: 4}, winner, {epoch: 5, writer: 2}, {epoch: 4, sequence: 9}} {
-		if err := got.read(c.record(record.TopicPartition{})); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if !reflect.DeepEqual(got, winner) {
-		t.Errorf("got %+v, want %+v", got, winner)
-	}
-}
 
 // crashRig is a rig whose first processor loses its connections under load, with commits in its journal that
 // no checkpoint covers.
@@ -301,8 +251,7 @@ func TestWorkerNoticesDeletedProcessRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.admin.Close()
-	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
-	w.engine.add(newPartition(tp, w.p.served[tp.Topic]))
+	tp := adoptEmpty(w)
 	for range 6 {
 		if err := w.fast.Send(t.Context(), tp.Topic, 0, nil, nil); err != nil {
 			t.Fatal(err)

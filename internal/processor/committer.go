@@ -10,15 +10,17 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
 // How many batches may be on their way at once, and how large they may be together.
 const (
 	sendingMax   = 1024
-	sendingBytes = 2 * maxCommitBytes
+	sendingBytes = 2 * engine.MaxBatchBytes
 )
 
 // A request to a broker costs as much as dozens of records, and is for one partition only. So under steady load, what no
@@ -66,7 +68,7 @@ type committer struct {
 
 // sending is a batch whose effects are on their way.
 type sending struct {
-	batch *batch
+	batch *engine.Batch
 	// from is the offset of the journal behind the batch.
 	from     int64
 	bytes    int64
@@ -100,17 +102,17 @@ func (c *committer) close() {
 	c.stop(nil)
 	c.wg.Wait()
 	for len(c.answering) > 0 {
-		(<-c.answering).batch.lose(c.failure())
+		failSubmissions((<-c.answering).batch, c.failure())
 	}
 }
 
 // commit writes a batch to the journal. Once it returns nil, the batch is committed, and its effects
 // are on their way. One goroutine commits at a time.
-func (c *committer) commit(b *batch) error {
-	s := &sending{batch: b, copies: b.copies()}
-	if !b.isEmpty() {
-		b.offset = c.journal.Next()
-		value := b.marshal(c.buffer[:0])
+func (c *committer) commit(b *engine.Batch) error {
+	s := &sending{batch: b, copies: b.Copies()}
+	if !b.IsEmpty() {
+		b.Offset = c.journal.Next()
+		value := b.Marshal(c.buffer[:0])
 		s.bytes = min(int64(len(value)), sendingBytes)
 		if c.room.Acquire(c.ctx, s.bytes) != nil {
 			return c.failure()
@@ -120,17 +122,17 @@ func (c *committer) commit(b *batch) error {
 			return err
 		}
 		failpoint.Hit(failpoint.CommitAfter)
-		if cap(value) <= defaultRecordBytes {
+		if cap(value) <= txnplan.MaxRecordBytes {
 			c.buffer = value
 		}
 	}
 	s.from = c.journal.Next()
-	date(b.changes, b.saved)
+	date(b.Changes, b.StateRecords)
 	c.mu.Lock()
 	c.left++
 	c.mu.Unlock()
-	s.messages = c.fast.Deliver(c.ctx, b.messages)
-	if len(b.messages) == 0 && c.unacknowledged.Load() == 0 {
+	s.messages = c.fast.Deliver(c.ctx, b.Messages)
+	if len(b.Messages) == 0 && c.unacknowledged.Load() == 0 {
 		c.respond(s)
 	} else {
 		c.unacknowledged.Add(1)
@@ -151,7 +153,7 @@ func (c *committer) answer() {
 		case s := <-c.answering:
 			if !s.answered {
 				if _, err := s.messages.Wait(c.ctx); err != nil {
-					s.batch.lose(err)
+					failSubmissions(s.batch, err)
 					c.fail(err)
 					return
 				}
@@ -173,11 +175,11 @@ func (c *committer) answer() {
 // for the next round.
 func (c *committer) respond(s *sending) {
 	s.answered = true
-	date(s.batch.answers)
-	told := s.batch.tell()
+	date(s.batch.Responses)
+	told := completeSubmissions(s.batch)
 	c.answers.mu.Lock()
 	defer c.answers.mu.Unlock()
-	c.answers.unsent = append(c.answers.unsent, s.batch.answers...)
+	c.answers.unsent = append(c.answers.unsent, s.batch.Responses...)
 	if !told {
 		c.sendAnswers()
 	}
@@ -209,7 +211,7 @@ func (c *committer) gather(until time.Time) (round []*sending) {
 		case s := <-c.arriving:
 			round, bytes = append(round, s), bytes+s.bytes
 			// A checkpoint ends its round: it names the offsets that its own records got.
-			if len(s.batch.positions) > 0 || bytes >= roundBytes {
+			if s.batch.Checkpoint || bytes >= roundBytes {
 				return round
 			}
 			if due == nil {
@@ -228,7 +230,7 @@ func (c *committer) gather(until time.Time) (round []*sending) {
 func roundPause(round []*sending, partitions int) time.Duration {
 	answers := 0
 	for _, s := range round {
-		answers += len(s.batch.replies)
+		answers += len(s.batch.Replies)
 	}
 	pause := min(roundTime+time.Duration(partitions)*roundTimeEach, roundTimeMax)
 	return min(pause+pause*time.Duration(answers)/time.Duration(len(round)*busyBatch), checkpointInterval)
@@ -273,11 +275,11 @@ func (c *committer) send(round []*sending) (map[record.TopicPartition]int64, err
 	c.answers.mu.Unlock()
 	lists := make([][]record.Record, 0, 3*len(round))
 	for _, s := range round {
-		lists = append(lists, s.batch.changes)
+		lists = append(lists, s.batch.Changes)
 	}
 	lists = append(lists[:0], record.AggregateChanges(lists...))
 	for _, s := range round {
-		lists = append(lists, s.batch.saved)
+		lists = append(lists, s.batch.StateRecords)
 	}
 	// One topic after the other: a consumer fetches all its partitions again for as long as records trickle in.
 	for _, s := range round {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -25,17 +27,14 @@ type Read struct {
 	// batch in flight.
 	Session bool
 	// After are the ids of transactions whose effects have to be seen: those that
-	// the caller was told of. At most MaxSession, the last ones: of so many there may
+	// the caller was told of. At most cache.MaxSession, the last ones: of so many there may
 	// have been more, so an instance that yet another transaction holds is refused as if
 	// it were not owned, and the log has to be asked.
 	After []txn.ID
 }
 
-// Bounds of a Read.
-const (
-	MaxReadKeys = 1000
-	MaxSession  = 64
-)
+// MaxReadKeys is the number of keys that a Read may have.
+const MaxReadKeys = 1000
 
 // Found is the answer for one key: an instance, of version 0 if there is none,
 // or an error.
@@ -52,7 +51,7 @@ type mirrors struct {
 
 // served is a partition whose mirror is complete.
 type served struct {
-	mirror *mirror
+	mirror *cache.View
 	worker *worker
 }
 
@@ -76,7 +75,7 @@ func (m *mirrors) close(tps ...record.TopicPartition) {
 	defer m.mu.Unlock()
 	for _, tp := range tps {
 		if s := m.of[tp]; s != nil {
-			s.mirror.close()
+			s.mirror.Close()
 			delete(m.of, tp)
 		}
 	}
@@ -90,8 +89,8 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 	switch {
 	case len(r.Keys) == 0 || len(r.Keys) > MaxReadKeys:
 		return nil, txn.Errorf(errcode.InvalidArgument, "a read of %d keys; it is 1 to %d", len(r.Keys), MaxReadKeys)
-	case len(r.After) > MaxSession:
-		return nil, txn.Errorf(errcode.InvalidArgument, "a session of %d transactions; at most %d are allowed", len(r.After), MaxSession)
+	case len(r.After) > cache.MaxSession:
+		return nil, txn.Errorf(errcode.InvalidArgument, "a session of %d transactions; at most %d are allowed", len(r.After), cache.MaxSession)
 	case !p.Serves(r.Concern):
 		return nil, txn.Errorf(errcode.Unimplemented, "no Concern %q is served here", r.Concern)
 	}
@@ -115,10 +114,10 @@ func (p *Processor) Read(ctx context.Context, r Read) ([]Found, error) {
 		switch {
 		case err != nil:
 			found[i].Err = err
-		case look.value != nil:
-			found[i] = at.answer(r.Concern, key, look.value)
+		case look.Value != nil:
+			found[i] = at.answer(r.Concern, key, look.Value)
 		default:
-			misses = append(misses, miss{i: i, key: key, at: at, removed: look.removed})
+			misses = append(misses, miss{i: i, key: key, at: at, removed: look.Version})
 		}
 	}
 	if len(misses) > 0 {
@@ -141,21 +140,21 @@ func (p *Processor) Serves(concern string) bool {
 }
 
 // await looks at an instance until all that the reader must see is there.
-func (s *served) await(ctx context.Context, key string, r Read) (seen, error) {
+func (s *served) await(ctx context.Context, key string, r Read) (cache.Result, error) {
 	for {
-		look := s.mirror.look(key, r.Session, r.After)
-		if look.closed {
+		look := s.mirror.Lookup(key, r.Session, r.After)
+		if look.Closed {
 			return look, errNotOwner(r.Concern, key)
 		}
-		if look.unsure {
+		if look.Uncertain {
 			return look, txn.Errorf(errcode.Unavailable, "%s %q is about to change, maybe by what this session cannot name; read it through the log", r.Concern, key).
 				With(errdetail.NotOwner, "true")
 		}
-		if look.wait == nil {
+		if look.Wait == nil {
 			return look, nil
 		}
 		select {
-		case <-look.wait:
+		case <-look.Wait:
 		case <-ctx.Done():
 			code := errcode.DeadlineExceeded
 			if errors.Is(ctx.Err(), context.Canceled) {
@@ -170,7 +169,7 @@ func (s *served) await(ctx context.Context, key string, r Read) (seen, error) {
 // taken: the lease may be one of a later assignment, which begins after the mirrors
 // of the one before were closed.
 func (s *served) answer(concern, key string, value *rkcyv1.Instance) Found {
-	if !s.worker.lease.valid() || s.mirror.isClosed() {
+	if !s.worker.lease.valid() || s.mirror.Closed() {
 		return Found{Err: errNotOwner(concern, key)}
 	}
 	return Found{Instance: value}
@@ -191,37 +190,24 @@ func unread(logger *slog.Logger, concern string, instances int, err error) error
 	return told
 }
 
-// loadErrors says which keys of a Load have failed: all of them, or those of unreadable rows.
-type loadErrors struct {
-	all  error
-	rows map[string]error
-}
-
-// newLoadErrors interprets and logs the result of loading n keys, see Loader.
-func newLoadErrors(logger *slog.Logger, concern string, n int, found map[string]*rkcyv1.Instance, err error) loadErrors {
+// load reads instances with the Loader. It logs errors, and replaces them with errors for clients.
+func (p *Processor) load(ctx context.Context, concern string, keys []string) engine.Rows {
+	found, err := p.cfg.Loader.Load(ctx, concern, keys)
 	if err == nil {
-		return loadErrors{}
+		return engine.Rows{Instances: found}
 	}
 	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // only a list at the top counts
 	if !ok || found == nil || slices.ContainsFunc(joined.Unwrap(), func(err error) bool { return keyOf(err) == "" }) {
-		return loadErrors{all: unread(logger, concern, n, err)}
+		return engine.Rows{Err: unread(p.cfg.Logger, concern, len(keys), err)}
 	}
-	out := loadErrors{rows: map[string]error{}}
+	rows := engine.Rows{Instances: found, KeyErrs: map[string]error{}}
 	for _, err := range joined.Unwrap() {
-		out.rows[keyOf(err)] = unread(logger, concern, 1, err)
+		rows.KeyErrs[keyOf(err)] = unread(p.cfg.Logger, concern, 1, err)
 	}
-	return out
+	return rows
 }
 
 func keyOf(err error) string { return txn.AsError(err).Details[errdetail.Key] }
-
-// of returns the error for a key, or nil if it was loaded.
-func (e loadErrors) of(key string) error {
-	if e.all != nil {
-		return e.all
-	}
-	return e.rows[key]
-}
 
 type miss struct {
 	i       int
@@ -241,19 +227,18 @@ func (p *Processor) loadMisses(ctx context.Context, concern string, misses []mis
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.LoadTimeout)
 	defer cancel()
 	slices.Sort(keys)
-	loaded, err := p.cfg.Loader.Load(ctx, concern, slices.Compact(keys))
-	failed := newLoadErrors(p.cfg.Logger, concern, len(keys), loaded, err)
+	rows := p.load(ctx, concern, slices.Compact(keys))
 	for _, m := range misses {
-		if err := failed.of(m.key); err != nil {
+		if err := rows.ErrOf(m.key); err != nil {
 			found[m.i].Err = err
 			continue
 		}
-		value := loaded[m.key]
+		value := rows.Instances[m.key]
 		if value == nil {
 			value = &rkcyv1.Instance{}
 		}
 		if found[m.i] = m.at.answer(concern, m.key, value); found[m.i].Err == nil && value.GetVersion() > 0 {
-			m.at.worker.offer(directLoad{m.at.mirror, m.key, value, m.removed})
+			m.at.worker.offer(engine.Offer{View: m.at.mirror, Key: m.key, Instance: value, Version: m.removed})
 		}
 	}
 }
@@ -262,38 +247,19 @@ func errNotOwner(concern, key string) *txn.Error {
 	return txn.Errorf(errcode.Unavailable, "%s %q is not served by this processor now; ask its owner", concern, key).With(errdetail.NotOwner, "true")
 }
 
-// directLoad is an instance that a read has loaded.
-type directLoad struct {
-	mirror  *mirror
-	key     string
-	value   *rkcyv1.Instance
-	removed uint64
-}
-
 // offer gives the worker an instance to cache. It does not wait: the next read
 // loads again what was not taken.
-func (w *worker) offer(l directLoad) {
+func (w *worker) offer(l engine.Offer) {
 	select {
 	case w.offered <- l:
 	default:
 	}
 }
 
-// takeOffers caches what direct reads have loaded, where it is certain that it
-// is still true.
-func (w *worker) takeOffers() {
-	for range len(w.offered) {
-		l := <-w.offered
-		for _, p := range w.engine.order {
-			if p.mirror == l.mirror && p.mirror.stillMissing(l.key, l.removed) {
-				w.engine.loaded(p, l.key, l.value)
-			}
-		}
-	}
-}
-
 // serveDirect lets direct reads see a partition that was restored.
-func (w *worker) serveDirect(p *partition) {
-	w.p.mirrors.open(p.tp, &served{mirror: p.mirror, worker: w})
-	w.askForLease()
+func (w *worker) serveDirect(tp record.TopicPartition) {
+	if view := w.engine.View(tp); view != nil {
+		w.p.mirrors.open(tp, &served{mirror: view, worker: w})
+		w.askForLease()
+	}
 }

@@ -5,6 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -12,9 +15,10 @@ import (
 // BenchmarkDirectRead reads from a mirror of 1,000 instances, by as many goroutines
 // as there are cores.
 func BenchmarkDirectRead(b *testing.B) {
+	router := &rig{partitions: 1}
 	cfg := Config{
-		Group: "g", ResponseTopic: "r", Router: fixedRoute{}, Loader: emptyDatabase{},
-		Concerns: []Served{{Definition: listDefinition("list"), StorageGroup: "s", Topics: Topics{Process: "process"}}},
+		Group: "g", ResponseTopic: "r", Router: router, Loader: emptyDatabase{},
+		Concerns: []Served{{Definition: enginetest.ListDefinition("list"), StorageGroup: "s", Topics: engine.Topics{Process: "p", State: "s", Storage: "c", DeadLetter: "d", Journal: "j"}}},
 	}
 	p, err := New(cfg)
 	if err != nil {
@@ -22,17 +26,17 @@ func BenchmarkDirectRead(b *testing.B) {
 	}
 	w := newWorker(p, 0)
 	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
-	topic, n, err := fixedRoute{}.Route("list", "k")
+	topic, n, err := router.Route("list", "k")
 	if err != nil {
 		b.Fatal(err)
 	}
-	m := newMirror(map[string]*entry{})
+	m := cache.NewTable(record.TopicPartition{})
 	keys := make([]string, 1000)
 	for i := range keys {
 		keys[i] = fmt.Sprint("key-", i)
-		m.entries[keys[i]] = &entry{mirrored: mirrored{committed: &rkcyv1.Instance{Value: make([]byte, 200), Version: 1}}}
+		m.Load(keys[i], &rkcyv1.Instance{Value: make([]byte, 200), Version: 1})
 	}
-	p.mirrors.open(record.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m, worker: w})
+	p.mirrors.open(record.TopicPartition{Topic: topic, Partition: n}, &served{mirror: m.View(), worker: w})
 	for _, size := range []int{1, 100} {
 		for _, session := range []bool{false, true} {
 			b.Run(fmt.Sprintf("keys=%d/session=%t", size, session), func(b *testing.B) {

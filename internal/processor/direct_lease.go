@@ -63,8 +63,8 @@ func (w *worker) askForLease() {
 // partitions is renewed. Those of former generations need no lease.
 func (p *Processor) leaseOf(owned []record.TopicPartition) (record.TopicPartition, bool) {
 	for _, tp := range owned {
-		if c := p.served[tp.Topic]; c.retired == nil {
-			return record.TopicPartition{Topic: c.topics.State, Partition: tp.Partition}, true
+		if c := p.served[tp.Topic]; c.Retired == nil {
+			return record.TopicPartition{Topic: c.Topics.State, Partition: tp.Partition}, true
 		}
 	}
 	return record.TopicPartition{}, false

@@ -12,6 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/cache"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -118,7 +120,7 @@ func TestDirectReadRefusals(t *testing.T) {
 	for name, read := range map[string]Read{
 		"no key":         {Concern: "list"},
 		"too many keys":  {Concern: "list", Keys: make([]string, MaxReadKeys+1)},
-		"a long session": {Concern: "list", Keys: []string{"k"}, After: make([]txn.ID, MaxSession+1)},
+		"a long session": {Concern: "list", Keys: []string{"k"}, After: make([]txn.ID, cache.MaxSession+1)},
 	} {
 		if _, err := p.Read(ctx, read); txn.CodeOf(err) != errcode.InvalidArgument {
 			t.Errorf("%s: %v", name, err)
@@ -133,9 +135,11 @@ func TestDirectReadRefusals(t *testing.T) {
 	}
 	// A session waits for a transaction that holds the instance, and no longer than
 	// the caller.
-	at := p.mirrors.get(record.TopicPartition{Topic: r.prefix + ".list.process"})
+	tp := record.TopicPartition{Topic: r.prefix + ".list.process"}
+	locked := cache.NewTable(tp)
+	p.mirrors.open(tp, &served{mirror: locked.View(), worker: p.mirrors.get(tp).worker})
 	id := txn.NewID()
-	at.mirror.hold("nobody", id)
+	locked.AddIntent("nobody", id)
 	gone, leave := context.WithCancel(ctx)
 	leave()
 	found, err = p.Read(gone, Read{Concern: "list", Keys: []string{"nobody"}, Session: true, After: []txn.ID{id}})
@@ -143,13 +147,13 @@ func TestDirectReadRefusals(t *testing.T) {
 		t.Errorf("a hold: %v, %v", found, err)
 	}
 	// One that names as many as it can may have been told of others: the log has to say.
-	for n, refused := range map[int]bool{MaxSession - 1: false, MaxSession: true} {
+	for n, refused := range map[int]bool{cache.MaxSession - 1: false, cache.MaxSession: true} {
 		found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody", "free"}, Session: true, After: make([]txn.ID, n)})
 		if err != nil || found[1].Err != nil || (found[0].Err != nil) != refused || refused && txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 			t.Errorf("a hold of another, with %d names: %v, %v", n, found, err)
 		}
 	}
-	at.mirror.release("nobody", id)
+	locked.RemoveIntent("nobody", id)
 	stop()
 	if found, err = p.Read(ctx, Read{Concern: "list", Keys: []string{"nobody"}}); err != nil || txn.AsError(found[0].Err).Details[errdetail.NotOwner] != "true" {
 		t.Errorf("a processor that has stopped: %v, %v", found, err)
@@ -161,7 +165,7 @@ func TestDirectReadRefusals(t *testing.T) {
 func TestDirectReadNeedsALease(t *testing.T) {
 	value := &rkcyv1.Instance{Value: []byte("v"), Version: 3}
 	w := &worker{}
-	s := &served{mirror: newMirror(map[string]*entry{}), worker: w}
+	s := &served{mirror: cache.NewTable(record.TopicPartition{}).View(), worker: w}
 	refused := func() bool {
 		f := s.answer("list", "k", value)
 		return f.Instance == nil && txn.AsError(f.Err).Details[errdetail.NotOwner] == "true"
@@ -185,36 +189,16 @@ func TestDirectReadNeedsALease(t *testing.T) {
 	}
 	// The value was looked up before, by a reader that was frozen meanwhile.
 	w.lease.renew(w.lease.now(), time.Now().Add(time.Hour))
-	s.mirror.close()
+	s.mirror.Close()
 	if !refused() {
 		t.Error("the lease is of a later assignment")
 	}
 }
 
-// A session that names as many transactions as it can may have had more, unless they are of a
-// longer time than a marker needs.
-func TestCrowdedSession(t *testing.T) {
-	m := newMirror(map[string]*entry{"k": {mirrored: mirrored{committed: &rkcyv1.Instance{Version: 1}}}})
-	m.hold("k", txn.ID{1})
-	for apart, unsure := range map[time.Duration]bool{time.Millisecond: true, 2 * time.Second: false} {
-		after := make([]txn.ID, MaxSession)
-		for i := range after {
-			ms := time.UnixMilli(1_000_000).Add(time.Duration(i) * apart).UnixMilli()
-			after[i] = txn.ID{0, 0, byte(ms >> 24), byte(ms >> 16), byte(ms >> 8), byte(ms), 2, byte(i)} //nolint:gosec // as UUIDv7 begins
-		}
-		if got := m.look("k", true, after); got.unsure != unsure || got.wait != nil {
-			t.Errorf("%v apart: unsure is %v", apart, got.unsure)
-		}
-		if got := m.look("k", true, after[1:]); got.unsure {
-			t.Errorf("%v apart: one less is unsure", apart)
-		}
-	}
-}
-
 // After a change of partitions a worker may also own previous process topics.
 func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
-	p := &Processor{served: map[string]*servedConcern{
-		"process.1": {retired: &retired{}}, "process.2": {topics: Topics{State: "state.2"}},
+	p := &Processor{served: map[string]*engine.Concern{
+		"process.1": {Retired: &engine.Retirement{}}, "process.2": {Topics: engine.Topics{State: "state.2"}},
 	}}
 	before, now := record.TopicPartition{Topic: "process.1", Partition: 1}, record.TopicPartition{Topic: "process.2", Partition: 2}
 	if at, owned := p.leaseOf([]record.TopicPartition{before, now}); !owned || at != (record.TopicPartition{Topic: "state.2", Partition: 2}) {
@@ -222,54 +206,6 @@ func TestLeaseIsOfTheCurrentGeneration(t *testing.T) {
 	}
 	if at, owned := p.leaseOf([]record.TopicPartition{before}); owned {
 		t.Errorf("%v for a partition that nobody reads from", at)
-	}
-}
-
-// What a batch changes is not seen before it lands, also if the next one has
-// changed it again.
-func TestMirrorShowsWhatHasLanded(t *testing.T) {
-	first, second, third := &rkcyv1.Instance{Version: 1}, &rkcyv1.Instance{Version: 2}, &rkcyv1.Instance{Version: 3}
-	p := newPartition(record.TopicPartition{}, nil)
-	m, en := p.mirror, &entry{part: p, key: "k", instance: second}
-	m.add(en)
-	m.set(en, first)
-	m.change(en, 1)
-	values := valuesOf([]*entry{en})
-	en.instance = third
-	m.change(en, 2)
-	if got := m.look("k", false, nil); got.value != first || got.wait != nil {
-		t.Errorf("eventual: %v", got)
-	}
-	waiting := m.look("k", true, nil)
-	if waiting.wait == nil {
-		t.Error("a session does not wait")
-	}
-	m.commit(1, []*entry{en}, values)
-	select {
-	case <-waiting.wait:
-	default:
-		t.Error("nobody was woken")
-	}
-	if got := m.look("k", false, nil); got.value != second {
-		t.Errorf("after the first batch: %v", got.value)
-	}
-	if got := m.look("k", true, nil); got.wait == nil {
-		t.Error("the second batch is not waited for")
-	}
-	m.commit(2, []*entry{en}, valuesOf([]*entry{en}))
-	if got := m.look("k", true, nil); got.value != third || got.wait != nil {
-		t.Errorf("after the second batch: %v", got)
-	}
-	if !m.stillMissing("other", 0) {
-		t.Error("nothing was removed")
-	}
-	m.remove(en)
-	if m.stillMissing("other", 0) {
-		t.Error("an instance left the cache, which may be any")
-	}
-	m.close()
-	if got := m.look("k", true, nil); !got.closed || got.value != nil {
-		t.Errorf("closed: %v", got)
 	}
 }
 

@@ -6,8 +6,7 @@
 //
 //	poll ► decode ► load misses ► engine (pure) ► ONE record in the journal ► effects are sent
 //
-// The engine has no clock, no I/O and no goroutine: the same records in the
-// same order give the same output. A partition passes through these states:
+// Package engine has the transaction logic. A partition passes through these states:
 //
 //	assigned (paused) ─► restoring ─► running ─► revoked
 //	                        ▲            │

@@ -2,66 +2,15 @@ package processor
 
 import (
 	"context"
-	"maps"
-	"runtime/debug"
-	"slices"
+	"math"
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
-
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
-
-// refusals are the codes that say no for good. gRPC has other numbers for them.
-var refusals = map[codes.Code]errcode.Code{
-	codes.InvalidArgument: errcode.InvalidArgument, codes.NotFound: errcode.NotFound, codes.AlreadyExists: errcode.AlreadyExists,
-	codes.FailedPrecondition: errcode.FailedPrecondition, codes.PermissionDenied: errcode.PermissionDenied,
-	codes.Unauthenticated: errcode.Unauthenticated, codes.Unimplemented: errcode.Unimplemented,
-}
-
-// isRefusal reports whether the answer will be the same however often the other service is asked.
-func isRefusal(err error) bool {
-	return slices.Contains(slices.Collect(maps.Values(refusals)), txn.CodeOf(err))
-}
-
-// run makes the call, for at most so long. It needs no engine.
-func (c *outsideCall) run(ctx context.Context, timeout time.Duration) (out *called) {
-	out = &called{outsideCall: c}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	defer func() {
-		if r := recover(); r != nil {
-			out.panicked = string(debug.Stack())
-			out.err = txn.Errorf(errcode.Internal, "the handler of %s panicked: %v", c.command.name, r)
-		}
-	}()
-	instance, failure := c.part.concern.commands.decode(c.instance, c.call.Key())
-	if failure != nil {
-		out.err = failure
-		return out
-	}
-	in := c.command.own.NewPayload()
-	if out.err = (payload{c.step.GetPayload(), c.step.GetInputs(), c.results}).decode("payload", c.command.name, in); out.err != nil {
-		return out
-	}
-	call := c.call
-	call.Context = ctx
-	result, err := c.command.outside.Call(call, instance, in)
-	if err == nil {
-		out.value, out.err = proto.Marshal(result)
-		return out
-	}
-	if s, ok := status.FromError(err); ok && refusals[s.Code()] != 0 {
-		err = txn.Errorf(refusals[s.Code()], "%w", err)
-	}
-	out.err = err
-	return out
-}
 
 // callQueue makes the calls of one command, so many at a time. The others wait in order.
 type callQueue struct {
@@ -101,14 +50,11 @@ type callScope struct {
 }
 
 // makeCalls starts what a batch asked for, which is in the journal now.
-func (w *worker) makeCalls(calls []*outsideCall) {
+func (w *worker) makeCalls(calls []*engine.Call) {
 	for _, c := range calls {
-		if w.engine.parts[c.part.tp] != c.part {
-			continue // the next owner calls
-		}
-		ctx := w.scopeOf(c.part.tp).ctx
+		ctx := w.scopeOf(c.Partition).ctx
 		w.calling.Add(1)
-		w.p.queues[c.command].do(c.command.outside.Parallel, func() {
+		w.p.queues[c.Command].do(c.Command.External.Parallel, func() {
 			defer w.calling.Done()
 			w.makeCall(ctx, c)
 		})
@@ -134,12 +80,12 @@ func (w *worker) scopeOf(tp record.TopicPartition) callScope {
 // although it still has its place among those that run.
 const lateCall = time.Second
 
-func (w *worker) makeCall(ctx context.Context, c *outsideCall) {
+func (w *worker) makeCall(ctx context.Context, c *engine.Call) {
 	if ctx.Err() != nil {
 		return
 	}
 	var once sync.Once
-	tell := func(r *called) {
+	tell := func(r *engine.CallResult) {
 		once.Do(func() {
 			select {
 			case w.called <- r:
@@ -147,26 +93,26 @@ func (w *worker) makeCall(ctx context.Context, c *outsideCall) {
 			}
 		})
 	}
-	timeout := c.command.outside.Timeout
-	if c.untilMs != never {
-		timeout = min(timeout, time.UnixMilli(c.untilMs).Sub(w.cfg.Now()))
+	timeout := c.Command.External.Timeout
+	if c.DeadlineMs != math.MaxInt64 {
+		timeout = min(timeout, time.UnixMilli(c.DeadlineMs).Sub(w.cfg.Now()))
 	}
 	if timeout <= 0 {
-		tell(&called{outsideCall: c, err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.command.outside.Parallel)})
+		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.ResourceExhausted, "%d other calls were under way all the time, the limit", c.Command.External.Parallel)})
 		return
 	}
-	describe := []any{"txn_id", c.call.TxnID().String(), "concern", c.call.Concern(), "key", c.call.Key(), "command", c.command.name}
+	describe := []any{"txn_id", c.Context.TxnID().String(), "concern", c.Context.Concern(), "key", c.Context.Key(), "command", c.Command.Name}
 	defer time.AfterFunc(timeout+lateCall, func() {
 		if ctx.Err() == nil {
 			w.cfg.Logger.Error("a handler that calls another service does not end with its context; it is called again while it still runs", describe...)
 		}
-		tell(&called{outsideCall: c, err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
+		tell(&engine.CallResult{Call: c, Err: txn.Errorf(errcode.DeadlineExceeded, "the handler has not come back after %v", timeout)})
 	}).Stop()
 	ctxCall, done := w.p.telemetry.call(ctx, c)
-	r := c.run(ctxCall, timeout)
-	done(r.err)
-	if r.panicked != "" {
-		w.cfg.Logger.Error("handler panicked", append(describe, "error", r.err, "stack", r.panicked)...)
+	r := c.Run(ctxCall, timeout)
+	done(r.Err)
+	if r.Stack != "" {
+		w.cfg.Logger.Error("handler panicked", append(describe, "error", r.Err, "stack", r.Stack)...)
 	}
 	tell(r)
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -22,7 +23,7 @@ func outside(name string, o concern.External, call func(concern.Call) error) con
 	o.Call = func(ctx concern.Call, _, _ proto.Message) (proto.Message, error) {
 		return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx)
 	}
-	return concern.Command{Name: name, NewPayload: newList, NewResult: newList, External: &o}
+	return concern.Command{Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList, External: &o}
 }
 
 // pay runs a saga that calls another service, and stores what it said.

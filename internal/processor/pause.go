@@ -4,9 +4,6 @@ import (
 	"maps"
 
 	"github.com/rocketcycle/rocketcycle/internal/record"
-	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // PauseSet says which partitions are paused, and which edges are fenced: what those
@@ -52,16 +49,11 @@ func (s *PauseSet) clone() *PauseSet {
 	return out
 }
 
-// errFenced returns the refusal of a visit with which a fenced edge submits a
-// transaction; nil for any other. Nothing of the transaction has run yet.
-func (s *PauseSet) errFenced(v *rkcyv1.Visit) *txn.Error {
-	if s == nil || len(s.fenced) == 0 || !s.fenced[v.GetTxn().GetReplyTo().GetEdge()] {
+func (s *PauseSet) fencedEdges() map[uint64]bool {
+	if s == nil {
 		return nil
 	}
-	if v.GetVisit() != 0 || v.GetAttempt() != 1 || v.GetTxn().GetIdempotency() != nil && !v.GetCheckIdempotency() {
-		return nil // of a transaction that was taken in before
-	}
-	return txn.Errorf(errcode.Unavailable, "the edge that submitted it was fenced: it did not acknowledge a version of the platform in time; nothing took effect")
+	return s.fenced
 }
 
 // Has reports whether a partition is paused.
@@ -70,7 +62,7 @@ func (s *PauseSet) Has(concern string, partition int32) bool {
 }
 
 func (w *worker) isPaused(tp record.TopicPartition) bool {
-	return w.paused.Has(w.p.served[tp.Topic].commands.def.Name, tp.Partition)
+	return w.paused.Has(w.p.served[tp.Topic].Name(), tp.Partition)
 }
 
 // applyPauses takes paused partitions out of the engine, as if they were given away,
@@ -82,9 +74,9 @@ func (w *worker) applyPauses() {
 		return
 	}
 	before := w.paused
-	w.paused, w.engine.orders = next, next
+	w.paused = next
 	for _, tp := range w.ownedPartitions() {
-		name := w.p.served[tp.Topic].commands.def.Name
+		name := w.p.served[tp.Topic].Name()
 		switch was, is := before.Has(name, tp.Partition), next.Has(name, tp.Partition); {
 		case is && !was:
 			if err := w.group.Pause(tp); err != nil {

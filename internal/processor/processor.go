@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -35,7 +36,7 @@ type Loader interface {
 // Served is a Concern that a processor serves.
 type Served struct {
 	Definition concern.Definition
-	Topics     Topics
+	Topics     engine.Topics
 	// Generation is the generation of Topics.
 	Generation uint32
 	// StorageGroup is the consumer group of the primary target's storage
@@ -126,18 +127,11 @@ func (c Config) WithDefaults() Config {
 	}
 	def(&c.Workers, defaults.Workers)
 	def(&c.BatchMax, defaults.BatchMax)
-	def(&c.StateRecords, 20_000)
 	if c.CacheBytes == 0 {
 		c.CacheBytes = defaults.CacheBytes
 	}
 	if c.OverlayBytes == 0 {
 		c.OverlayBytes = c.CacheBytes
-	}
-	if c.IdempotencyWindow == nil {
-		c.IdempotencyWindow = defaultClaimWindow
-	}
-	if c.IdempotencyBytes == 0 {
-		c.IdempotencyBytes = defaultClaimBytes
 	}
 	if c.ConfigSet == nil {
 		c.ConfigSet = func() *concern.ConfigSet { return nil }
@@ -192,7 +186,7 @@ func (c Config) Validate() error {
 			faults = append(faults, fmt.Errorf("concern %q is there twice", s.Definition.Name))
 		}
 		seen[s.Definition.Name] = true
-		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.Error, t.Journal, s.StorageGroup}, "") {
+		if t := s.Topics; slices.Contains([]string{t.Process, t.State, t.Storage, t.DeadLetter, t.Journal, s.StorageGroup}, "") {
 			faults = append(faults, fmt.Errorf("concern %q: topics and storage group are needed", s.Definition.Name))
 		}
 	}
@@ -202,19 +196,19 @@ func (c Config) Validate() error {
 // Processor serves the partitions that the consumer group gives it.
 type Processor struct {
 	cfg       Config
-	served    map[string]*servedConcern
+	served    map[string]*engine.Concern
 	telemetry *processorTelemetry
-	// retired has the Concern of each process topic of a former generation.
-	retired map[string]string
+	// storage has the configuration of each current process topic, for its storage group.
+	storage map[string]Served
 	parents map[string]bool // Concerns that others refer to
 	// queues are those of the commands that call other services.
-	queues map[*command]*callQueue
+	queues map[*engine.Command]*callQueue
 
 	mu      sync.Mutex
 	workers []*worker
 
 	mirrors mirrors
-	// attempts is the engineConfig.exclusive of all workers.
+	// attempts is the engine.Config.exclusive of all workers.
 	attempts sync.Mutex
 }
 
@@ -224,25 +218,26 @@ func New(cfg Config) (*Processor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
 	}
-	p := &Processor{cfg: cfg, served: map[string]*servedConcern{}, retired: map[string]string{}, queues: map[*command]*callQueue{}}
+	p := &Processor{cfg: cfg, served: map[string]*engine.Concern{}, storage: map[string]Served{}, queues: map[*engine.Command]*callQueue{}}
 	for _, s := range cfg.Concerns {
-		set, err := newCommandSet(s.Definition)
+		set, err := engine.NewCommandSet(s.Definition)
 		if err != nil {
 			return nil, fmt.Errorf("processor: %w", err)
 		}
-		for _, c := range set.byName {
-			if c.outside != nil {
+		for c := range set.All() {
+			if c.External != nil {
 				p.queues[c] = &callQueue{}
 			}
 		}
-		p.served[s.Topics.Process] = &servedConcern{
-			commands: set, topics: s.Topics, generation: s.Generation, storageGroup: s.StorageGroup, applied: s.Applied, parent: s.Parent,
+		p.served[s.Topics.Process] = &engine.Concern{
+			Commands: set, Topics: s.Topics, Generation: s.Generation, Parent: s.Parent,
 		}
+		p.storage[s.Topics.Process] = s
 		if err := p.addRetired(s, set); err != nil {
 			return nil, err
 		}
 	}
-	p.parents = parentsOf(p.served)
+	p.parents = engine.ParentsOf(p.served)
 	var err error
 	if p.telemetry, err = newProcessorTelemetry(cfg, p.served); err != nil {
 		return nil, fmt.Errorf("processor: %w", err)
@@ -279,7 +274,7 @@ func (p *Processor) Settled() bool {
 
 // Status is what a processor tells about itself.
 type Status struct {
-	Stats Stats
+	Stats engine.Stats
 	// Partitions owned, and how many of them are being restored.
 	Partitions, Restoring int
 	// CacheBytes used, of which PinnedBytes may not be evicted; Instances is
@@ -294,7 +289,7 @@ type Status struct {
 	// Sending is the number of committed batches whose effects are not all in the log yet.
 	Sending int
 	// Waiting is at most a second old.
-	Waiting Waiting
+	Waiting engine.Waiting
 	// Stalls lists the owned partitions that cannot make progress.
 	Stalls []Stall
 }
@@ -329,4 +324,46 @@ func (p *Processor) Status() Status {
 		}
 	}
 	return sum
+}
+
+// Retired is a process topic of a former generation of a Concern that is served.
+// What still comes there is passed on to the current one, and what names it as a
+// place is understood.
+type Retired struct {
+	Process, State, Journal string
+	// Ends are the offsets, by partition, up to which its records are in the current one.
+	Ends []int64
+}
+
+// addRetired makes the topics of former generations known to a processor.
+func (p *Processor) addRetired(s Served, set *engine.CommandSet) error {
+	if len(s.Retired) == 0 {
+		return nil
+	}
+	counter, ok := p.cfg.Router.(interface{ Partitions(concern string) int32 })
+	if !ok {
+		return fmt.Errorf("processor: %T cannot tell how many partitions %s has", p.cfg.Router, s.Definition.Name)
+	}
+	for _, r := range s.Retired {
+		p.served[r.Process] = &engine.Concern{
+			Commands: set, Topics: engine.Topics{Process: r.Process, State: r.State, Journal: r.Journal},
+			Retired: &engine.Retirement{Concern: s.Definition.Name, Process: s.Topics.Process, Partitions: counter.Partitions(s.Definition.Name), Ends: r.Ends},
+		}
+	}
+	return nil
+}
+
+// Owned returns the numbers of the partitions that the processor owns, by
+// Concern. Safe for concurrent use.
+func (p *Processor) Owned() map[string][]int32 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	out := map[string][]int32{}
+	for _, w := range p.workers {
+		for _, tp := range w.ownedPartitions() {
+			name := p.served[tp.Topic].Name()
+			out[name] = append(out[name], tp.Partition)
+		}
+	}
+	return out
 }

@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
@@ -36,7 +38,7 @@ type rig struct {
 	pauses     atomic.Pointer[PauseSet]
 	processors sync.Map // *Processor, all that were started
 	submitted  atomic.Int64
-	outside    []concern.Command // besides those of listDefinition
+	outside    []concern.Command // besides those of enginetest.ListDefinition
 }
 
 // submit implements kafka.Owner: some records are given to their owner, which cannot always say so.
@@ -136,16 +138,16 @@ func newRigOn(t *testing.T, cfg kafka.Config, partitions int32) *rig {
 
 // config is that of a processor.
 func (r *rig) config(session time.Duration) Config {
-	lists := listDefinition("list")
+	lists := enginetest.ListDefinition("list")
 	lists.Commands = append(lists.Commands, r.outside...)
 	return Config{
 		Stream: r.cfg, Group: r.prefix + ".process", ResponseTopic: r.prefix + ".response", Router: r,
 		Loader: emptyDatabase{}, SessionTimeout: session, Logger: r.cfg.Logger, Pauses: r.pauses.Load,
 		Concerns: []Served{{
 			Definition: lists, StorageGroup: r.prefix + ".storage",
-			Topics: Topics{
+			Topics: engine.Topics{
 				Process: r.prefix + ".list.process", State: r.prefix + ".list.state",
-				Storage: r.prefix + ".list.storage", Error: r.prefix + ".list.error", Journal: r.prefix + ".list.journal",
+				Storage: r.prefix + ".list.storage", DeadLetter: r.prefix + ".list.dead-letter", Journal: r.prefix + ".list.journal",
 			},
 		}},
 	}
@@ -398,3 +400,5 @@ func TestProcessorTakesInPartitionsUnderLoad(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+type list = enginetest.List

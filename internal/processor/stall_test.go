@@ -1,17 +1,24 @@
 package processor
 
 import (
+	"context"
 	"errors"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 	var s stallSet
 	tp, start := record.TopicPartition{Topic: "t"}, time.Unix(1000, 0)
-	derived := []condition{{tp: tp, reason: stallDatabaseBehind, grace: stallGrace}}
+	derived := []engine.Condition{{Partition: tp, Reason: engine.ReasonDatabaseBehind, Grace: stallGrace}}
 	s.set(restoreCondition(tp, errors.New("first")), start)
 	s.setDerived(derived, start)
 	if got := s.lasting(start.Add(stallGrace - 1)); len(got) != 0 {
@@ -24,7 +31,7 @@ func TestConditionIsReportedAfterItsGracePeriod(t *testing.T) {
 		t.Fatalf("after the grace period: %v, want both conditions", got)
 	}
 	s.setDerived(nil, now)
-	if got := s.lasting(now); len(got) != 1 || got[0].cause != "the restore keeps failing: second" || !got[0].since.Equal(start) {
+	if got := s.lasting(now); len(got) != 1 || got[0].Cause != "the restore keeps failing: second" || !got[0].since.Equal(start) {
 		t.Fatalf("after the derived condition ended: %v, want the latest error with the first start time", got)
 	}
 	s.clear(tp, stallRestoreFailing)
@@ -52,32 +59,65 @@ func TestOnlyRepeatedCommitFailuresAreReported(t *testing.T) {
 
 // A stale group offset would make an idle partition look stalled.
 func TestFailedCheckpointOfIdlePartitionIsRepeated(t *testing.T) {
-	w := &worker{engine: newTable(t).engines["alpha"].engine}
-	p := w.engine.order[0]
-	w.p = &Processor{served: w.engine.cfg.served}
-	idle := &batch{positions: []batchPart{p.place()}}
-	w.engine.checkpoints(idle, journalPosition{})
+	w, _ := newCommittingWorker(t)
+	tp := adoptEmpty(w)
+	idle, err := w.engine.Ready(true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.engine.Committed()
+	w.engine.Delivered(idle, nil, engine.JournalPosition{})
 	for _, failed := range []bool{false, true, false} {
 		w.dirty = false
-		w.checkpointWrite = &checkpointWrite{checkpoints: map[record.TopicPartition]checkpoint{p.tp: p.checkpoint}, failed: failed, done: make(chan struct{})}
+		w.checkpointWrite = &checkpointWrite{checkpoints: map[record.TopicPartition]engine.Checkpoint{tp: {}}, failed: failed, done: make(chan struct{})}
 		close(w.checkpointWrite.done)
 		w.awaitCheckpoints()
-		if repeated := len(w.engine.checkpoints(idle, journalPosition{})) > 0; repeated != failed || w.dirty != failed {
+		if repeated := len(w.engine.Delivered(idle, nil, engine.JournalPosition{})) > 0; repeated != failed || w.dirty != failed {
 			t.Errorf("write failed: %v; repeated: %v, checkpoint scheduled: %v", failed, repeated, w.dirty)
 		}
 	}
 }
 
-func TestFullIdempotencyMemoryIsACondition(t *testing.T) {
-	x := newTable(t)
-	e := x.engines["alpha"].engine
-	e.cfg.claimBytes = 1
-	if got := e.conditions(); len(got) != 0 {
-		t.Fatalf("without records: %v", got)
+// violatingDatabase violates an invariant of the engine when a partition loads the key "violate".
+type violatingDatabase struct {
+	emptyDatabase
+	partition record.TopicPartition
+}
+
+func (d violatingDatabase) Load(_ context.Context, _ string, keys []string) (map[string]*rkcyv1.Instance, error) {
+	if slices.Contains(keys, "violate") {
+		invariant.Fail(d.partition, "on purpose")
 	}
-	x.submitAs(request{key: "k", print: "a"}, "alpha/k0 Append")
-	x.rest()
-	if got := e.conditions(); len(got) != 1 || got[0].reason != stallDatabaseBehind {
-		t.Errorf("with a record that the database lacks: %v", got)
+	return nil, nil
+}
+
+func TestViolatedInvariantStopsOnlyItsPartition(t *testing.T) {
+	r := newRig(t, 2)
+	topic, partition, _ := r.Route("list", "violate")
+	other := "k"
+	for record.PartitionFor([]byte(other), 2) == partition {
+		other += "k"
+	}
+	p, _ := r.startWith(func(c *Config) {
+		c.Loader = violatingDatabase{partition: record.TopicPartition{Topic: topic, Partition: partition}}
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	var violating sync.WaitGroup
+	defer violating.Wait()
+	defer cancel()
+	if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, other)); err != nil {
+		t.Fatal(err)
+	}
+	violating.Go(func() {
+		if _, err := txn.Do(ctx, r.client, listStep(txn.CommandCreate, "violate")); err == nil {
+			t.Error("the stopped partition has committed a transaction")
+		}
+	})
+	await(t, "the stall is reported", func() bool { return len(p.Status().Stalls) > 0 })
+	if _, err := txn.Do(ctx, r.client, listStep("Append", other)); err != nil {
+		t.Errorf("the other partition: %v", err)
+	}
+	if got := p.Status().Stalls; len(got) != 1 || got[0].Reason != stallInvariant || got[0].Partition != partition || len(p.ReadsDirectly()) > 1 {
+		t.Errorf("stalls %+v, direct reads of %v", got, p.ReadsDirectly())
 	}
 }

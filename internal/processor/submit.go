@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -15,26 +16,27 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// submission is a record that an edge has given to the owner of its partition, and not to the log.
+// submission is an engine.Submission whose edge waits for the result. It is its own Tag.
 type submission struct {
+	engine.Submission
 	edge   uint64
-	record record.Record
 	worker *worker
 	done   chan submitted
-	// asksOnly: it has only questions for the position, which nobody looks for in the log.
-	asksOnly bool
+}
+
+func submissionOf(s *engine.Submission) *submission { return s.Tag.(*submission) } //nolint:forcetypeassert // set by Submit
+
+// decline tells edges to append their records to the log.
+func decline(submissions []*engine.Submission) {
+	for _, s := range submissions {
+		submissionOf(s).end(nil, kafka.ErrNotTaken)
+	}
 }
 
 // submitted is what became of a submission.
 type submitted struct {
 	answers [][]byte
 	err     error
-}
-
-// reply is an answer for an edge.
-type reply struct {
-	edge  uint64
-	value []byte
 }
 
 func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answers, err} }
@@ -44,19 +46,19 @@ func (s *submission) end(answers [][]byte, err error) { s.done <- submitted{answ
 // A refused record belongs in the log. After an error all do, with their numbers, since
 // they may have been taken. Safe for concurrent use.
 func (p *Processor) Submit(ctx context.Context, edge uint64, records ...record.Record) (answers [][]byte, refused []bool, err error) {
-	all, byWorker := make([]submission, len(records)), map[*worker][]*submission{}
+	all, byWorker := make([]submission, len(records)), map[*worker][]*engine.Submission{}
 	for i, r := range records {
 		at := p.mirrors.get(record.TopicPartition{Topic: r.Topic, Partition: r.Partition})
-		if at == nil || !writerid.IsEdge(r.Writer) || r.Sequence == 0 || p.served[r.Topic].retired != nil {
+		if at == nil || !writerid.IsEdge(r.Writer) || r.Sequence == 0 || p.served[r.Topic].Retired != nil {
 			continue
 		}
-		if p.parents[p.served[r.Topic].commands.def.Name] && !onlyClaims(&r) {
+		if p.parents[p.served[r.Topic].Name()] && !onlyClaims(&r) {
 			continue
 		}
-		r.Offset, r.Time = directOffset, p.cfg.Now()
+		r.Time = p.cfg.Now()
 		r.Date(time.Now())
-		all[i] = submission{edge: edge, record: r, worker: at.worker, done: make(chan submitted, 1)}
-		byWorker[at.worker] = append(byWorker[at.worker], &all[i])
+		all[i] = submission{Submission: engine.Submission{Record: r, Tag: &all[i]}, edge: edge, worker: at.worker, done: make(chan submitted, 1)}
+		byWorker[at.worker] = append(byWorker[at.worker], &all[i].Submission)
 	}
 	for w, list := range byWorker {
 		select {
@@ -95,125 +97,46 @@ func (s *submission) wait(ctx context.Context) submitted {
 	case <-s.worker.base.Done():
 		why = "ends"
 	}
-	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.record.Topic, s.record.Partition, why)}
-}
-
-// directOffset is the offset of a record that did not come through the log.
-const directOffset = -2
-
-func isDirect(r *record.Record) bool { return r.Offset == directOffset }
-
-// overtakes reports whether a record that came directly has to come through the log, since
-// something may be there that counts for it: what parents are told of children, the marker behind
-// which a read has to see an instance, how a transaction with the same idempotency key ended. What
-// cannot be worked on is looked at there, too.
-func (e *engine) overtakes(in *input) bool {
-	if in.fault == nil && in.other.GetPositionRequest() != nil {
-		return len(in.part.holds) > 0 // a marker changes nothing without a hold
-	}
-	if in.fault != nil || in.visit == nil {
-		return true
-	}
-	if in.visit.GetCheckIdempotency() {
-		return in.part.claims.running[in.visit.GetTxn().GetIdempotency().GetKey()] != nil
-	}
-	of, key := protocol.Instance(in.visit)
-	return e.parents[of] || e.wouldBeStale(in.part, in.visit, key)
-}
-
-// hop sends a record that came directly through the log.
-func (e *engine) hop(in *input) {
-	e.stats.Hops++
-	r := &in.record
-	m := record.Record{Topic: r.Topic, Partition: r.Partition, Key: r.Key, Value: r.Value, Headers: r.Headers, Aggregatable: true}
-	e.count(&m)
-	e.out.messages = append(e.out.messages, m)
+	return submitted{err: txn.Errorf(errcode.Unavailable, "%s[%d]: the owner %s", s.Record.Topic, s.Record.Partition, why)}
 }
 
 // submittedBytes is how much of what waits is taken in at once: some hundred requests.
 const submittedBytes = 128 << 10
 
 // moreSubmitted adds submissions that are waiting.
-func (w *worker) moreSubmitted(all []*submission) []*submission {
+func (w *worker) moreSubmitted(all []*engine.Submission) []*engine.Submission {
 	for i, size := 0, 0; i < len(all); i++ {
-		if size += len(all[i].record.Value); i == len(all)-1 && size < submittedBytes && len(w.submissions) > 0 {
+		if size += len(all[i].Record.Value); i == len(all)-1 && size < submittedBytes && len(w.submissions) > 0 {
 			all = append(all, <-w.submissions...)
 		}
 	}
 	return all
 }
 
-// decodeSubmitted adds what was submitted to the inputs. The last input of a submission has it.
-func (w *worker) decodeSubmitted(s *submission) {
-	w.builtBytes += len(s.record.Value)
-	s.asksOnly = true
-	w.unpacked = s.record.SplitTo(w.unpacked[:0])
-	for _, r := range w.unpacked {
-		in := w.engine.decode(r)
-		if in == nil {
-			s.end(nil, kafka.ErrNotTaken)
-			return
-		}
-		w.inputs, s.asksOnly = append(w.inputs, in), s.asksOnly && in.other.GetPositionRequest() != nil
-	}
-	w.inputs[len(w.inputs)-1].submission = s
-}
-
-// refuse drops the inputs of some partitions, nil for all of them and what the batch being built has
-// taken, and tells edges that their records were not taken.
-func (w *worker) refuse(tps []record.TopicPartition) {
-	w.inputs = slices.DeleteFunc(w.inputs, func(in *input) bool {
-		if tps != nil && !slices.Contains(tps, in.part.tp) {
-			return false
-		}
-		if s := in.submission; s != nil {
-			s.end(nil, kafka.ErrNotTaken)
-		}
-		return true
-	})
-	if tps == nil {
-		for _, s := range w.taken {
-			s.end(nil, kafka.ErrNotTaken)
-		}
-		w.taken = nil
-	}
-}
-
-// copies returns the submitted records for the log, so that whoever looks there sees them, too. Their
-// numbers make them repeats.
-func (b *batch) copies() []record.Record {
-	out := make([]record.Record, 0, len(b.submitted))
-	for _, s := range b.submitted {
-		if !s.asksOnly {
-			out = append(out, s.record)
-		}
-	}
-	return out
-}
-
-// lose ends the submissions of a batch of which nobody knows whether it counts, or whose messages may
+// failSubmissions ends the submissions of a batch of which nobody knows whether it counts, or whose messages may
 // not have arrived.
-func (b *batch) lose(err error) {
-	for _, s := range b.submitted {
-		s.end(nil, err)
+func failSubmissions(b *engine.Batch, err error) {
+	for _, s := range b.Submissions {
+		submissionOf(s).end(nil, err)
 	}
-	b.submitted = nil
+	b.Submissions = nil
 }
 
-// tell ends the submissions of a batch that is committed, and whose messages have arrived. Each edge
+// completeSubmissions ends the submissions of a batch that is committed, and whose messages have arrived. Each edge
 // gets what the batch has for it, once. It reports whether that were all answers.
-func (b *batch) tell() bool {
-	if len(b.submitted) == 0 {
-		return len(b.replies) == 0
+func completeSubmissions(b *engine.Batch) bool {
+	if len(b.Submissions) == 0 {
+		return len(b.Replies) == 0
 	}
 	answers := map[uint64][][]byte{}
-	for _, r := range b.replies {
-		answers[r.edge] = append(answers[r.edge], r.value)
+	for _, r := range b.Replies {
+		answers[r.Edge] = append(answers[r.Edge], r.Value)
 	}
-	for _, s := range b.submitted {
+	for _, one := range b.Submissions {
+		s := submissionOf(one)
 		s.end(answers[s.edge], nil)
 		delete(answers, s.edge)
 	}
-	b.submitted = nil
+	b.Submissions = nil
 	return len(answers) == 0
 }

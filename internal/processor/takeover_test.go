@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -24,7 +25,7 @@ func TestTakeoverRefusesOutdatedProcessor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer producer.Close()
-	settled := checkpoint{epoch: 1, announcement: announcement}.record(r.partitionsOf("state")[0])
+	settled := engine.Checkpoint{Epoch: 1, Announcement: announcement}.Record(r.partitionsOf("state")[0])
 	if _, err := producer.Deliver(ctx, []record.Record{settled}).Wait(ctx); err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
@@ -20,7 +21,7 @@ type processorTelemetry struct {
 	group                                  string
 	total, queue, execution, commit, kafka metric.Float64Histogram
 	calls                                  metric.Float64Histogram
-	commands                               map[*command]*commandTelemetry
+	commands                               map[*engine.Command]*commandTelemetry
 	done, failed                           []metric.RecordOption
 }
 
@@ -31,13 +32,13 @@ type commandTelemetry struct {
 }
 
 // newProcessorTelemetry returns nil if nobody measures or traces.
-func newProcessorTelemetry(cfg Config, served map[string]*servedConcern) (*processorTelemetry, error) {
+func newProcessorTelemetry(cfg Config, served map[string]*engine.Concern) (*processorTelemetry, error) {
 	if cfg.MeterProvider == nil && cfg.TracerProvider == nil {
 		return nil, nil //nolint:nilnil // nobody is told
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	t := &processorTelemetry{
-		group: cfg.Group, commands: map[*command]*commandTelemetry{},
+		group: cfg.Group, commands: map[*engine.Command]*commandTelemetry{},
 		total: i.Histogram("rkcy.step.duration"), queue: i.Histogram("rkcy.step.queue.duration"),
 		execution: i.Histogram("rkcy.step.execution.duration"), commit: i.Histogram("rkcy.step.commit.duration"),
 		kafka: i.Histogram("rkcy.commit.duration"), calls: i.Histogram("rkcy.call.duration"),
@@ -49,12 +50,12 @@ func newProcessorTelemetry(cfg Config, served map[string]*servedConcern) (*proce
 		t.tracer = cfg.TracerProvider.Tracer(telemetry.Scope)
 	}
 	for _, s := range served {
-		name := s.commands.def.Name
+		name := s.Name()
 		byConcern := recordOption(attribute.String(telemetry.LabelConcern, name))
-		for _, c := range s.commands.byName {
+		for c := range s.Commands.All() {
 			t.commands[c] = &commandTelemetry{
-				concern: name, command: c.name, byConcern: byConcern,
-				byCommand: recordOption(attribute.String(telemetry.LabelConcern, name), attribute.String(telemetry.LabelCommand, c.name)),
+				concern: name, command: c.Name, byConcern: byConcern,
+				byCommand: recordOption(attribute.String(telemetry.LabelConcern, name), attribute.String(telemetry.LabelCommand, c.Name)),
 			}
 		}
 	}
@@ -99,25 +100,25 @@ func newStepRecorder(t *processorTelemetry) *stepRecorder {
 }
 
 // observer returns the recorder as the engine wants it.
-func (r *stepRecorder) observer() stepObserver {
+func (r *stepRecorder) observer() engine.Observer {
 	if r == nil {
 		return nil
 	}
 	return r
 }
 
-// stepBegins implements teller.
-func (r *stepRecorder) stepBegins() { r.began = time.Now() }
+// Started implements teller.
+func (r *stepRecorder) Started() { r.began = time.Now() }
 
-// stepEnds implements teller.
-func (r *stepRecorder) stepEnds(s observedStep) {
-	of := r.t.commands[s.command]
+// Finished implements teller.
+func (r *stepRecorder) Finished(s engine.Execution) {
+	of := r.t.commands[s.Command]
 	if of == nil {
 		return
 	}
-	times := stepTimes{of: of, queued: s.cause.at, began: r.began, ended: time.Now()}
+	times := stepTimes{of: of, queued: s.Time, began: r.began, ended: time.Now()}
 	if r.t.tracer != nil {
-		if h := s.visit.GetTxn().GetHeaders(); len(h) > 0 && txnctx.Sampled(h[txnctx.HeaderTraceparent]) {
+		if h := s.Visit.GetTxn().GetHeaders(); len(h) > 0 && txnctx.Sampled(h[txnctx.HeaderTraceparent]) {
 			times.traced = traceStep(s)
 			r.building.traced++
 		}

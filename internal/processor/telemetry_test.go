@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -17,7 +16,8 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
@@ -25,127 +25,23 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-const testTraceparent = "00-01000000000000000000000000000000-0200000000000000-01"
-
-// sendTraced submits a transaction that appends to two instances, which hop.
-func (x *table) sendTraced(headers map[string]string) {
-	x.t.Helper()
-	b := txn.New()
-	for _, concern := range simConcerns {
-		txn.Add(b, txn.NewStep(concern, "k0", "Append", rkcyv1.Access_ACCESS_WRITE, &list{}, func() *list { return &list{} }))
-	}
-	x.clock++
-	s := &simTxn{id: txn.ID{14: byte(x.clock >> 8), 15: byte(x.clock)}}
-	t, err := b.Build(s.id, x.now, x.now.Add(time.Hour), &rkcyv1.ReplyTo{})
-	if err != nil {
-		x.t.Fatal(err)
-	}
-	t.Headers = headers
-	x.txns[s.id] = s
-	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
-	concern, key := protocol.Instance(v)
-	topic, partition, _ := x.Route(concern, key)
-	r := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
-	for name, value := range headers {
-		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
-	}
-	x.append([]record.Record{r})
-}
-
-// carried counts the records with and without a trace, by kind of their topic.
-func (x *table) carried() (with, without map[string]int) {
-	with, without = map[string]int{}, map[string]int{}
-	for tp, records := range x.log {
-		kind, _, _ := strings.Cut(tp.Topic, ".")
-		for _, r := range records {
-			switch {
-			case r.Topic == "control":
-			case r.Header(txnctx.HeaderTraceparent) == testTraceparent:
-				with[kind]++
-			default:
-				without[kind]++
-			}
-		}
-	}
-	return with, without
-}
-
-func TestTracesTravelInTheLog(t *testing.T) {
-	x := newTable(t)
-	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
-	x.rest()
-	with, without := x.carried()
-	// Two visits and a marker; a change each; the answer.
-	if with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
-		t.Errorf("with the trace: %v", with)
-	}
-	if without["process"]+without["storage"]+without["response"] > 0 || with["state"] > 0 {
-		t.Errorf("without the trace: %v; with: %v", without, with)
-	}
-	x.sendTraced(nil)
-	x.rest()
-	if again, _ := x.carried(); again["process"] != 3 || again["storage"] != 2 || again["response"] != 1 {
-		t.Errorf("a transaction without a trace carries one: %v", again)
-	}
-	x.wantFree()
-}
-
-// A parked visit goes on in its own trace, not in that of who lets it.
-func TestParkedVisitsKeepTheirTrace(t *testing.T) {
-	x := newTable(t)
-	x.sendTraced(nil)
-	x.work(simConcerns[0]) // it holds the first instance
-	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
-	x.rest()
-	if with, _ := x.carried(); with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
-		t.Errorf("with the trace: %v", with)
-	}
-	if e := x.engines[simConcerns[0]].engine; e.stats.Parked == 0 {
-		t.Error("nothing was parked; the test shows nothing")
-	}
-}
-
-func TestWaiting(t *testing.T) {
-	x := newTable(t)
-	x.sendTraced(nil)
-	x.work(simConcerns[0])
-	x.sendTraced(nil)
-	x.work(simConcerns[0])
-	w := x.engines[simConcerns[0]].engine.waiting()
-	if w.Holds != 1 || w.Parked != 1 || w.ParkedBytes == 0 || w.OldestMs == 0 {
-		t.Errorf("%+v", w)
-	}
-	x.rest()
-	total := Stats{}
-	for _, c := range simConcerns {
-		e := x.engines[c].engine
-		if w := e.waiting(); w != (Waiting{}) {
-			t.Errorf("%s: %+v is left", c, w)
-		}
-		total = total.Add(e.total())
-	}
-	if total.Ended[0] != 2 || total.CacheHits+total.CacheMisses != 4 || total.CacheMisses == 0 {
-		t.Errorf("%+v", total)
-	}
-}
-
-func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, observedStep) {
+func testRecorder(t testing.TB, tracer trace.TracerProvider) (*stepRecorder, engine.Execution) {
 	t.Helper()
-	set, err := newCommandSet(listDefinition("list"))
+	set, err := engine.NewCommandSet(enginetest.ListDefinition("list"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	served := &servedConcern{commands: set}
+	served := &engine.Concern{Commands: set}
 	telemetry, err := newProcessorTelemetry(Config{
 		Group: "group", MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader())), TracerProvider: tracer,
-	}, map[string]*servedConcern{"topic": served})
+	}, map[string]*engine.Concern{"topic": served})
 	if err != nil {
 		t.Fatal(err)
 	}
 	id := txn.NewID()
-	return newStepRecorder(telemetry), observedStep{
-		part: newPartition(record.TopicPartition{Topic: "topic", Partition: 3}, served), command: set.byName["Append"],
-		visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, cause: &cause{offset: 9, at: time.Now()}, config: 4,
+	return newStepRecorder(telemetry), engine.Execution{
+		Partition: record.TopicPartition{Topic: "topic", Partition: 3}, Command: slices.Collect(set.All())[0],
+		Visit: &rkcyv1.Visit{Txn: &rkcyv1.Transaction{Id: id[:]}, Attempt: 1}, Offset: 9, Time: time.Now(), ConfigVersion: 4,
 	}
 }
 
@@ -156,8 +52,8 @@ func TestStepsAreRecordedWithoutAllocation(t *testing.T) {
 		now := time.Now()
 		batch := func() {
 			for range 100 {
-				r.stepBegins()
-				r.stepEnds(s)
+				r.Started()
+				r.Finished(s)
 			}
 			r.settle(r.take(), now, now, nil)
 		}
@@ -174,8 +70,8 @@ func BenchmarkStepRecorder(b *testing.B) {
 	b.ReportAllocs()
 	n := 0
 	for b.Loop() {
-		r.stepBegins()
-		r.stepEnds(s)
+		r.Started()
+		r.Finished(s)
 		if n++; n%100 == 0 {
 			r.settle(r.take(), r.began, r.began, nil)
 		}
@@ -186,9 +82,9 @@ func TestBatchesOfSeveralTraces(t *testing.T) {
 	spans := tracetest.NewInMemoryExporter()
 	r, s := testRecorder(t, sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans)))
 	for i := range 3 {
-		s.visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01"}
-		r.stepBegins()
-		r.stepEnds(s)
+		s.Visit.Txn.Headers = map[string]string{txnctx.HeaderTraceparent: "00-0" + string(rune('1'+i)) + "000000000000000000000000000000-0200000000000000-01"}
+		r.Started()
+		r.Finished(s)
 	}
 	failure := errors.New("fenced")
 	r.settle(r.take(), time.Now(), time.Now(), failure)

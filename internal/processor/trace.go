@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/metric"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
@@ -30,15 +31,15 @@ type tracedStep struct {
 	err            *txn.Error
 }
 
-func traceStep(s observedStep) *tracedStep {
-	h := s.visit.GetTxn().GetHeaders()
+func traceStep(s engine.Execution) *tracedStep {
+	h := s.Visit.GetTxn().GetHeaders()
 	t := &tracedStep{
-		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.visit.GetTxn().GetId()),
-		at: s.part.tp, offset: s.cause.offset, parked: s.cause.parked,
-		attempt: s.visit.GetAttempt(), visit: s.visit.GetVisit(), index: s.index, config: s.config,
+		parent: txnctx.Trace(h[txnctx.HeaderTraceparent], h[txnctx.HeaderTracestate]), id: txn.ID(s.Visit.GetTxn().GetId()),
+		at: s.Partition, offset: s.Offset, parked: s.Waited,
+		attempt: s.Visit.GetAttempt(), visit: s.Visit.GetVisit(), index: s.Index, config: s.ConfigVersion,
 	}
-	if s.err != nil {
-		t.err = txn.AsError(s.err)
+	if s.Err != nil {
+		t.err = txn.AsError(s.Err)
 	}
 	return t
 }
@@ -118,17 +119,17 @@ func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisec
 
 // call begins a call of another service, and returns what to call at its end. The context has the trace of the
 // request, which clients pass on.
-func (t *processorTelemetry) call(ctx context.Context, c *outsideCall) (context.Context, func(error)) {
+func (t *processorTelemetry) call(ctx context.Context, c *engine.Call) (context.Context, func(error)) {
 	if t == nil {
 		return ctx, func(error) {}
 	}
-	began, of := time.Now(), t.commands[c.command]
+	began, of := time.Now(), t.commands[c.Command]
 	span := trace.SpanFromContext(ctx)
-	if parent := txnctx.Trace(c.headers[txnctx.HeaderTraceparent], c.headers[txnctx.HeaderTracestate]); parent.IsValid() {
+	if parent := txnctx.Trace(c.Headers[txnctx.HeaderTraceparent], c.Headers[txnctx.HeaderTracestate]); parent.IsValid() {
 		ctx = trace.ContextWithRemoteSpanContext(ctx, parent)
 		if t.tracer != nil {
 			ctx, span = t.tracer.Start(ctx, of.concern+"."+of.command+" call", trace.WithAttributes(
-				attribute.String("txn.id", c.call.TxnID().String()), attribute.Int("rkcy.call", c.call.Attempt())))
+				attribute.String("txn.id", c.Context.TxnID().String()), attribute.Int("rkcy.call", c.Context.Attempt())))
 		}
 	}
 	return ctx, func(err error) {

@@ -47,11 +47,8 @@ func (d *watchdog) blockedHandler() (h runningHandler, since time.Time, ok bool)
 	return d.late, d.lateSince, d.late.number != 0 && d.late.number == d.running.number
 }
 
-// begin is called before a handler runs. Its result is passed to end. Both do nothing on nil.
-func (d *watchdog) begin(ctx concern.Context, command string) uint64 {
-	if d == nil {
-		return 0
-	}
+// Begin is called before a handler runs. Its result is passed to End.
+func (d *watchdog) Begin(ctx concern.Context, command string) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.calls++
@@ -59,12 +56,9 @@ func (d *watchdog) begin(ctx concern.Context, command string) uint64 {
 	return d.calls
 }
 
-// end is called when a handler has returned. If the handler was abandoned, end terminates the calling
+// End is called when a handler has returned. If the handler was abandoned, end terminates the calling
 // goroutine, because another goroutine now runs the worker.
-func (d *watchdog) end(number uint64) {
-	if d == nil {
-		return
-	}
+func (d *watchdog) End(number uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.running.number != number {

@@ -45,9 +45,9 @@ func TestWatchdogReportsHandlers(t *testing.T) {
 			}
 		}
 	}
-	call := d.begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
+	call := d.Begin(concern.NewContext([16]byte{}, "c", "slow", time.Time{}), "Sleep")
 	until("reported", d.blocked.Load)
-	d.end(call)
+	d.End(call)
 	until("over", func() bool { return !d.blocked.Load() })
 	until("said", func() bool { return strings.Contains(log.String(), "has come back") })
 	if !strings.Contains(log.String(), "does not come back") || !strings.Contains(log.String(), "key=slow command=Sleep") {

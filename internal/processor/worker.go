@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -28,8 +28,6 @@ const (
 	sendTimeout = 10 * time.Second
 	// bulkLinger is long enough to give the library all that a round has for a partition.
 	bulkLinger = 3 * time.Millisecond
-	// maxCommitBytes is the largest record of a journal.
-	maxCommitBytes = 16 * defaultRecordBytes // sizeLimits.commit
 )
 
 // finishWait is how long a worker that is told to stop works on the batch in
@@ -53,14 +51,14 @@ type worker struct {
 	committer atomic.Pointer[committer]
 	claiming  sync.Mutex
 	tails     tails
-	engine    *engine
+	engine    *engine.Engine
 	status    atomic.Pointer[Status]
 	joined    atomic.Bool // the group has given it its share
 	counts    Status
-	past      Stats // of engines thrown away
+	past      engine.Stats // of engines thrown away
 	watchdog  watchdog
 	recorder  *stepRecorder
-	waiting   Waiting
+	waiting   engine.Waiting
 	looked    time.Time // when waiting was
 	stalls    stallSet
 	failures  commitFailures
@@ -70,33 +68,30 @@ type worker struct {
 
 	// paused are the partitions that are not to be worked on.
 	paused *PauseSet
+	// stopped are the partitions in which an invariant of the engine has failed.
+	stopped map[record.TopicPartition]bool
 	// restores under way, by process partition.
 	restoring map[record.TopicPartition]context.CancelFunc
 	restored  chan restoredPartition
 	// flight tells what became of the batch in flight; nil if there is
-	// none. built counts the input records of the batch being built, and their bytes.
-	flight            chan commitResult
-	built, builtBytes int
-	// inputs are records that wait for the next batch, since this one is full.
-	inputs   []*input
-	unpacked []record.Record // reused
-	// submissions come from edges, taken are those in the batch being built.
-	submissions chan []*submission
-	taken       []*submission
+	// none.
+	flight chan commitResult
+	// submissions come from edges.
+	submissions chan []*engine.Submission
 	// called gets the outcomes of calls of other services, answers are those that wait for the next batch. calls
 	// has the scopes of the partitions that have some, calling counts them.
-	called  chan *called
-	answers []*called
+	called  chan *engine.CallResult
+	answers []*engine.CallResult
 	calls   map[record.TopicPartition]callScope
 	calling sync.WaitGroup
 	// checked is when the last checkpoint began, dirty that something was committed since.
 	checked time.Time
 	dirty   bool
 	// checkpoints are those not written yet, by process partition.
-	checkpoints map[record.TopicPartition]checkpoint
+	checkpoints map[record.TopicPartition]engine.Checkpoint
 	// checkpointWrite is the write in progress, or nil.
 	checkpointWrite *checkpointWrite
-	// saveFailed is when saveCheckpoint last failed.
+	// saveFailed is when SaveCheckpoint last failed.
 	saveFailed time.Time
 	// ownWriters has the journal writers that this worker has given up and that checkpoints may still name.
 	ownWriters map[uint64]bool
@@ -118,40 +113,39 @@ type worker struct {
 	// and what reads have loaded.
 	lease    lease
 	assigned chan struct{}
-	offered  chan directLoad
+	offered  chan engine.Offer
 }
 
 type restoredPartition struct {
-	ctx      context.Context //nolint:containedctx // tells whether the restore was cancelled
-	restorer *restorer
+	ctx       context.Context //nolint:containedctx // tells whether the restore was cancelled
+	partition record.TopicPartition
+	restorer  *engine.Restorer
 	// checkpoint is that of the previous owner, advanced to the end of its journal.
-	checkpoint checkpoint
+	checkpoint engine.Checkpoint
 }
 
 func newWorker(p *Processor, index int) *worker {
 	w := &worker{
 		p: p, cfg: p.cfg, index: index,
 		restoring: map[record.TopicPartition]context.CancelFunc{}, restored: make(chan restoredPartition, 1024),
-		watermarks: map[record.TopicPartition]uint64{}, checkpoints: map[record.TopicPartition]checkpoint{},
+		stopped: map[record.TopicPartition]bool{}, checkpoints: map[record.TopicPartition]engine.Checkpoint{},
 		fetched:    map[record.TopicPartition]int64{},
 		ownWriters: map[uint64]bool{},
-		assigned:   make(chan struct{}, 1), offered: make(chan directLoad, 1024), submissions: make(chan []*submission, 256),
-		called: make(chan *called, 256), calls: map[record.TopicPartition]callScope{},
+		assigned:   make(chan struct{}, 1), offered: make(chan engine.Offer, 1024), submissions: make(chan []*engine.Submission, 256),
+		called: make(chan *engine.CallResult, 256), calls: map[record.TopicPartition]callScope{},
 	}
 	w.poller, w.recorder = newPoller(w), newStepRecorder(p.telemetry)
 	w.engine = w.newEngine()
 	return w
 }
 
-func (w *worker) newEngine() *engine {
+func (w *worker) newEngine() *engine.Engine {
 	n := int64(w.cfg.Workers)
-	return newEngine(engineConfig{
-		served: w.p.served, responseTopic: w.cfg.ResponseTopic, history: w.cfg.History, router: w.cfg.Router, retired: w.p.retired,
-		cacheBytes: w.cfg.CacheBytes / n, overlayBytes: w.cfg.OverlayBytes / n,
-		stateRecords: w.cfg.StateRecords, logger: w.cfg.Logger,
-		claimBytes: w.cfg.IdempotencyBytes, claimWindow: w.cfg.IdempotencyWindow, keyFilterBytes: w.cfg.IdempotencyFilterBytes,
-		holdsOff: failpoint.Off(failpoint.Locks), cutsOff: failpoint.Off(failpoint.ReadEpochs), watchdog: &w.watchdog, observer: w.recorder.observer(),
-		saveCheckpoint: w.saveCheckpoint, exclusive: &w.p.attempts,
+	return engine.New(engine.Config{
+		Concerns: w.p.served, ResponseTopic: w.cfg.ResponseTopic, History: w.cfg.History, Router: w.cfg.Router, Database: database{w},
+		BatchRecords: w.cfg.BatchMax, CacheBytes: w.cfg.CacheBytes / n, UnflushedBytes: max(w.cfg.OverlayBytes/n, 1), StateRecords: w.cfg.StateRecords,
+		IdempotencyBytes: w.cfg.IdempotencyBytes, IdempotencyWindow: w.cfg.IdempotencyWindow, IdempotencyFilterBytes: w.cfg.IdempotencyFilterBytes,
+		SaveCheckpoint: w.saveCheckpoint, Exclusive: &w.p.attempts, Watchdog: &w.watchdog, Observer: w.recorder.observer(), Logger: w.cfg.Logger,
 	})
 }
 
@@ -175,7 +169,7 @@ func (w *worker) run(ctx context.Context) (err error) {
 	defer w.admin.Close()
 	log := w.cfg.Stream
 	log = log.WithDefaults()
-	log.SendTimeout, log.MaxMessageBytes = min(log.SendTimeout, sendTimeout), maxCommitBytes
+	log.SendTimeout, log.MaxMessageBytes = min(log.SendTimeout, sendTimeout), engine.MaxBatchBytes
 	if w.fast, err = kafka.NewProducer(log); err != nil {
 		return fmt.Errorf("processor: %w", err)
 	}
@@ -228,17 +222,18 @@ func (w *worker) turn(tick <-chan time.Time) error {
 	}
 	// Restored partitions are taken in when nothing is read or in flight. While there is always
 	// something to do that has to be brought about.
-	full := w.isFull() || len(w.restored) > 0 && w.committer.Load() != nil
-	if !full && !w.poller.busy && len(w.inputs) == 0 {
-		w.poller.ask(w.cfg.BatchMax - w.built)
+	room, pending := w.engine.Room(), w.engine.Pending()
+	full := room == 0 || len(w.restored) > 0 && w.committer.Load() != nil
+	if !full && !w.poller.busy && !w.engine.Backlogged() {
+		w.poller.ask(room)
 	}
-	if !full && (len(w.inputs) > 0 || w.engine.hasDeferred()) { // the last batch was full
+	if !full && pending { // the last batch was full
 		w.process(nil, nil)
 	} else if err := w.await(tick, full); err != nil {
 		return err
 	}
 	if w.flight == nil {
-		w.engine.expire() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
+		w.engine.Tick() // not in settle: handlers must not run inside a rebalance, where they could not be abandoned
 		w.startCommit(time.Since(w.checked) >= checkpointInterval)
 		w.publish()
 	}
@@ -285,88 +280,49 @@ func (w *worker) await(tick <-chan time.Time, full bool) error {
 	return nil
 }
 
-// batchBytes bounds the records that are worked on in one batch. What follows
-// from them is bounded by the engine.
-const batchBytes = 16 << 20
-
-// isFull says that the batch being built takes in no more.
-func (w *worker) isFull() bool {
-	return w.built >= w.cfg.BatchMax || w.builtBytes >= batchBytes || w.engine.isFull()
-}
-
-// process runs the engine on records, and on what came without the log.
-func (w *worker) process(records []record.Record, direct []*submission) {
-	w.takeWatermarks()
-	w.takeChanged()
-	w.takeOffers()
-	w.scanKeys()
-	for i := range records {
-		r := &records[i]
-		if r.Next() == r.Offset && w.engine.repeats(r) {
-			continue // most are copies of what came directly; the last of a pack stands for all
-		}
-		if in := w.engine.decode(*r); in != nil {
-			w.inputs = append(w.inputs, in)
-			w.builtBytes += len(r.Value)
-		}
-	}
-	for _, s := range direct {
-		w.decodeSubmitted(s)
-	}
-	w.load(w.inputs) // also for those that wait from the last batch, which may have evicted their instances
-	w.engine.begin(w.cfg.Now(), w.cfg.ConfigSet())
-	w.engine.lookUpKeys(w.inputs, w.loadKeys)
-	for _, r := range w.answers {
-		w.engine.called(r)
+// process passes records, submissions and all other news to the engine.
+func (w *worker) process(records []record.Record, direct []*engine.Submission) {
+	in := engine.Input{
+		Now: w.cfg.Now, Config: w.cfg.ConfigSet(), Fenced: w.paused.fencedEdges(),
+		Records: records, Submissions: direct, CallResults: w.answers, KeyScan: w.finishedKeyScan(),
 	}
 	w.answers = nil
-	within := false // a pack: records that share an offset are worked on together
-	for n, in := range w.inputs {
-		if w.engine.isFull() && !within {
-			w.inputs = slices.Delete(w.inputs, 0, n)
-			return
-		}
-		w.engine.process(in)
-		w.built++
-		switch s := in.submission; {
-		case s == nil:
-		case in.declined:
-			s.end(nil, kafka.ErrNotTaken)
-		default:
-			w.taken = append(w.taken, s)
-		}
-		within = in.record.Next() == in.record.Offset
-		w.engine.recycle(in)
+	w.mu.Lock()
+	in.Applied, in.Stale, in.AllStale = w.watermarks, w.foreign, w.foreignAll
+	w.watermarks, w.foreign, w.foreignAll = nil, nil, false
+	w.mu.Unlock()
+	for range len(w.offered) {
+		in.Offers = append(in.Offers, <-w.offered)
 	}
-	w.inputs = w.inputs[:0]
+	decline(w.engine.Step(in))
+	w.startKeyScan()
 }
 
 // commitResult is what became of a batch.
 type commitResult struct {
 	records int // input records in it
-	calls   []*outsideCall
 	err     error
 }
 
 // startCommit ends the batch and brings it into the journal, if there is anything in it.
 // Nothing is in flight.
 func (w *worker) startCommit(checkpoint bool) {
-	built := w.built
-	w.built, w.builtBytes = 0, 0 // also if nothing is to be committed: else duplicates would keep the next batch full
-	c := w.committer.Load()
-	if c == nil { // no partition was taken over yet
-		w.refuse(nil)
-		w.engine.finish(false)
-		w.engine.committed()
+	c := w.committer.Load() // nil until a partition is taken over
+	w.dirty = w.dirty || w.engine.Dirty()
+	checkpoint = checkpoint && w.dirty && c != nil
+	b, err := w.engine.Ready(checkpoint)
+	if err != nil {
+		w.stopPartition(err)
 		return
 	}
-	w.dirty = w.dirty || built > 0
-	checkpoint = checkpoint && (w.dirty || w.engine.isTouched())
-	b := w.engine.finish(checkpoint)
-	b.submitted, w.taken = w.taken, nil
-	if b.isEmpty() && !checkpoint {
-		b.tell() // repeats of what was committed
-		w.engine.committed()
+	if c == nil {
+		decline(b.Submissions)
+		w.engine.Committed()
+		return
+	}
+	if b.IsEmpty() && !checkpoint {
+		completeSubmissions(b) // they are duplicates of committed ones
+		w.engine.Committed()
 		return
 	}
 	w.dirty = !checkpoint
@@ -374,14 +330,14 @@ func (w *worker) startCommit(checkpoint bool) {
 		w.checked = time.Now()
 	}
 	done := make(chan commitResult, 1)
-	r := commitResult{records: built, calls: b.calls}
+	r := commitResult{records: b.Inputs}
 	w.flight = done
 	told, began := w.recorder.take(), time.Now()
 	w.wg.Add(1)
 	go func() {
 		defer w.wg.Done()
 		if r.err = c.commit(b); r.err != nil {
-			b.lose(r.err)
+			failSubmissions(b, r.err)
 		}
 		ended := time.Now()
 		done <- r
@@ -398,8 +354,7 @@ func (w *worker) committed(r commitResult) {
 	}
 	w.counts.Commits++
 	w.counts.Records += uint64(r.records) //nolint:gosec // not negative
-	w.engine.committed()
-	w.makeCalls(r.calls)
+	w.makeCalls(w.engine.Committed())
 }
 
 // settle brings what was built into the journal, and waits until all that follows from it has
@@ -446,45 +401,11 @@ func (w *worker) takeArrived() (left int) {
 	}
 	arrived, left := c.take()
 	for _, s := range arrived {
-		w.engine.arrived(s.last)
-		w.truncate(s.batch.obsolete)
-		maps.Copy(w.checkpoints, w.engine.checkpoints(s.batch, journalPosition{c.journal.Writer(), c.journal.Partition(), s.from}))
+		w.truncate(s.batch.Obsolete)
+		maps.Copy(w.checkpoints, w.engine.Delivered(s.batch, s.last, engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: s.from}))
 	}
 	w.flushCheckpoints()
 	return left
-}
-
-// load reads the instances that the inputs and the parked visits need, with
-// one read per Concern.
-func (w *worker) load(inputs []*input) {
-	missing := map[*servedConcern]map[string]*partition{}
-	need := func(p *partition, key string) {
-		if missing[p.concern] == nil {
-			missing[p.concern] = map[string]*partition{}
-		}
-		missing[p.concern][key] = p
-	}
-	for _, in := range inputs {
-		if key, ok := w.engine.missing(in); ok {
-			need(in.part, key)
-		}
-	}
-	for _, ref := range w.engine.wants() {
-		need(ref.part, ref.key)
-	}
-	for c, keys := range missing {
-		ctx, cancel := context.WithTimeout(w.base, w.cfg.LoadTimeout)
-		found, err := w.cfg.Loader.Load(ctx, c.commands.def.Name, slices.Sorted(maps.Keys(keys)))
-		cancel()
-		failed := newLoadErrors(w.cfg.Logger, c.commands.def.Name, len(keys), found, err)
-		for key, p := range keys {
-			if err := failed.of(key); err != nil {
-				w.engine.unavailable(p, key, err)
-			} else {
-				w.engine.loaded(p, key, found[key])
-			}
-		}
-	}
 }
 
 // followWatermarks reads how far the primary target has come.
@@ -500,10 +421,11 @@ func (w *worker) followWatermarks(ctx context.Context) {
 		byGroup := map[string][]record.TopicPartition{}
 		for _, tp := range w.ownedPartitions() {
 			c := w.p.served[tp.Topic]
-			if c.retired != nil {
+			if c.Retired != nil {
 				continue
 			}
-			byGroup[c.storageGroup] = append(byGroup[c.storageGroup], record.TopicPartition{Topic: c.topics.Storage, Partition: tp.Partition})
+			group := w.p.storage[tp.Topic].StorageGroup
+			byGroup[group] = append(byGroup[group], record.TopicPartition{Topic: c.Topics.Storage, Partition: tp.Partition})
 		}
 		for group, tps := range byGroup {
 			positions, err := w.admin.GroupPositions(ctx, group, tps)
@@ -514,9 +436,12 @@ func (w *worker) followWatermarks(ctx context.Context) {
 				continue
 			}
 			w.mu.Lock()
+			if w.watermarks == nil {
+				w.watermarks = map[record.TopicPartition]uint64{}
+			}
 			for topic, c := range w.p.served {
 				for tp, at := range positions {
-					if tp.Topic == c.topics.Storage {
+					if tp.Topic == c.Topics.Storage {
 						w.watermarks[record.TopicPartition{Topic: topic, Partition: tp.Partition}] = at.AppliedOffset().Number
 					}
 				}
@@ -524,15 +449,6 @@ func (w *worker) followWatermarks(ctx context.Context) {
 			w.mu.Unlock()
 		}
 	}
-}
-
-func (w *worker) takeWatermarks() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for tp, number := range w.watermarks {
-		w.engine.advance(tp, number)
-	}
-	clear(w.watermarks)
 }
 
 // truncate deletes state records that a snapshot has replaced.
@@ -552,17 +468,17 @@ func (w *worker) truncate(before map[record.TopicPartition]int64) {
 }
 
 func (w *worker) publish() {
-	s := w.counts
-	s.Stats = w.past.Add(w.engine.total())
+	s, current := w.counts, w.engine.Status()
+	s.Stats = w.past.Add(current.Stats)
 	s.Partitions, s.Restoring = len(w.ownedPartitions()), len(w.restoring)
-	s.CacheBytes, s.PinnedBytes = w.engine.cache.used, w.engine.cache.pinnedBytes
-	for _, p := range w.engine.order {
-		s.Instances += len(p.instances)
-	}
+	s.CacheBytes, s.PinnedBytes, s.Instances = current.CacheBytes, current.PinnedBytes, current.Instances
 	if now := time.Now(); now.Sub(w.looked) >= waitingInterval {
-		w.waiting, w.looked = w.engine.waiting(), now
+		w.waiting, w.looked = w.engine.Waiting(), now
 		w.observeConditions(now)
 	}
 	s.Waiting = w.waiting
 	w.status.Store(&s)
 }
+
+// waitingInterval is how often a worker looks what stands in its partitions.
+const waitingInterval = 500 * time.Millisecond

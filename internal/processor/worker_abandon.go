@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
@@ -58,7 +59,7 @@ func (w *worker) loop(ctx context.Context) error {
 // abandon counts the attempt of a handler that has timed out, and restores the worker's partitions.
 func (w *worker) abandon(h runningHandler) {
 	w.cfg.Logger.Error("a handler has timed out and is abandoned; the worker restores its partitions", append(h.describe(), "timeout", w.cfg.HandlerTimeout)...)
-	w.engine.abandonAttempt()
+	w.engine.AbandonAttempt()
 	if w.flight != nil {
 		<-w.flight // the restore finds out whether it counts
 		w.flight = nil
@@ -66,20 +67,20 @@ func (w *worker) abandon(h runningHandler) {
 	w.restart()
 }
 
-// saveCheckpoint writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
+// SaveCheckpoint writes a checkpoint with suspects and waits for it. After a failure it does nothing for a
 // while: handlers run without a record of their attempts rather than wait for a timeout each.
-func (w *worker) saveCheckpoint(tp record.TopicPartition, c checkpoint) {
+func (w *worker) saveCheckpoint(tp record.TopicPartition, c engine.Checkpoint) {
 	if time.Since(w.saveFailed) < sendTimeout {
 		return
 	}
 	ctx, cancel := context.WithTimeout(w.base, checkpointTimeout)
 	defer cancel()
 	state := w.p.stateOf(tp)
-	offsets, err := w.fast.Deliver(ctx, []record.Record{c.record(state)}).Wait(ctx)
+	offsets, err := w.fast.Deliver(ctx, []record.Record{c.Record(state)}).Wait(ctx)
 	if err != nil {
 		w.saveFailed = time.Now()
 		w.cfg.Logger.Warn("the attempt of a handler could not be recorded", "topic", tp.Topic, "partition", tp.Partition, "error", err)
 		return
 	}
-	w.engine.checkpointWritten(tp, c, offsets[state])
+	w.engine.CheckpointWritten(tp, c, offsets[state])
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -27,7 +28,7 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 	release := sync.OnceFunc(func() { close(hang) })
 	defer release()
 	r.outside = []concern.Command{{
-		Name: "Hang", NewPayload: newList, NewResult: newList,
+		Name: "Hang", NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
 		Run: func(_ concern.Context, instance, _ proto.Message) (proto.Message, error) {
 			n := runs.Add(1)
 			<-hang
@@ -82,7 +83,7 @@ func TestHungHandlerIsDeadLettered(t *testing.T) {
 	if err := others.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the dead letter is counted", func() bool { return p.Status().Stats.Quarantined == 1 })
+	await(t, "the dead letter is counted", func() bool { return p.Status().Stats.DeadLetters == 1 })
 	if got := p.Status().Blocked; runs.Load() != 2 || got != 2 {
 		t.Errorf("the handler ran %d times and %d are blocked, want 2 and 2", runs.Load(), got)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -14,7 +15,7 @@ const checkpointTimeout = 3 * time.Second
 
 // checkpointWrite is a set of checkpoints, by process partition, that is being written.
 type checkpointWrite struct {
-	checkpoints map[record.TopicPartition]checkpoint
+	checkpoints map[record.TopicPartition]engine.Checkpoint
 	// offsets has the acknowledged offsets by state partition. It is set before done is closed.
 	offsets map[record.TopicPartition]int64
 	// failed is set before done is closed if a checkpoint or a group offset may not have been written.
@@ -23,12 +24,12 @@ type checkpointWrite struct {
 }
 
 func (p *Processor) stateOf(tp record.TopicPartition) record.TopicPartition {
-	return record.TopicPartition{Topic: p.served[tp.Topic].topics.State, Partition: tp.Partition}
+	return record.TopicPartition{Topic: p.served[tp.Topic].Topics.State, Partition: tp.Partition}
 }
 
 // position returns where the next commit goes. It is exact only while no commit is in flight.
-func (c *committer) position() journalPosition {
-	return journalPosition{c.journal.Writer(), c.journal.Partition(), c.journal.Next()}
+func (c *committer) position() engine.JournalPosition {
+	return engine.JournalPosition{Writer: c.journal.Writer(), Journal: c.journal.Partition(), From: c.journal.Next()}
 }
 
 // flushCheckpoints starts to write the pending checkpoints, unless a write is in progress.
@@ -45,7 +46,7 @@ func (w *worker) flushCheckpoints() {
 		return
 	}
 	write := &checkpointWrite{checkpoints: w.checkpoints, done: make(chan struct{})}
-	w.checkpoints, w.checkpointWrite = map[record.TopicPartition]checkpoint{}, write
+	w.checkpoints, w.checkpointWrite = map[record.TopicPartition]engine.Checkpoint{}, write
 	w.wg.Go(func() {
 		defer close(write.done)
 		write.offsets, write.failed = w.writeCheckpoints(write.checkpoints)
@@ -54,10 +55,10 @@ func (w *worker) flushCheckpoints() {
 
 // writeCheckpoints appends checkpoints to their state partitions, commits the group offsets of those that
 // were acknowledged, and returns their offsets. A failure is harmless: the previous checkpoint stays valid.
-func (w *worker) writeCheckpoints(checkpoints map[record.TopicPartition]checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
+func (w *worker) writeCheckpoints(checkpoints map[record.TopicPartition]engine.Checkpoint) (offsets map[record.TopicPartition]int64, failed bool) {
 	records := make([]record.Record, 0, len(checkpoints))
 	for tp, c := range checkpoints {
-		records = append(records, c.record(w.p.stateOf(tp)))
+		records = append(records, c.Record(w.p.stateOf(tp)))
 	}
 	ctx, cancel := context.WithTimeout(w.base, checkpointTimeout)
 	defer cancel()
@@ -68,7 +69,7 @@ func (w *worker) writeCheckpoints(checkpoints map[record.TopicPartition]checkpoi
 	positions := map[record.TopicPartition]kafka.Position{}
 	for tp, c := range checkpoints {
 		if _, ok := offsets[w.p.stateOf(tp)]; ok {
-			positions[tp] = c.position()
+			positions[tp] = groupPosition(c)
 		}
 	}
 	if err := w.group.Commit(positions); err != nil {
@@ -88,11 +89,12 @@ func (w *worker) awaitCheckpoints() {
 	<-write.done
 	for tp, c := range write.checkpoints {
 		if offset, ok := write.offsets[w.p.stateOf(tp)]; ok {
-			w.engine.checkpointWritten(tp, c, offset)
+			w.engine.CheckpointWritten(tp, c, offset)
 		}
 		// Without a retry, the group offset of an idle partition would show a backlog that never moves.
-		if p := w.engine.parts[tp]; write.failed && p != nil {
-			p.checkpointFailed, w.dirty = true, true
+		if write.failed {
+			w.engine.CheckpointFailed(tp)
+			w.dirty = true
 		}
 	}
 	w.checkpointWrite = nil

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -25,53 +25,70 @@ const (
 
 // keyScan rebuilds the filter of one partition in the background. A worker runs one at a time.
 type keyScan struct {
-	part   *partition
+	scan   *engine.KeyScan
 	cancel context.CancelFunc
-	// done receives the filter, or nil if the scan failed.
-	done chan *idempotency.Filter
+	done   chan struct{}
 }
 
-func (w *worker) loadKeys(keys []string) keyLookup {
-	ctx, cancel := context.WithTimeout(w.base, w.cfg.LoadTimeout)
+// database implements engine.Database with the worker's Loader.
+type database struct{ w *worker }
+
+func (d database) Load(concern string, keys []string) engine.Rows {
+	ctx, cancel := context.WithTimeout(d.w.base, d.w.cfg.LoadTimeout)
 	defer cancel()
-	found, since, err := w.cfg.Loader.LoadKeys(ctx, keys, w.cfg.IdempotencyWindow())
-	if err != nil {
-		err = unread(w.cfg.Logger, "idempotency records", len(keys), err)
-	}
-	return keyLookup{found, since, err}
+	return d.w.p.load(ctx, concern, keys)
 }
 
-// scanKeys installs the result of the running scan, and starts the next one that is due.
-func (w *worker) scanKeys() {
-	if s := w.keyScan; s != nil {
-		if w.engine.parts[s.part.tp] != s.part {
-			s.cancel()
-		}
-		select {
-		case scanned := <-s.done:
-			w.engine.endKeyScan(s.part, scanned)
-			w.keyScan = nil
-		default:
-			return
-		}
+func (d database) LoadKeys(keys []string, window time.Duration) engine.KeyLookup {
+	ctx, cancel := context.WithTimeout(d.w.base, d.w.cfg.LoadTimeout)
+	defer cancel()
+	found, since, err := d.w.cfg.Loader.LoadKeys(ctx, keys, window)
+	if err != nil {
+		err = unread(d.w.cfg.Logger, "idempotency records", len(keys), err)
 	}
-	p := w.engine.nextKeyScan()
-	if p == nil {
+	return engine.KeyLookup{Found: found, Since: since, Err: err}
+}
+
+// finishedKeyScan returns the running scan if it has ended, and otherwise nil.
+func (w *worker) finishedKeyScan() *engine.KeyScan {
+	s := w.keyScan
+	if s == nil {
+		return nil
+	}
+	if s.scan.Obsolete() {
+		s.cancel()
+	}
+	select {
+	case <-s.done:
+		w.keyScan = nil
+		return s.scan
+	default:
+		return nil
+	}
+}
+
+// startKeyScan starts the next scan that is due, unless one is running.
+func (w *worker) startKeyScan() {
+	if w.keyScan != nil {
+		return
+	}
+	scan := w.engine.NextKeyScan()
+	if scan == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(w.base, keyScanTimeout)
-	s, filter := &keyScan{p, cancel, make(chan *idempotency.Filter, 1)}, p.claims.completed.BeginScan()
-	w.keyScan = s
+	done := make(chan struct{})
+	w.keyScan = &keyScan{scan, cancel, done}
 	w.wg.Go(func() {
+		defer close(done)
 		defer cancel()
-		if err := w.cfg.Loader.ScanKeys(ctx, p.concern.generation, p.tp.Partition, filter.Add); err != nil {
-			w.cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", p.tp.Topic, "partition", p.tp.Partition, "error", err)
-			filter = nil
+		if err := w.cfg.Loader.ScanKeys(ctx, scan.Generation, scan.Partition.Partition, scan.Add); err != nil {
+			w.cfg.Logger.Debug("cannot scan idempotency keys; retrying", "topic", scan.Partition.Topic, "partition", scan.Partition.Partition, "error", err)
+			scan.Failed = true
 			select {
 			case <-time.After(keyScanPause):
 			case <-ctx.Done():
 			}
 		}
-		s.done <- filter
 	})
 }

@@ -2,10 +2,13 @@ package processor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
@@ -19,9 +22,23 @@ func (w *worker) startAgain(why error) {
 	w.restart()
 }
 
+// stopPartition handles a violated invariant of the engine. It drops the engine and restores the other
+// partitions. The affected one stays stopped until it is revoked.
+func (w *worker) stopPartition(err error) {
+	w.cfg.Logger.Error("an invariant of the engine was violated; the partition is stopped", "error", err)
+	if v, ok := errors.AsType[*invariant.Violation](err); ok {
+		w.stopped[v.Partition] = true
+		w.stalls.set(engine.Condition{
+			Partition: v.Partition, Reason: stallInvariant, Cause: "the partition is stopped: " + v.Message,
+			Remedy: "report this bug with the log of the processor; restart the processor to restore the partition from the log",
+		}, time.Now())
+	}
+	w.restart()
+}
+
 // restart drops the engine and restores all partitions.
 func (w *worker) restart() {
-	w.engine.discard()
+	decline(w.engine.Discard())
 	w.giveUp()
 	tps := w.ownedPartitions()
 	if err := w.group.Pause(tps...); err != nil {
@@ -29,12 +46,10 @@ func (w *worker) restart() {
 		// this costs time only.
 		w.cfg.Logger.Warn("partitions could not be paused", "error", err)
 	}
-	w.past = w.past.Add(w.engine.total())
+	w.past = w.past.Add(w.engine.Status().Stats)
 	w.recorder.drop()
-	w.refuse(nil)
 	w.poller.stale = true
-	w.engine, w.built, w.builtBytes = w.newEngine(), 0, 0
-	w.engine.orders = w.paused
+	w.engine = w.newEngine()
 	for _, tp := range tps {
 		w.restore(tp)
 	}
@@ -86,6 +101,10 @@ func (w *worker) lose(tps []record.TopicPartition, lost bool) {
 	left := len(w.owned)
 	w.mu.Unlock()
 	w.release(tps)
+	for _, tp := range tps {
+		delete(w.stopped, tp)
+		w.stalls.clear(tp, stallInvariant)
+	}
 	switch c := w.committer.Load(); {
 	case c == nil:
 	case left == 0:
@@ -106,16 +125,14 @@ func (w *worker) changeJournal() {
 		w.startAgain(err)
 		return
 	}
-	bids := w.engine.journalBids(w.committer.Load().position())
+	bids := w.engine.JournalBids(w.committer.Load().position())
 	placeBids(w.base, w.cfg.Stream, w.fast, bids)
-	for i, b := range bids {
-		if b.err != nil {
-			w.startAgain(b.err)
+	for _, b := range bids {
+		if b.Err != nil {
+			w.startAgain(b.Err)
 			return
 		}
-		p := w.engine.order[i]
-		p.begin(b)
-		w.checkpoints[p.tp] = p.nextCheckpoint(p.place(), b.first.tailStart()) // for the group offset
+		w.checkpoints[b.Partition] = w.engine.SwitchJournal(b) // for the group offset
 	}
 }
 
@@ -126,13 +143,12 @@ func (w *worker) release(tps []record.TopicPartition) {
 		w.stopCalls(tp)
 	}
 	if w.settle() {
-		w.writeCheckpoints(w.engine.finalCheckpoints(tps))
+		w.writeCheckpoints(w.engine.FinalCheckpoints(tps))
 	}
 	for _, tp := range tps {
-		w.engine.drop(tp)
+		decline(w.engine.Drop(tp))
 		delete(w.checkpoints, tp)
 	}
-	w.refuse(tps)
 }
 
 func (w *worker) cancelRestore(tp record.TopicPartition) {
@@ -155,27 +171,21 @@ func (w *worker) adopt() {
 		return
 	}
 	for _, b := range w.bidFor(ready) {
-		p := b.restorer.p
-		tp := p.tp
+		tp := b.Partition
 		w.cancelRestore(tp)
-		err := b.err
+		err := b.Err
 		if err == nil {
-			p.begin(b)
-			b.restorer.finish(w.engine, b.first.next)
-			w.fetched[tp] = b.first.next
-			err = w.group.Start(tp, b.first.next)
+			w.engine.Adopt(b)
+			w.fetched[tp] = b.First.Next
+			err = w.group.Start(tp, b.First.Next)
 		}
 		if err != nil {
 			w.cfg.Logger.Warn("partition could not be started; it is restored again", "topic", tp.Topic, "partition", tp.Partition, "error", err)
-			w.engine.drop(tp)
+			decline(w.engine.Drop(tp))
 			w.restore(tp)
 			continue
 		}
-		if p.crashes >= carefulAfterCrashes {
-			w.cfg.Logger.Warn("several owners of the partition have died in a row; it records each attempt of a handler until it is stable",
-				"topic", tp.Topic, "partition", tp.Partition, "crashes", p.crashes)
-		}
-		w.serveDirect(p)
+		w.serveDirect(tp)
 	}
 	if len(w.restoring) == 0 {
 		w.tails.forget()
@@ -184,17 +194,16 @@ func (w *worker) adopt() {
 }
 
 // bidFor places a bid for each restored partition, and returns the bids with their outcomes.
-func (w *worker) bidFor(ready []restoredPartition) []*bid {
+func (w *worker) bidFor(ready []restoredPartition) []*engine.Bid {
 	position, err := w.retainedPosition()
-	bids := make([]*bid, len(ready))
+	bids := make([]*engine.Bid, len(ready))
 	offsets := map[record.TopicPartition]kafka.Position{}
 	for i, r := range ready {
-		p := r.restorer.p
-		if last := r.checkpoint.writer; last != 0 && last != position.writer && !w.ownWriters[last] {
-			r.checkpoint.crashes++
+		if last := r.checkpoint.Writer; last != 0 && last != position.Writer && !w.ownWriters[last] {
+			r.checkpoint.Crashes++
 		}
-		bids[i] = &bid{state: p.stateTP(), first: r.checkpoint.successor(position), read: r.restorer.read, restorer: r.restorer}
-		offsets[p.tp] = r.checkpoint.position()
+		bids[i] = r.restorer.Bid(r.checkpoint.Successor(position))
+		offsets[r.partition] = groupPosition(r.checkpoint)
 	}
 	if err == nil {
 		// This repairs offsets that were reset or have expired. It also proves that the worker was still a member after it
@@ -203,7 +212,7 @@ func (w *worker) bidFor(ready []restoredPartition) []*bid {
 	}
 	if err != nil {
 		for _, b := range bids {
-			b.err = err
+			b.Err = err
 		}
 		return bids
 	}
@@ -214,11 +223,11 @@ func (w *worker) bidFor(ready []restoredPartition) []*bid {
 // retainedPosition returns the position of the worker's next commit, at an offset that maintenance has
 // not deleted. Only the checkpoints of the partitions in the engine protect that offset. Without any,
 // others may have extended the journal and maintenance may have trimmed it, so the worker acquires it again.
-func (w *worker) retainedPosition() (journalPosition, error) {
-	if len(w.engine.order) == 0 {
+func (w *worker) retainedPosition() (engine.JournalPosition, error) {
+	if w.engine.Status().Partitions == 0 {
 		w.giveUp()
 		if err := w.claim(w.base); err != nil {
-			return journalPosition{}, err
+			return engine.JournalPosition{}, err
 		}
 	}
 	return w.committer.Load().position(), nil
@@ -234,7 +243,7 @@ func (w *worker) checkFetched(records []record.Record) error {
 		}
 		tp := record.TopicPartition{Topic: first.Topic, Partition: first.Partition}
 		// The markers of another program's Kafka transactions leave gaps, too.
-		if want := w.fetched[tp]; first.Offset > want && w.engine.parts[tp] != nil {
+		if want := w.fetched[tp]; first.Offset > want && w.engine.View(tp) != nil {
 			ctx, cancel := context.WithTimeout(w.base, sendTimeout)
 			lows, err := w.admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 			cancel()

@@ -585,9 +585,9 @@ func newNodeCell(from, to snapshot, m measured) *nodeCell {
 		ObjectsPer:       per(from.AllocObjects, to.AllocObjects),
 		CPUPer:           float64(to.CPU-from.CPU) / float64(time.Microsecond) / ops,
 		RSS:              to.RSSBytes,
-		DeathsPer:        per(p.Stats.Deaths, q.Stats.Deaths),
+		DeathsPer:        per(p.Stats.Restarts, q.Stats.Restarts),
 		HopsPer:          per(p.Stats.Hops, q.Stats.Hops),
-		LoadedPer:        per(p.Stats.Loaded, q.Stats.Loaded),
+		LoadedPer:        per(p.Stats.Cache.Loads, q.Stats.Cache.Loads),
 		Lost:             q.Lost - p.Lost,
 	}
 	if batches := q.Commits - p.Commits; batches > 0 {

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -123,8 +123,8 @@ func writeCheckpoints(ctx context.Context, cfg nodeConfig) error {
 		return err
 	}
 	defer producer.Close()
-	to := processor.Topics{State: p.Names().StateTopic(concernName)}
-	empty := processor.NewMover(processor.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // few
+	to := engine.Topics{State: p.Names().StateTopic(concernName)}
+	empty := engine.NewMover(engine.Move{To: to, Partitions: int32(cfg.Partitions)}, nil) //nolint:gosec // few
 	_, err = producer.Deliver(ctx, empty.Checkpoints(nil)).Wait(ctx)
 	return err
 }

@@ -21,9 +21,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -422,7 +422,7 @@ func TestRedrivenMarkerReleasesLock(t *testing.T) {
 			if value, err = proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: checkpoint}}); err != nil {
 				t.Fatal(err)
 			}
-			if err := producer.Send(ctx, at.Topic, at.Partition, []byte(processor.CheckpointKey), value); err != nil {
+			if err := producer.Send(ctx, at.Topic, at.Partition, []byte(engine.CheckpointKey), value); err != nil {
 				t.Fatal(err)
 			}
 			quarantined = true

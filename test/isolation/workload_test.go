@@ -95,7 +95,7 @@ func TestWorkload(t *testing.T) {
 	if report.OK < least() || report.Edges < least() {
 		t.Errorf("too little activity: %d operations and %d dependencies in %v", report.OK, report.Edges, *duration)
 	}
-	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.Parked == 0 || stats.Engine.Markers == 0 {
+	if stats.Kills == 0 || stats.Moves == 0 || stats.Engine.LockWaits == 0 || stats.Engine.Markers == 0 {
 		t.Errorf("the run lacks faults or conflicts: %+v", stats)
 	}
 }

@@ -48,17 +48,17 @@ var platformPackages = []string{
 var push = slice{"push", "every package once", []call{
 	short([]string{"internal/node", "internal/cli"}),
 	short([]string{"test/portal", "test/features"}),
-	short([]string{"internal/..."}, "internal/node", "internal/cli", "internal/processor"),
+	short([]string{"internal/..."}, "internal/node", "internal/cli", "internal/processor", "internal/engine"),
 	short([]string{"pkg/storage/...", "pkg/platform/...", "..."}, "internal/..."),
 	short([]string{"test/integration", "test/isolation"}),
 	{packages: inMemory, but: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
 	{packages: []string{"pkg/edge"}, flags: []string{"-race", "-short"}, env: lessGC},
-	{packages: []string{"internal/processor"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
+	{packages: []string{"internal/engine", "internal/processor"}, flags: []string{"-race", "-short"}, choice: []string{"-skip", "^TestSimulation"}, env: lessGC},
 	short([]string{"test/..."}, "test/portal", "test/features", "test/integration", "test/isolation"),
 	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
 	// The simulation runs in one goroutine, so it needs no race detector.
-	{packages: []string{"internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
+	{packages: []string{"internal/engine"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
 
 // short returns a call that tests packages with -short and without the race detector. It excludes
@@ -73,13 +73,13 @@ var lessGC = []string{"GOGC=400"}
 // all is the full suite, in slices of a few minutes. Each continuous integration run includes one
 // of them.
 var all = []slice{
-	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
+	{"race-core", "the builder, the processor, storage and the Kafka client, with the race detector", raced("pkg/txn/...", "pkg/concern/...", "internal/engine/...", "internal/processor", "pkg/storage/...", "internal/storage/...", "internal/kafka/...")},
 	{"race-edge", "the edge and its clients, with the race detector", raced("pkg/edge/...", "internal/edge/...")},
 	{"race-platform", "nodes, command line and portal, with the race detector", raced(platformPackages...)},
-	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages), flags: []string{"-race"}}}},
+	{"race-programs", "the other packages, with the race detector", []call{{packages: []string{"test/..."}, flags: []string{"-race"}, alone: true}, {packages: []string{"..."}, but: slices.Concat([]string{"pkg/...", "internal/engine/...", "internal/processor", "internal/kafka/...", "internal/edge/...", "internal/storage/..."}, platformPackages), flags: []string{"-race"}}}},
 	{"kafka-core", "the packages that use a broker, on Apache Kafka", []call{{
 		packages: []string{"internal/kafka/...", "internal/processor", "pkg/storage/...", "internal/storage/..."},
-		choice:   []string{"-skip", "^TestSimulation"}, flags: []string{"-race"}, kafka: true,
+		flags:    []string{"-race"}, kafka: true,
 	}, {packages: []string{"test/isolation/...", "test/features/..."}, flags: []string{"-race"}, kafka: true}}},
 	{"kafka-programs", "nodes and programs, on Apache Kafka", []call{
 		{packages: []string{"test/integration/..."}, choice: []string{"-skip", "^TestEmbedded"}, flags: []string{"-race"}, kafka: true},
@@ -87,9 +87,9 @@ var all = []slice{
 		{packages: []string{"internal/cli"}, choice: []string{"-run", "^TestNothingIsLost$"}, flags: []string{"-race"}, kafka: true},
 	}},
 	{"simulation", "10,000 seeds of the simulation", []call{{
-		packages: []string{"internal/processor"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
+		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulation$"}, flags: []string{"-sim.seeds=10000"},
 	}, {
-		packages: []string{"internal/processor"}, choice: []string{"-run", "^TestSimulationRe(partition|plays)$"}, flags: []string{"-sim.seeds=2000"},
+		packages: []string{"internal/engine"}, choice: []string{"-run", "^TestSimulationRe(partition|plays)$"}, flags: []string{"-sim.seeds=2000"},
 	}}},
 	{"isolation", "a minute of the isolation checker, on processors that move and die", []call{{
 		packages: []string{"test/isolation"}, choice: []string{"-run", "^TestWorkload$"}, flags: []string{"-duration=60s"},

@@ -10,7 +10,7 @@ import (
 
 // FuzzChain checks that any record is either accepted as the next version or skipped.
 func FuzzChain(f *testing.F) {
-	raw, err := os.ReadFile("../../../internal/processor/testdata/wire/config.pb")
+	raw, err := os.ReadFile("../../../internal/engine/testdata/wire/config.pb")
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 // FuzzJournal folds any two records of the platform topic: what says nothing is
 // passed over, and a snapshot of what came of it can be folded, too.
 func FuzzJournal(f *testing.F) {
-	files, err := filepath.Glob("../../../internal/processor/testdata/wire/*.pb")
+	files, err := filepath.Glob("../../../internal/engine/testdata/wire/*.pb")
 	if err != nil || len(files) == 0 {
 		f.Fatalf("no recordings: %v", err)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -34,7 +35,7 @@ import (
 type Result struct {
 	Version *rkcyv1.PlatformVersion
 	// Moved is what was taken along, by Concern.
-	Moved map[string]processor.Moved
+	Moved map[string]engine.Moved
 	// Pause is how long transactions stood still at most: from the announcement until
 	// processors worked on every partition again. 0 if none ran.
 	Pause time.Duration
@@ -75,7 +76,7 @@ type Change struct {
 	group        *kafka.Group
 	owned        map[record.TopicPartition]bool
 	all          []record.TopicPartition         // every process partition
-	topics       map[string]processor.Topics     // by process topic
+	topics       map[string]engine.Topics        // by process topic
 	offsets      map[record.TopicPartition]int64 // where processors begin after the switch
 	watched      bool                            // there are processors, which stand still meanwhile
 	began        time.Time
@@ -268,7 +269,7 @@ func (r *Change) refusePaused() error {
 // own makes this the only member of the processors' group. From then on no
 // other's work can be committed.
 func (r *Change) own(ctx context.Context) (err error) {
-	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]processor.Topics{}
+	r.owned, r.topics = map[record.TopicPartition]bool{}, map[string]engine.Topics{}
 	exist, err := r.admin.Topics(ctx)
 	if err != nil {
 		return txn.Errorf(errcode.Unavailable, "%w", err)
@@ -342,7 +343,7 @@ func (r *Change) move(ctx context.Context) (*Result, error) {
 		Version: r.update.Current.GetVersion() + 1, Config: proto.CloneOf(r.update.Wanted), TimeMs: time.Now().UnixMilli(), Author: r.author,
 		Reason: r.update.Reason, Announcement: r.announcement,
 	}
-	done := &Result{Version: version, Moved: map[string]processor.Moved{}}
+	done := &Result{Version: version, Moved: map[string]engine.Moved{}}
 	offsets := map[record.TopicPartition]int64{}
 	for _, m := range r.update.Repartitions() {
 		mover, moved, err := r.moveConcern(ctx, m, version.GetConfig(), settled)
@@ -400,14 +401,14 @@ func (r *Change) publish(ctx context.Context, version *rkcyv1.PlatformVersion) e
 
 // moving is a Concern whose new partitions are known.
 type moving struct {
-	*processor.Mover
+	*engine.Mover
 	records []record.Record
 }
 
 // moveConcern reads all that the old partitions of a Concern have. It completes config and offsets.
 func (r *Change) moveConcern(
-	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]processor.Settled,
-) (*moving, processor.Moved, error) {
+	ctx context.Context, m rollout.Repartition, config *rkcyv1.PlatformConfig, settled map[record.TopicPartition]engine.Settled,
+) (*moving, engine.Moved, error) {
 	from, to := r.topicsOf(m.Concern, m.FromGeneration), r.topicsOf(m.Concern, m.Generation)
 	primary := r.cfg.Primary()
 	storage, process := make([]record.TopicPartition, m.FromPartitions), make([]record.TopicPartition, m.FromPartitions)
@@ -417,7 +418,7 @@ func (r *Change) moveConcern(
 	}
 	applied, err := r.admin.GroupPositions(ctx, r.old.StorageGroup(m.Concern, primary.GetName()), storage)
 	if err != nil {
-		return nil, processor.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
+		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	watermarks := make([]record.AppliedOffset, m.FromPartitions)
 	for i, tp := range storage {
@@ -427,9 +428,9 @@ func (r *Change) moveConcern(
 	// a broker says that does not lead any more.
 	ends, err := r.probe(ctx, process)
 	if err != nil {
-		return nil, processor.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
+		return nil, engine.Moved{}, txn.Errorf(errcode.Unavailable, "nothing was changed, try again: %w", err)
 	}
-	mover := processor.NewMover(processor.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
+	mover := engine.NewMover(engine.Move{Concern: m.Concern, From: from, To: to, Partitions: m.Partitions, FromPartitions: m.FromPartitions, MaxBytes: r.MaxBytes}, watermarks)
 	var mu sync.Mutex // of mover and offsets
 	locked := func(fn func(record.Record) error) func(record.Record) error {
 		return func(rec record.Record) error {
@@ -466,11 +467,11 @@ func (r *Change) moveConcern(
 		read(process[i], begin, ends[process[i]]+1, mover.Process)
 	}
 	if err := g.Wait(); err != nil {
-		return nil, processor.Moved{}, fmt.Errorf("read Concern %s: %w", m.Concern, err)
+		return nil, engine.Moved{}, fmt.Errorf("read Concern %s: %w", m.Concern, err)
 	}
 	for _, tp := range process {
 		if err := mover.Check(tp.Partition, settled[tp]); err != nil {
-			return nil, processor.Moved{}, err
+			return nil, engine.Moved{}, err
 		}
 	}
 	out, moved, err := mover.Records()
@@ -490,10 +491,10 @@ func (r *Change) moveConcern(
 	return &moving{mover, out}, moved, nil
 }
 
-func (r *Change) topicsOf(name string, generation uint32) processor.Topics {
-	return processor.Topics{
+func (r *Change) topicsOf(name string, generation uint32) engine.Topics {
+	return engine.Topics{
 		Process: r.old.Of(name, topology.KindProcess, generation), State: r.old.Of(name, topology.KindState, generation),
-		Storage: r.old.Of(name, topology.KindStorage, generation), Error: r.old.DeadLetterTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
+		Storage: r.old.Of(name, topology.KindStorage, generation), DeadLetter: r.old.DeadLetterTopic(name), Journal: r.old.Of(name, topology.KindJournal, generation),
 	}
 }
 

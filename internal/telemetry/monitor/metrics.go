@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/codes"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -69,39 +70,39 @@ func (m *Monitor) observeFlows(i *telemetry.Instruments, now func() time.Time) {
 }
 
 func (m *Monitor) observeProcessor(i *telemetry.Instruments, current *processor.Status) {
-	stats := func(name string, value func(*processor.Stats) uint64) {
+	stats := func(name string, value func(*engine.Stats) uint64) {
 		i.Observe(name, func(s telemetry.Sample) { s(float64(value(&current.Stats))) })
 	}
-	stats("rkcy.visits", func(s *processor.Stats) uint64 { return s.Visits })
-	stats("rkcy.visits.local", func(s *processor.Stats) uint64 { return s.LocalVisits })
-	stats("rkcy.hops", func(s *processor.Stats) uint64 { return s.Hops })
-	stats("rkcy.markers", func(s *processor.Stats) uint64 { return s.Markers })
-	stats("rkcy.changes", func(s *processor.Stats) uint64 { return s.Changes })
-	stats("rkcy.duplicates", func(s *processor.Stats) uint64 { return s.Duplicates })
-	stats("rkcy.idempotency.lookups", func(s *processor.Stats) uint64 { return s.KeyLookups })
-	stats("rkcy.repeats", func(s *processor.Stats) uint64 { return s.Repeats })
-	stats("rkcy.lock.waits", func(s *processor.Stats) uint64 { return s.Parked })
-	stats("rkcy.restarts", func(s *processor.Stats) uint64 { return s.Deaths })
-	stats("rkcy.expired", func(s *processor.Stats) uint64 { return s.Expired })
-	stats("rkcy.processor.shed", func(s *processor.Stats) uint64 { return s.Shed })
-	stats("rkcy.sagas.undone", func(s *processor.Stats) uint64 { return s.Undone })
-	stats("rkcy.dead_letters", func(s *processor.Stats) uint64 { return s.Quarantined })
-	stats("rkcy.handler.panics", func(s *processor.Stats) uint64 { return s.Panics })
-	stats("rkcy.cache.hits", func(s *processor.Stats) uint64 { return s.CacheHits })
-	stats("rkcy.cache.misses", func(s *processor.Stats) uint64 { return s.CacheMisses })
-	stats("rkcy.cache.loads", func(s *processor.Stats) uint64 { return s.Loaded })
-	stats("rkcy.cache.evictions", func(s *processor.Stats) uint64 { return s.Evicted })
+	stats("rkcy.visits", func(s *engine.Stats) uint64 { return s.Visits })
+	stats("rkcy.visits.local", func(s *engine.Stats) uint64 { return s.LocalVisits })
+	stats("rkcy.hops", func(s *engine.Stats) uint64 { return s.Hops })
+	stats("rkcy.markers", func(s *engine.Stats) uint64 { return s.Markers })
+	stats("rkcy.changes", func(s *engine.Stats) uint64 { return s.Changes })
+	stats("rkcy.duplicates", func(s *engine.Stats) uint64 { return s.Duplicates })
+	stats("rkcy.idempotency.lookups", func(s *engine.Stats) uint64 { return s.KeyLookups })
+	stats("rkcy.repeats", func(s *engine.Stats) uint64 { return s.Repeats })
+	stats("rkcy.lock.waits", func(s *engine.Stats) uint64 { return s.LockWaits })
+	stats("rkcy.restarts", func(s *engine.Stats) uint64 { return s.Restarts })
+	stats("rkcy.expired", func(s *engine.Stats) uint64 { return s.Expired })
+	stats("rkcy.processor.shed", func(s *engine.Stats) uint64 { return s.Shed })
+	stats("rkcy.sagas.undone", func(s *engine.Stats) uint64 { return s.Undone })
+	stats("rkcy.dead_letters", func(s *engine.Stats) uint64 { return s.DeadLetters })
+	stats("rkcy.handler.panics", func(s *engine.Stats) uint64 { return s.Panics })
+	stats("rkcy.cache.hits", func(s *engine.Stats) uint64 { return s.Cache.Hits })
+	stats("rkcy.cache.misses", func(s *engine.Stats) uint64 { return s.Cache.Misses })
+	stats("rkcy.cache.loads", func(s *engine.Stats) uint64 { return s.Cache.Loads })
+	stats("rkcy.cache.evictions", func(s *engine.Stats) uint64 { return s.Cache.Evictions })
 
 	status := func(name string, value func(*processor.Status) float64) {
 		i.Observe(name, func(s telemetry.Sample) { s(value(current)) })
 	}
 	status("rkcy.commit.records", func(s *processor.Status) float64 { return float64(s.Records) })
 	status("rkcy.commits.lost", func(s *processor.Status) float64 { return float64(s.Lost) })
-	status("rkcy.locks", func(s *processor.Status) float64 { return float64(s.Waiting.Holds) })
-	status("rkcy.lock.waiters", func(s *processor.Status) float64 { return float64(s.Waiting.Parked) })
-	status("rkcy.lock.waiters.bytes", func(s *processor.Status) float64 { return float64(s.Waiting.ParkedBytes) })
+	status("rkcy.locks", func(s *processor.Status) float64 { return float64(s.Waiting.Locks) })
+	status("rkcy.lock.waiters", func(s *processor.Status) float64 { return float64(s.Waiting.Waiters) })
+	status("rkcy.lock.waiters.bytes", func(s *processor.Status) float64 { return float64(s.Waiting.WaiterBytes) })
 	status("rkcy.sagas.stuck", func(s *processor.Status) float64 { return float64(s.Waiting.Stuck) })
-	status("rkcy.calls", func(s *processor.Status) float64 { return float64(s.Waiting.Calling) })
+	status("rkcy.calls", func(s *processor.Status) float64 { return float64(s.Waiting.Calls) })
 	status("rkcy.transactions.open.age", func(s *processor.Status) float64 {
 		return age(time.UnixMilli(s.Waiting.OldestMs), s.Waiting.OldestMs > 0)
 	})

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/rocketcycle/rocketcycle/internal/processor"
+	"github.com/rocketcycle/rocketcycle/internal/engine/rehearsal"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
@@ -53,7 +53,7 @@ type Runner struct {
 	client   *txnclient.Client
 
 	mu        sync.Mutex
-	rehearsal *processor.Rehearsal
+	rehearsal *rehearsal.Rehearsal
 	config    *concern.ConfigSet
 	now       time.Time
 	changes   []Change
@@ -80,7 +80,7 @@ func NewRunner(t testing.TB, cfg Config) *Runner {
 		checked = append(checked, d)
 	}
 	var err error
-	r.rehearsal, err = processor.NewRehearsal(processor.RehearsalConfig{Concerns: checked, Logger: slog.New(slog.NewTextHandler(output{t}, nil))})
+	r.rehearsal, err = rehearsal.New(rehearsal.Config{Concerns: checked, Logger: slog.New(slog.NewTextHandler(output{t}, nil))})
 	if err == nil {
 		r.client, err = txnclient.New(txnclient.Config{Router: r.rehearsal, Sender: sender{r}, Now: r.Now})
 	}

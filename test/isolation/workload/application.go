@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -142,9 +143,9 @@ func (s site) processor(log kafka.Config) processor.Config {
 	for _, name := range concerns {
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: definition(name), StorageGroup: s.Prefix + ".storage",
-			Topics: processor.Topics{
+			Topics: engine.Topics{
 				Process: s.topic(name, "process"), State: s.topic(name, "state"),
-				Storage: s.topic(name, "storage"), Error: s.topic(name, "error"), Journal: s.topic(name, "journal"),
+				Storage: s.topic(name, "storage"), DeadLetter: s.topic(name, "error"), Journal: s.topic(name, "journal"),
 			},
 		})
 	}

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/test/isolation"
@@ -65,7 +65,7 @@ type Stats struct {
 	// Kills counts killed processes, and Moves counts replaced processors.
 	Kills, Moves int
 	// Engine sums the counters of the processors in this process.
-	Engine processor.Stats
+	Engine engine.Stats
 }
 
 // longest is the maximum duration of the load, as a multiple of Config.Duration.

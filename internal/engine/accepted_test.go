@@ -1,0 +1,198 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+)
+
+const week = 7 * 24 * time.Hour
+
+// checkAccepted fails if an outage has ended accepted work in a simulation.
+func (s *sim) checkAccepted() (faults []error) {
+	for _, x := range s.order {
+		failure := x.response.GetError()
+		switch code := failure.GetCode(); {
+		case !x.accepted || failure.GetDetails()[errdetail.LimitBytes] != "":
+		case x.response.GetOriginalTxnId() != nil && errdetail.KeptEffects(failure.GetDetails()):
+			// It is a retry of a saga that kept effects, so it must get that saga's response.
+		case code == errcode.Unavailable && strings.Contains(failure.GetMessage(), "Pay was given up"): // the provider's outage
+		case code == errcode.Unavailable, code == errcode.DeadlineExceeded, code == errcode.ResourceExhausted:
+			faults = append(faults, fmt.Errorf("%v was accepted, and failed: %v", x.id, failure))
+		}
+	}
+	return faults
+}
+
+// outage lets hours pass with several takeovers, and fails if a transaction ends meanwhile.
+func (x *table) outage(s *simTxn, configure func(*Config)) {
+	x.t.Helper()
+	for range 5 {
+		for _, c := range simConcerns {
+			configure(&x.engines[c].engine.cfg)
+		}
+		x.rest()
+		x.rest() // loads what the timers have asked for
+		if s.answers > 0 {
+			x.t.Fatalf("the transaction ended during the outage: %v", s.response)
+		}
+		x.now = x.now.Add(time.Hour)
+		for _, c := range simConcerns {
+			x.takeOver(c)
+		}
+	}
+}
+
+func TestAcceptedWorkOutlastsOutage(t *testing.T) {
+	for name, c := range map[string]struct {
+		unreadable string
+		saga       bool
+		key        string
+		configure  func(*Config)
+	}{
+		"database, first visit":          {unreadable: "alpha"},
+		"database, second visit":         {unreadable: "beta"},
+		"database, with a key":           {unreadable: "alpha", key: "once"},
+		"database, saga":                 {unreadable: "alpha", saga: true},
+		"database, saga with effects":    {unreadable: "beta", saga: true},
+		"database, timers are full":      {unreadable: "beta", configure: func(c *Config) { c.parkedBytes = -1 }},
+		"too many unflushed changes":     {configure: func(c *Config) { c.UnflushedBytes = -1 }},
+		"too many idempotency records":   {key: "once", configure: func(c *Config) { c.IdempotencyBytes = -1 }},
+		"too many records, then changes": {key: "once", saga: true, configure: func(c *Config) { c.IdempotencyBytes, c.UnflushedBytes = -1, -1 }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			x.unreadable = c.unreadable
+			s := x.submitAs(request{accepted: true, timeout: time.Second, saga: c.saga, key: c.key}, "alpha/k0 Append", "beta/k0 Append <0")
+			if c.configure == nil {
+				c.configure = func(*Config) {}
+			}
+			x.outage(s, c.configure)
+			x.unreadable = ""
+			x.restAll()
+			wantCode(t, s, 0)
+			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+			if len(x.undos) > 0 {
+				t.Error("the saga was undone")
+			}
+		})
+	}
+}
+
+func TestAcceptedWorkOutlastsStoppedProcessors(t *testing.T) {
+	for _, saga := range []bool{false, true} {
+		for visits := range 2 { // that run before the processors stop
+			x := newTable(t)
+			s := x.submitAs(request{accepted: true, timeout: time.Second, saga: saga}, "alpha/k0 Append", "beta/k0 Append <0")
+			plain := x.submitAs(request{timeout: time.Second, saga: saga}, "alpha/k1 Append", "beta/k1 Append <0")
+			for range visits {
+				x.work("alpha")
+			}
+			x.now = x.now.Add(3 * week)
+			x.restAll()
+			wantCode(t, s, 0)
+			wantCode(t, plain, errcode.DeadlineExceeded)
+			x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+			x.wantFree()
+		}
+	}
+}
+
+func TestAcceptedWorkReachesCoordinatorLate(t *testing.T) {
+	for name, c := range map[string]struct {
+		late   time.Duration
+		uuidV7 bool
+		want   errcode.Code
+	}{
+		"hours":         {late: 6 * time.Hour},
+		"weeks, UUIDv7": {late: 3 * week, uuidV7: true},
+		"weeks":         {late: 3 * week, want: errcode.FailedPrecondition},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x, key := newTable(t), "once"
+			if c.uuidV7 {
+				key = "0000000f-4240-7000-8000-000000000000" // made at x.now
+			}
+			s := x.submitAs(request{accepted: true, timeout: time.Second, key: key}, "alpha/k0 Append")
+			x.now = x.now.Add(c.late)
+			x.restAll()
+			wantCode(t, s, c.want)
+			letters := x.read(record.TopicPartition{Topic: "error.alpha"}, 0)
+			if (len(letters) == 1) != (c.want != 0) {
+				t.Errorf("%d dead letters", len(letters))
+			}
+		})
+	}
+}
+
+func TestAcceptedRetryOutlivesFailedOriginal(t *testing.T) {
+	x := newTable(t)
+	original := x.submitAs(request{timeout: time.Second, key: "once"}, "alpha/k0 Append", "beta/k0 Append <0")
+	retry := x.submitAs(request{accepted: true, key: "once"}, "alpha/k0 Append", "beta/k0 Append <0")
+	x.work("alpha")
+	x.work("alpha")
+	x.now = x.now.Add(time.Minute)
+	x.restAll()
+	wantCode(t, original, errcode.DeadlineExceeded)
+	wantCode(t, retry, 0)
+	x.wantPaths(retry, 1, "alpha/k0", "beta/k0")
+}
+
+func TestAcceptedWorkIsCancelled(t *testing.T) {
+	t.Run("saga that waits for the database", func(t *testing.T) {
+		x := newTable(t)
+		x.unreadable = "beta"
+		s := x.submitAs(request{accepted: true, saga: true}, "alpha/k0 Append", "beta/k0 Append <0")
+		x.outage(s, func(*Config) {})
+		x.cancel(s)
+		x.restAll()
+		wantCode(t, s, errcode.Cancelled)
+		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+	})
+	t.Run("cancel that is read after its expiry", func(t *testing.T) {
+		x := newTable(t)
+		s := x.submitAs(request{accepted: true}, "alpha/k0 Append", "beta/k0 Append <0")
+		x.cancel(s)
+		x.now = x.now.Add(week)
+		x.work("beta")
+		x.restAll()
+		wantCode(t, s, errcode.Cancelled)
+	})
+}
+
+func TestAcceptedCallOutlastsOutage(t *testing.T) {
+	x := newTable(t)
+	x.provider.answer = func(concern.Call) error { return txn.Errorf(errcode.Unavailable, "not now") }
+	s := x.submitAs(request{accepted: true, saga: true}, "alpha/k0 Append", "beta/k0 Pay")
+	x.rest()
+	if len(x.provider.calls) == 0 {
+		t.Fatal("the provider was not called")
+	}
+	x.now = x.now.Add(week)
+	x.takeOver("beta")
+	x.provider.answer, x.unreadable = nil, "beta"
+	x.outage(s, func(*Config) {})
+	x.unreadable = ""
+	x.restAll()
+	wantCode(t, s, 0)
+	x.wantPaid(s, true)
+}
+
+func TestRetriesLeaveRoomForTimers(t *testing.T) {
+	x := newTable(t)
+	x.unreadable, x.engines["alpha"].engine.cfg.parkedBytes = "alpha", 1
+	x.submitAs(request{accepted: true}, "alpha/k0 Append")
+	x.rest()
+	later := x.submitAs(request{notBefore: x.now.Add(time.Hour)}, "alpha/k0 Append")
+	x.rest()
+	x.unreadable = ""
+	x.restAll()
+	wantCode(t, later, 0)
+}

@@ -1,0 +1,193 @@
+// Package cache keeps the instances of a worker's partitions in memory.
+//
+// Each partition has a Table. The tables of a worker share one Cache, which bounds their total
+// size and evicts the least recently used instance. An instance cannot be evicted while it is
+// pinned by the lock table, or while it has a change that the database lacks. Therefore the
+// database is up to date for every instance that is not in memory.
+//
+// A table includes the changes of batches that are not yet in the journal. Its View hides them, and
+// serves direct reads from other goroutines. Everything else belongs to the engine's goroutine.
+//
+// Instances are never modified in place. Version 0 means that the instance is known not to exist.
+package cache
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// EntryOverhead is the estimated memory for an instance besides its key and value, in bytes.
+	EntryOverhead = 256
+	// childOverhead is the same for a parent's copy of a child.
+	childOverhead = 128
+)
+
+// entry is an instance in memory.
+type entry struct {
+	table *Table
+	key   string
+	// instance is the current state, including changes that are not yet in the journal.
+	instance *rkcyv1.Instance
+	// locked is set while a transaction locks or waits for the instance.
+	locked bool
+	// change is the sequence number of the last change while the database lacks it, and 0 otherwise.
+	change uint64
+	// prev and next link the entry into a list of the Cache. They are nil while it is pinned.
+	prev, next *entry
+
+	// The lock of the table's View guards the remaining fields.
+
+	// committed is the value for direct reads. If it is nil, they query the database.
+	committed *rkcyv1.Instance
+	// pendingBatch is 1 plus the number of the last uncommitted batch that changed the instance, or 0.
+	pendingBatch uint64
+}
+
+func (e *entry) size() int64 {
+	n := len(e.key) + len(e.instance.GetValue()) + EntryOverhead
+	for _, r := range e.instance.GetRelated() {
+		n += len(r.GetConcern()) + len(r.GetKey()) + len(r.GetValue()) + childOverhead
+	}
+	return int64(n)
+}
+
+func (e *entry) pinned() bool { return e.locked || e.change > 0 }
+
+// Cache bounds the memory of a set of tables. Pinned instances count towards the limit, but are not
+// evicted.
+type Cache struct {
+	limit       int64
+	bytes       int64
+	pinnedBytes int64
+	// lru is the sentinel of the list of unpinned instances. lru.next is the most recently used.
+	lru entry
+	// absent is the sentinel of the list of unpinned instances that do not exist.
+	absent    entry
+	evictions uint64
+}
+
+// New returns a cache with a limit in bytes.
+func New(limit int64) *Cache {
+	c := &Cache{limit: limit}
+	c.lru.prev, c.lru.next = &c.lru, &c.lru
+	c.absent.prev, c.absent.next = &c.absent, &c.absent
+	return c
+}
+
+// Bytes returns the size of all instances.
+func (c *Cache) Bytes() int64 { return c.bytes }
+
+// PinnedBytes returns the size of the instances that cannot be evicted.
+func (c *Cache) PinnedBytes() int64 { return c.pinnedBytes }
+
+// Evictions returns the number of existing instances that were evicted.
+func (c *Cache) Evictions() uint64 { return c.evictions }
+
+// Attach adds a new table in constant time. Its instances become the most recently used.
+func (c *Cache) Attach(t *Table) {
+	old := t.cache
+	t.cache = c
+	c.bytes += old.bytes
+	c.pinnedBytes += old.pinnedBytes
+	for _, lists := range [][2]*entry{{&c.lru, &old.lru}, {&c.absent, &old.absent}} {
+		to, from := lists[0], lists[1]
+		if first, last := from.next, from.prev; first != from {
+			last.next, to.next.prev = to.next, last
+			first.prev, to.next = to, first
+		}
+	}
+}
+
+// Detach closes the view of a table and drops its instances.
+func (c *Cache) Detach(t *Table) {
+	t.view.Close()
+	for _, e := range t.entries {
+		c.release(e)
+	}
+	clear(t.entries)
+}
+
+// Evict drops instances until the limit is met or only pinned ones are left. Instances that do not
+// exist go first.
+func (c *Cache) Evict() {
+	if c.bytes > c.limit {
+		c.DropAbsent()
+	}
+	for c.bytes > c.limit && c.lru.prev != &c.lru {
+		c.remove(c.lru.prev)
+		c.evictions++
+	}
+}
+
+// DropAbsent drops the unpinned instances that do not exist. Another program can insert such a row
+// at any time, so each batch has to query the database again.
+func (c *Cache) DropAbsent() {
+	for c.absent.next != &c.absent {
+		c.remove(c.absent.next)
+	}
+}
+
+func (c *Cache) remove(e *entry) {
+	if e.pinned() {
+		invariant.Fail(e.table.partition, "instance %q is evicted although it is pinned", e.key)
+	}
+	e.table.view.remove(e)
+	c.release(e)
+}
+
+// release stops accounting for an entry.
+func (c *Cache) release(e *entry) {
+	c.bytes -= e.size()
+	if e.pinned() {
+		c.pinnedBytes -= e.size()
+	} else {
+		unlink(e)
+	}
+}
+
+// setPins sets the two fields that pin an entry, and updates the lists and sizes.
+func (c *Cache) setPins(e *entry, locked bool, change uint64) {
+	was := e.pinned()
+	e.locked, e.change = locked, change
+	switch is := e.pinned(); {
+	case is && !was:
+		unlink(e)
+		c.pinnedBytes += e.size()
+	case was && !is:
+		c.link(e)
+		c.pinnedBytes -= e.size()
+	}
+}
+
+// replace sets the instance of an entry and marks it as used.
+func (c *Cache) replace(e *entry, instance *rkcyv1.Instance) {
+	before := e.size()
+	e.instance = instance
+	growth := e.size() - before
+	if c.bytes += growth; e.pinned() {
+		c.pinnedBytes += growth
+	}
+	c.touch(e)
+}
+
+func (c *Cache) touch(e *entry) {
+	if e.next != nil {
+		unlink(e)
+		c.link(e)
+	}
+}
+
+func (c *Cache) link(e *entry) {
+	list := &c.lru
+	if e.instance.GetVersion() == 0 {
+		list = &c.absent
+	}
+	e.prev, e.next = list, list.next
+	e.prev.next, e.next.prev = e, e
+}
+
+func unlink(e *entry) {
+	e.prev.next, e.next.prev = e.next, e.prev
+	e.prev, e.next = nil, nil
+}

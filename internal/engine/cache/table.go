@@ -1,0 +1,268 @@
+package cache
+
+import (
+	"math"
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Table holds the cached instances of one partition.
+type Table struct {
+	partition record.TopicPartition
+	cache     *Cache
+	// entries is shared with view, whose lock is held to modify it.
+	entries map[string]*entry
+	view    *View
+	// pendingPins has the pinned keys whose instances are not in memory yet.
+	pendingPins map[string]bool
+	// stale has the keys of instances whose rows another program has changed.
+	stale map[string]bool
+
+	// applied is the sequence number of the last change that the database has.
+	applied uint64
+	// unflushed lists the changes after applied, in order.
+	unflushed []change
+
+	// written lists the entries that the batch being built has changed.
+	written []*entry
+	// sealed has the writes of the batches in flight, oldest first.
+	sealed []sealedWrites
+}
+
+type change struct {
+	number uint64
+	entry  *entry
+}
+
+type sealedWrites struct {
+	batch   uint64
+	entries []*entry
+	// values are the instances at the end of the batch. A later batch may change the entries again.
+	values []*rkcyv1.Instance
+}
+
+// NewTable returns an empty table. Until it is attached to a Cache, it has no limit and any one
+// goroutine may fill it.
+func NewTable(partition record.TopicPartition) *Table {
+	t := &Table{partition: partition, cache: New(math.MaxInt64), pendingPins: map[string]bool{}, stale: map[string]bool{}}
+	t.Reserve(0)
+	return t
+}
+
+// Reserve allocates room for n instances in an empty table.
+func (t *Table) Reserve(n int) {
+	t.entries, t.unflushed = make(map[string]*entry, n), make([]change, 0, n)
+	t.view = newView(t.entries)
+}
+
+// View returns the committed view of the table.
+func (t *Table) View() *View { return t.view }
+
+// Len returns the number of instances in memory.
+func (t *Table) Len() int { return len(t.entries) }
+
+// Peek returns an instance, or nil if it is not in memory.
+func (t *Table) Peek(key string) *rkcyv1.Instance {
+	if e := t.entries[key]; e != nil {
+		return e.instance
+	}
+	return nil
+}
+
+// Get is like Peek, but marks the instance as used.
+func (t *Table) Get(key string) *rkcyv1.Instance {
+	e := t.entries[key]
+	if e == nil {
+		return nil
+	}
+	t.cache.touch(e)
+	return e.instance
+}
+
+// Put sets an instance without a change record. Direct reads do not see the new value.
+func (t *Table) Put(key string, instance *rkcyv1.Instance) { t.put(key, instance) }
+
+func (t *Table) put(key string, instance *rkcyv1.Instance) *entry {
+	e := t.entries[key]
+	if e != nil {
+		t.cache.replace(e, instance)
+		return e
+	}
+	e = &entry{table: t, key: key, instance: instance}
+	t.view.add(e)
+	t.cache.bytes += e.size()
+	t.cache.link(e)
+	if t.pendingPins[key] {
+		delete(t.pendingPins, key)
+		t.cache.setPins(e, true, 0)
+	}
+	return e
+}
+
+// Load adds an instance that was read from the database. If it exists, direct reads see it at once.
+func (t *Table) Load(key string, instance *rkcyv1.Instance) {
+	if e := t.put(key, instance); instance.GetVersion() > 0 {
+		t.view.set(e, instance)
+	}
+}
+
+// Restore applies a committed change that the database lacks. number is its sequence number.
+func (t *Table) Restore(key string, instance *rkcyv1.Instance, number uint64) {
+	t.view.set(t.putChange(key, instance, number), instance)
+}
+
+// Write applies a change of the batch being built. Direct reads see it once the batch is committed.
+func (t *Table) Write(key string, instance *rkcyv1.Instance, number, batch uint64) {
+	if n := len(t.unflushed); number <= t.applied || n > 0 && number <= t.unflushed[n-1].number {
+		invariant.Fail(t.partition, "change %d of instance %q is out of order; the database has applied change %d", number, key, t.applied)
+	}
+	e := t.putChange(key, instance, number)
+	t.written = append(t.written, e)
+	t.view.setPending(e, batch)
+}
+
+func (t *Table) putChange(key string, instance *rkcyv1.Instance, number uint64) *entry {
+	e := t.put(key, instance)
+	t.cache.setPins(e, e.locked, number)
+	t.unflushed = append(t.unflushed, change{number, e})
+	// Drop superseded changes, or a few hot instances would fill the memory during a database outage.
+	if len(t.unflushed) > 2*len(t.entries)+1000 {
+		t.unflushed = slices.DeleteFunc(t.unflushed, func(c change) bool { return c.entry.change != c.number })
+	}
+	return e
+}
+
+// Seal ends the writes of a batch.
+func (t *Table) Seal(batch uint64) {
+	n := len(t.written)
+	if n == 0 {
+		return
+	}
+	values := make([]*rkcyv1.Instance, n)
+	for i, e := range t.written {
+		values[i] = e.instance
+	}
+	t.sealed = append(t.sealed, sealedWrites{batch, t.written, values})
+	t.written = make([]*entry, 0, min(n+n/4, 1024))
+}
+
+// Commit shows the writes of a sealed batch to direct reads, all at once. Batches commit in order.
+func (t *Table) Commit(batch uint64) {
+	if len(t.sealed) == 0 || t.sealed[0].batch > batch {
+		return
+	}
+	if first := t.sealed[0].batch; first < batch {
+		invariant.Fail(t.partition, "batch %d commits before batch %d", batch, first)
+	}
+	t.view.commit(t.sealed[0])
+	t.sealed = slices.Delete(t.sealed, 0, 1)
+}
+
+// Applied returns the sequence number of the last change that the database is known to have.
+func (t *Table) Applied() uint64 { return t.applied }
+
+// Unflushed returns the number of tracked changes that the database lacks.
+func (t *Table) Unflushed() int { return len(t.unflushed) }
+
+// Advance records that the database has all changes up to a sequence number, and unpins their
+// instances.
+func (t *Table) Advance(applied uint64) {
+	t.applied = max(t.applied, applied)
+	for len(t.unflushed) > 0 && t.unflushed[0].number <= applied {
+		if c := t.unflushed[0]; c.entry.change == c.number {
+			t.cache.setPins(c.entry, c.entry.locked, 0)
+		}
+		t.unflushed = t.unflushed[1:]
+	}
+}
+
+// Pin keeps an instance in memory until Unpin, even if it is loaded later. Pins do not nest.
+func (t *Table) Pin(key string) { t.setLocked(key, true) }
+
+// Unpin reverses Pin.
+func (t *Table) Unpin(key string) { t.setLocked(key, false) }
+
+func (t *Table) setLocked(key string, locked bool) {
+	switch e := t.entries[key]; {
+	case e != nil && e.locked == locked, e == nil && t.pendingPins[key] == locked:
+		invariant.Fail(t.partition, "instance %q is pinned or unpinned twice", key)
+	case e != nil:
+		t.cache.setPins(e, locked, e.change)
+	case locked:
+		t.pendingPins[key] = true
+	default:
+		delete(t.pendingPins, key)
+	}
+}
+
+// AddIntent records that a transaction has a write intent on an instance, so that sessions which
+// name the transaction wait for it.
+func (t *Table) AddIntent(key string, id txn.ID) { t.view.addIntent(intent{key, id}) }
+
+// RemoveIntent reverses AddIntent. If the transaction has committed, call Write first.
+func (t *Table) RemoveIntent(key string, id txn.ID) { t.view.removeIntent(intent{key, id}) }
+
+// MarkStale requests that the row of an instance be read again.
+func (t *Table) MarkStale(key string) { t.stale[key] = true }
+
+// Invalidate records that another program has changed the row of an instance.
+func (t *Table) Invalidate(key string) {
+	t.view.invalidate()
+	if t.entries[key] != nil {
+		t.MarkStale(key)
+	}
+}
+
+// InvalidateAll invalidates every instance in memory.
+func (t *Table) InvalidateAll() {
+	for key := range t.entries {
+		t.Invalidate(key)
+	}
+}
+
+// IsStale reports whether the row of an instance has to be read again.
+func (t *Table) IsStale(key string) bool { return t.stale[key] }
+
+// StaleKeys returns at most limit keys of stale instances, in any order.
+func (t *Table) StaleKeys(limit int) (keys []string) {
+	for key := range t.stale {
+		switch {
+		case len(keys) == limit:
+			return keys
+		case t.entries[key] == nil: // it is read when it is needed
+			delete(t.stale, key)
+		default:
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// Refresh updates a stale instance that is in memory from its row. If the database lacks the last
+// change of the instance, only the columns of other programs are newer. merge returns an instance
+// with those columns taken from the row.
+func (t *Table) Refresh(key string, row *rkcyv1.Instance, merge func(instance, row *rkcyv1.Instance) *rkcyv1.Instance) {
+	delete(t.stale, key)
+	e := t.entries[key]
+	for _, s := range t.sealed {
+		for i, written := range s.entries {
+			if written == e {
+				s.values[i] = merge(s.values[i], row)
+			}
+		}
+	}
+	switch {
+	case e.change > 0:
+		t.view.set(e, merge(e.committed, row))
+		t.put(key, merge(e.instance, row))
+	case row.GetVersion() > 0:
+		t.Load(key, row)
+	default:
+		t.view.set(e, nil)
+		t.put(key, row)
+	}
+}

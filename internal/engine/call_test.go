@@ -1,0 +1,253 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+var reservePayConfirm = []string{"alpha/k0 Append", "beta/k0 Pay", "beta/k0 Append <1"}
+
+// wantPaid says what is left of a payment.
+func (x *table) wantPaid(s *simTxn, want bool) {
+	x.t.Helper()
+	for _, p := range x.provider.payments {
+		if p.by == s.id && (p.paid && !p.refunded) != want {
+			x.t.Errorf("the payment is %+v", *p)
+		}
+	}
+	if want && len(x.provider.payments) == 0 {
+		x.t.Error("nobody has paid")
+	}
+}
+
+func (x *table) keys() (keys []string) {
+	for _, c := range x.provider.calls {
+		keys = append(keys, strings.TrimPrefix(c.IdempotencyKey(), c.TxnID().String()))
+	}
+	return keys
+}
+
+// The call comes behind the steps before it, and is made again with the same key after errors and takeovers,
+// until there is a result, which later steps get.
+func TestExternalCall(t *testing.T) {
+	x := newTable(t)
+	failures := 3
+	x.provider.answer = func(c concern.Call) error {
+		if x.paths("alpha/k0", x.txns[c.TxnID()]) != 1 || len(x.part("beta").slots) > 0 {
+			t.Error("the step before has not run, or something is held")
+		}
+		if failures--; failures >= 0 {
+			return fmt.Errorf("broken line")
+		}
+		return nil
+	}
+	s := x.submitAs(request{saga: true}, reservePayConfirm...)
+	x.work("alpha")
+	x.work("beta") // asks for the call
+	if len(x.provider.calls) > 0 || len(x.engines["beta"].calls) != 1 {
+		t.Fatal("the call was made before the commit, or not asked for")
+	}
+	x.takeOver("beta") // the next owner asks again
+	x.restAll()
+	wantSaga(t, s, 0, "")
+	if got := x.keys(); !slices.Equal(got, []string{".2", ".2", ".2", ".2"}) {
+		t.Errorf("keys %v", got)
+	}
+	if c := x.provider.calls[3]; c.Attempt() != 4 || c.Undoes() != "" || c.Key() != "k0" || c.Step().Concern() != "beta" {
+		t.Errorf("attempt %d of %s", c.Attempt(), c.Key())
+	}
+	if got := string(s.response.GetResults()[2].GetValue()); !strings.Contains(got, s.id.String()+".2") {
+		t.Errorf("the last step got %q", got)
+	}
+	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+	x.wantPaid(s, true)
+	x.wantFree()
+	if got := x.now.Sub(time.UnixMilli(1_000_000)); got != (200+400+800)*time.Millisecond {
+		t.Errorf("the pauses took %v", got)
+	}
+}
+
+// What was refused right away need not be undone; whatever nobody knows is.
+func TestExternalCallFails(t *testing.T) {
+	declined := txn.Errorf(errcode.FailedPrecondition, "declined")
+	for name, c := range map[string]struct {
+		answer func(x *table, s *simTxn, call concern.Call) error // after the payment
+		during func(x *table, s *simTxn)                          // a call
+		code   errcode.Code
+		keys   []string
+	}{
+		"refused": {func(*table, *simTxn, concern.Call) error { return declined }, nil, errcode.FailedPrecondition, []string{".2"}},
+		"refused after an error": {func(_ *table, _ *simTxn, call concern.Call) error {
+			if call.Attempt() == 1 {
+				return fmt.Errorf("time-out")
+			}
+			return declined
+		}, nil, errcode.FailedPrecondition, []string{".2", ".2", ".2.undo"}},
+		"refused after a takeover": {func(*table, *simTxn, concern.Call) error { return declined }, func(x *table, _ *simTxn) { x.takeOver("beta") },
+			errcode.FailedPrecondition, []string{".2", ".2.undo"}},
+		"no answer": {func(*table, *simTxn, concern.Call) error { return fmt.Errorf("time-out") }, nil, errcode.Unavailable, nil},
+		"cancelled during the call": {nil, func(x *table, s *simTxn) {
+			calls := x.engines["beta"].calls
+			x.engines["beta"].calls = nil
+			x.cancel(s)
+			x.work("beta")
+			x.engines["beta"].calls = calls
+		}, errcode.Cancelled, []string{".2", ".2.undo"}},
+		"cancelled in a pause": {func(x *table, s *simTxn, _ concern.Call) error {
+			x.cancel(s)
+			return fmt.Errorf("time-out")
+		}, nil, errcode.Cancelled, []string{".2", ".2.undo"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTable(t)
+			s := x.submitAs(request{saga: true}, reservePayConfirm...)
+			x.provider.answer = func(call concern.Call) error {
+				if call.Undoes() != "" {
+					if call.Undoes() != s.id.String()+".2" {
+						t.Errorf("undoes %s", call.Undoes())
+					}
+					return nil
+				}
+				if c.answer == nil {
+					return nil
+				}
+				x.payment(call, call.IdempotencyKey()).paid = c.code != errcode.FailedPrecondition || call.Attempt() == 1 && c.keys[len(c.keys)-1] != ".2"
+				return c.answer(x, s, call)
+			}
+			x.work("alpha")
+			x.work("beta")
+			if c.during != nil {
+				c.during(x, s)
+			}
+			x.restAll()
+			wantSaga(t, s, c.code, errdetail.SagaCompensated)
+			x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+			x.wantPaid(s, false)
+			x.forget()
+			x.wantFree()
+			if got := x.keys(); c.keys != nil && !slices.Equal(got, c.keys) {
+				t.Errorf("calls %v, want %v", got, c.keys)
+			}
+			if took := x.now.Sub(time.UnixMilli(1_000_000)) - 48*time.Hour; c.keys == nil && (took < 9*time.Minute || took > txn.DefaultWithin) {
+				t.Errorf("given up after %v", took)
+			}
+		})
+	}
+}
+
+// An answer that no record can take is given back.
+func TestExternalAnswerIsTooLarge(t *testing.T) {
+	x := newTable(t)
+	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Append <0")
+	x.work("beta")
+	c := x.engines["beta"].calls[0]
+	x.engines["beta"].calls = nil
+	x.payment(c.Context, c.Context.IdempotencyKey()).paid = true
+	x.engines["beta"].engine.called(&CallResult{Call: c, value: make([]byte, txnplan.MaxRecordBytes)})
+	x.restAll()
+	wantSaga(t, s, errcode.ResourceExhausted, errdetail.SagaCompensated)
+	x.wantPaid(s, false)
+	for tp, records := range x.log {
+		for _, r := range records {
+			if len(r.Value) > txnplan.MaxRecordBytes {
+				t.Errorf("%v has a record of %d bytes", tp, len(r.Value))
+			}
+		}
+	}
+	x.wantFree()
+}
+
+// A refund is tried for as long as the provider is away. One that is refused again and again leaves the saga
+// stuck, until somebody asks for another try.
+func TestExternalCompensation(t *testing.T) {
+	x := newTable(t)
+	away, refuse := 50, 10
+	x.provider.answer = func(c concern.Call) error {
+		switch {
+		case c.Undoes() == "":
+			return nil
+		case away > 0:
+			away--
+			return txn.Errorf(errcode.Unavailable, "away")
+		case refuse > 0:
+			refuse--
+			return txn.Errorf(errcode.FailedPrecondition, "no")
+		}
+		return nil
+	}
+	s := x.submitAs(request{saga: true}, "beta/k0 Pay", "alpha/k0 Refuse")
+	x.restAll()
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaStuck)
+	if away+refuse > 0 {
+		t.Errorf("%d and %d answers are left", away, refuse)
+	}
+	x.wantPaid(s, true)
+	x.takeOver("beta")
+	x.retry(s)
+	s.answers = 0
+	x.restAll()
+	wantSaga(t, s, errcode.FailedPrecondition, errdetail.SagaCompensated)
+	x.wantPaid(s, false)
+	x.wantFree()
+}
+
+// What can be seen without a call needs none.
+func TestExternalCallIsNotMade(t *testing.T) {
+	x := newTable(t)
+	skipped := x.submitAs(request{saga: true}, "alpha/k0 Look", "beta/k0 Pay ~0")
+	x.restAll()
+	wantSaga(t, skipped, 0, "")
+	if !skipped.response.GetResults()[1].GetSkipped() {
+		t.Error("not skipped")
+	}
+	absent := x.submitAs(request{saga: true}, "beta/none0 Pay")
+	x.restAll()
+	wantSaga(t, absent, errcode.NotFound, "")
+	versioned := x.submitAs(request{saga: true, require: &txn.Precondition{Versions: []uint64{77}}}, "beta/k0 Pay")
+	x.restAll()
+	wantSaga(t, versioned, errcode.FailedPrecondition, "")
+	x.engines["beta"].engine.cfg.parkedBytes = -1
+	full := x.submitAs(request{saga: true}, "beta/k0 Pay")
+	x.restAll()
+	wantSaga(t, full, errcode.ResourceExhausted, "")
+	if len(x.provider.calls) > 0 {
+		t.Errorf("calls %v", x.keys())
+	}
+	x.wantFree()
+}
+
+// Transactions that others have put together may have such a step where it cannot be.
+func TestExternalCallIsMisplaced(t *testing.T) {
+	x := newTable(t)
+	for _, saga := range []bool{false, true} {
+		s := x.submitAs(request{saga: true}, "beta/k0 Pay", "beta/k0 Append")
+		tp := processTopic("beta")
+		v := x.lastVisit("beta")
+		if v.Txn.Visits[0].Steps = []uint32{0, 1}; !saga {
+			v.Txn.Mode = rkcyv1.Mode_MODE_ISOLATED
+		}
+		v.Txn.Visits = v.Txn.Visits[:1]
+		for at := range x.log {
+			if at.Topic == tp {
+				x.log[at] = x.log[at][:len(x.log[at])-1]
+			}
+		}
+		x.deliver(v)
+		x.restAll()
+		wantCode(t, s, errcode.InvalidArgument)
+		if !strings.Contains(s.response.GetError().GetMessage(), "needs a saga") {
+			t.Error(s.response)
+		}
+	}
+	x.wantFree()
+}

@@ -1,0 +1,272 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// CheckpointKey is the key of checkpoint records in a state partition.
+const CheckpointKey = "checkpoint"
+
+// Checkpoint is the position from which a new owner resumes a process partition. It is stored in
+// the state partition as an rkcyv1.Checkpoint, which documents the fields. The zero value stands for
+// a partition that has never had an owner. See "Checkpoints" in docs/design.md.
+type Checkpoint struct {
+	Epoch, Sequence uint64
+	Next            int64
+	Changes         uint64
+	StorageEnd      int64
+	Announcement    int64
+	Writer          uint64
+	Journal         record.TopicPartition
+	From            int64
+	Crashes         uint32
+	suspects        []suspect
+}
+
+// JournalPosition is an offset in the journal of a writer. The zero value means that no journal is needed.
+type JournalPosition struct {
+	Writer  uint64
+	Journal record.TopicPartition
+	From    int64
+}
+
+// Record returns the checkpoint as a record of a state partition.
+func (c Checkpoint) Record(state record.TopicPartition) record.Record {
+	suspects := make([]*rkcyv1.Suspect, len(c.suspects))
+	for i, s := range c.suspects {
+		suspects[i] = &rkcyv1.Suspect{TxnId: s.txn[:], Visit: s.visit, Undo: s.undo, Attempts: s.attempts, LastMs: s.lastMs}
+	}
+	value := serialized(proto.Marshal(&rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_Checkpoint{Checkpoint: &rkcyv1.Checkpoint{
+		Epoch: c.Epoch, Sequence: c.Sequence, Next: c.Next, Changes: c.Changes, StorageEnd: c.StorageEnd, Announcement: c.Announcement,
+		Writer: c.Writer, JournalTopic: c.Journal.Topic, JournalPartition: c.Journal.Partition, JournalOffset: c.From,
+		Crashes: c.Crashes, Suspects: suspects,
+	}}}))
+	return record.Record{Topic: state.Topic, Partition: state.Partition, Key: []byte(CheckpointKey), Value: value}
+}
+
+// Read updates c with the next record of a state partition. The highest (epoch, sequence) is current.
+// Of equal ones the first is, which decides the race between two workers for an epoch.
+func (c *Checkpoint) Read(r record.Record) error {
+	if string(r.Key) != CheckpointKey {
+		return nil
+	}
+	rec := &rkcyv1.StateRecord{}
+	err := proto.Unmarshal(r.Value, rec)
+	m := rec.GetCheckpoint()
+	if err != nil || m == nil {
+		return txn.Errorf(errcode.DataLoss, "%s[%d]@%d is not a valid checkpoint; only processors may write to a state topic", r.Topic, r.Partition, r.Offset)
+	}
+	if cmp.Or(cmp.Compare(m.GetEpoch(), c.Epoch), cmp.Compare(m.GetSequence(), c.Sequence)) > 0 {
+		*c = Checkpoint{
+			Epoch: m.GetEpoch(), Sequence: m.GetSequence(), Next: m.GetNext(), Changes: m.GetChanges(), StorageEnd: m.GetStorageEnd(),
+			Writer: m.GetWriter(), Journal: record.TopicPartition{Topic: m.GetJournalTopic(), Partition: m.GetJournalPartition()}, From: m.GetJournalOffset(),
+			Crashes: m.GetCrashes(), Announcement: m.GetAnnouncement(),
+		}
+		for _, s := range m.GetSuspects() {
+			id := suspectID{visit: s.GetVisit(), undo: s.GetUndo()}
+			copy(id.txn[:], s.GetTxnId())
+			c.suspects = append(c.suspects, suspect{suspectID: id, attempts: s.GetAttempts(), lastMs: s.GetLastMs()})
+		}
+	}
+	return nil
+}
+
+// TailStart returns where the commits begin that the checkpoint does not cover.
+func (c Checkpoint) TailStart() JournalPosition { return JournalPosition{c.Writer, c.Journal, c.From} }
+
+// Follow advances the checkpoint to the end of its writer's tail. last has the offset of the last
+// record that the replay of the tail wrote to each partition.
+func (c Checkpoint) Follow(tp, storage record.TopicPartition, t *Tail, last map[record.TopicPartition]int64) Checkpoint {
+	if p, touched := t.parts[tp]; touched {
+		c.Next, c.Changes = max(c.Next, p.next), max(c.Changes, p.number)
+	}
+	if at, ok := last[storage]; ok {
+		c.StorageEnd = max(c.StorageEnd, at+1)
+	}
+	return c
+}
+
+// Successor returns the first checkpoint of the next epoch, whose owner commits to the journal at j.
+// The writer of c must be sealed, and c must have followed its tail.
+func (c Checkpoint) Successor(j JournalPosition) Checkpoint {
+	c.Epoch, c.Sequence = c.Epoch+1, 0
+	c.Writer, c.Journal, c.From = j.Writer, j.Journal, j.From
+	return c
+}
+
+// Bid is an attempt to begin a new epoch of a partition: a compare-and-set through the order of the
+// state partition. The bid wins if its checkpoint is the first of that epoch in the log.
+type Bid struct {
+	// Partition is the process partition, and State its state partition.
+	Partition record.TopicPartition
+	State     record.TopicPartition
+	// First is the checkpoint that begins the epoch.
+	First Checkpoint
+	// ReadOffset is the offset up to which the bidder has read the state partition.
+	ReadOffset int64
+	// restorer, if not nil, receives the state records between read and the bid.
+	restorer *Restorer
+
+	// The caller sets Offset to where First was written, and Err to the result of Decide or of the write.
+	Offset int64
+	Err    error
+}
+
+// Decide returns nil if the bid, which was acknowledged at b.Offset, has won. scan reads a range of
+// the state partition; it is called only if other records precede the bid.
+func (b *Bid) Decide(scan func(from, end int64, fn func(record.Record) error) error) error {
+	next := b.ReadOffset
+	if next < b.Offset {
+		var rival Checkpoint
+		err := scan(next, b.Offset, func(r record.Record) error {
+			if r.Offset == next {
+				next++
+			}
+			if b.restorer != nil {
+				if err := b.restorer.AddState(r); err != nil {
+					return err
+				}
+			}
+			return rival.Read(r)
+		})
+		if err != nil {
+			return err
+		}
+		if rival.Epoch >= b.First.Epoch {
+			return fmt.Errorf("%s[%d]: another worker began epoch %d first", b.State.Topic, b.State.Partition, b.First.Epoch)
+		}
+	}
+	if next != b.Offset {
+		return fmt.Errorf("%s[%d] no longer has offset %d, where another worker may have begun epoch %d", b.State.Topic, b.State.Partition, next, b.First.Epoch)
+	}
+	return nil
+}
+
+// begin makes the partition that of the owner whose bid has won.
+func (p *partition) begin(b *Bid) {
+	p.epoch, p.storageEnd = b.First.Epoch, b.First.StorageEnd
+	p.checkpoint, p.checkpointOffset, p.suspectsSequence = b.First, b.Offset, 0
+	p.crashes, p.suspects = b.First.Crashes, slices.Clone(b.First.suspects)
+	p.state.records++
+}
+
+func (p *partition) stateTP() record.TopicPartition {
+	return record.TopicPartition{Topic: p.concern.Topics.State, Partition: p.tp.Partition}
+}
+
+// nextCheckpoint returns the next checkpoint of the current epoch. All effects up to at must have arrived.
+func (p *partition) nextCheckpoint(at batchPart, j JournalPosition) Checkpoint {
+	p.checkpoint = Checkpoint{
+		Epoch: p.epoch, Sequence: p.checkpoint.Sequence + 1, Next: at.next, Changes: at.number, StorageEnd: p.storageEnd,
+		Writer: j.Writer, Journal: j.Journal, From: j.From, Crashes: p.crashes, suspects: slices.Clone(p.suspects),
+		Announcement: p.checkpoint.Announcement,
+	}
+	p.state.records++
+	return p.checkpoint
+}
+
+// arrived records that all effects of a batch have arrived. last has the offset of the last record in
+// each partition. Batches arrive in order.
+func (e *Engine) arrived(last map[record.TopicPartition]int64) {
+	for _, p := range e.order {
+		if at, ok := last[record.TopicPartition{Topic: p.concern.Topics.Storage, Partition: p.tp.Partition}]; ok {
+			p.storageEnd = at + 1
+		}
+	}
+}
+
+// idleCheckpointMs is how often an idle partition gets a checkpoint while other partitions extend the
+// journal. Without one the journal could not be trimmed.
+const idleCheckpointMs = 5000
+
+// checkpoints returns the checkpoints to write, by process partition, once b and all earlier batches
+// have arrived. j is the position of the journal after b.
+func (e *Engine) checkpoints(b *Batch, j JournalPosition) map[record.TopicPartition]Checkpoint {
+	out := map[record.TopicPartition]Checkpoint{}
+	for _, at := range b.positions {
+		p := e.parts[at.tp]
+		if p == nil || p.epoch != at.epoch {
+			continue
+		}
+		last := p.checkpoint
+		idle := last.Next == at.next && last.Changes == at.number && !p.checkpointFailed && last.Crashes == p.crashes && slices.Equal(last.suspects, p.suspects)
+		if idle && (last.TailStart() == j || e.nowMs-p.checkpointMs < idleCheckpointMs) {
+			continue
+		}
+		p.checkpointMs, p.checkpointFailed = e.nowMs, false
+		out[at.tp] = p.nextCheckpoint(at, j)
+	}
+	return out
+}
+
+// FinalCheckpoints returns checkpoints that need no journal, for partitions that are being released.
+// The last batch must have saved the state, and all its effects must have arrived.
+func (e *Engine) FinalCheckpoints(tps []record.TopicPartition) map[record.TopicPartition]Checkpoint {
+	out := map[record.TopicPartition]Checkpoint{}
+	for _, tp := range tps {
+		if p := e.parts[tp]; p != nil && e.violation == nil {
+			p.dropCallAttempts()
+			out[tp] = p.nextCheckpoint(p.place(), JournalPosition{})
+		}
+	}
+	return out
+}
+
+// JournalBids returns the bids that move all partitions to another journal.
+// The preconditions are those of FinalCheckpoints.
+func (e *Engine) JournalBids(j JournalPosition) []*Bid {
+	if e.violation != nil {
+		return nil
+	}
+	bids := make([]*Bid, len(e.order))
+	for i, p := range e.order {
+		bids[i] = &Bid{Partition: p.tp, State: p.stateTP(), First: p.nextCheckpoint(p.place(), j).Successor(j), ReadOffset: p.checkpointOffset + 1}
+	}
+	return bids
+}
+
+// CheckpointWritten records the offset at which a checkpoint of a process partition was acknowledged.
+func (e *Engine) CheckpointWritten(tp record.TopicPartition, c Checkpoint, offset int64) {
+	if p := e.parts[tp]; p != nil && p.epoch == c.Epoch && c.Sequence >= p.suspectsSequence {
+		p.checkpointOffset = max(p.checkpointOffset, offset)
+	}
+}
+
+// CheckRetained returns a DATA_LOSS error unless a partition can resume at c. low and end are the
+// bounds of its process partition, and used reports whether its state or storage partition has ever had a record.
+func (c Checkpoint) CheckRetained(tp record.TopicPartition, low, end int64, used bool) error {
+	switch {
+	case c.Epoch == 0 && used:
+		return txn.Errorf(errcode.DataLoss, "%s[%d] has been processed before, but its state partition has no checkpoint, so records would run twice; %s",
+			tp.Topic, tp.Partition, dataLossRemedy)
+	case c.Next < low || c.Next > end:
+		return txn.Errorf(errcode.DataLoss, "%s[%d] must resume at offset %d, but the log has only offsets %d to %d; %s",
+			tp.Topic, tp.Partition, c.Next, low, end, dataLossRemedy)
+	}
+	return nil
+}
+
+const dataLossRemedy = "records were deleted or the topic was recreated: see the runbook partition-stalled"
+
+// CheckpointFailed requests another checkpoint of a process partition, even if it is idle.
+func (e *Engine) CheckpointFailed(tp record.TopicPartition) {
+	if p := e.parts[tp]; p != nil {
+		p.checkpointFailed = true
+	}
+}
+
+// SwitchJournal begins the epoch of a winning bid from JournalBids, and returns a checkpoint of that epoch.
+func (e *Engine) SwitchJournal(b *Bid) Checkpoint {
+	p := e.parts[b.Partition]
+	p.begin(b)
+	return p.nextCheckpoint(p.place(), b.First.TailStart())
+}

@@ -1,0 +1,227 @@
+package engine
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Command is a built-in or custom command of a Concern.
+type Command struct {
+	Name string
+	// External is set if the command calls another service.
+	External *concern.External
+
+	readOnly bool
+	// own is the definition of an external command.
+	own concern.Command
+	// run returns the new instance and the result. An instance that does not exist is nil.
+	run func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error)
+}
+
+// CommandSet has the commands of a Concern. It is immutable, so engines can share it.
+type CommandSet struct {
+	Definition concern.Definition
+	byName     map[string]*Command
+}
+
+// All returns the commands in any order.
+func (s *CommandSet) All() iter.Seq[*Command] { return maps.Values(s.byName) }
+
+// NewCommandSet validates a definition and returns its commands.
+func NewCommandSet(def concern.Definition) (*CommandSet, error) {
+	if err := def.Validate(); err != nil {
+		return nil, err
+	}
+	s := &CommandSet{Definition: def, byName: map[string]*Command{}}
+	for _, c := range []*Command{
+		{Name: txn.CommandCreate, run: s.create},
+		{Name: txn.CommandRead, readOnly: true, run: s.read},
+		{Name: txn.CommandUpdate, run: s.update},
+		{Name: txn.CommandDelete, run: s.delete},
+	} {
+		s.byName[c.Name] = c
+	}
+	for _, own := range def.Commands {
+		if own.External != nil {
+			o := own.External.WithDefaults()
+			s.byName[own.Name] = &Command{Name: own.Name, readOnly: true, External: &o, own: own, run: misplaced(own.Name)}
+			continue
+		}
+		s.byName[own.Name] = &Command{Name: own.Name, readOnly: own.ReadOnly, run: s.own(own)}
+	}
+	for _, c := range s.byName {
+		if run := c.run; def.Fit != nil && !c.readOnly {
+			c.run = func(ctx concern.Context, instance proto.Message, raw payload) (after, result proto.Message, err error) {
+				if after, result, err = run(ctx, instance, raw); err == nil && after != nil {
+					err = def.Fit(ctx.EffectiveTime(), after)
+				}
+				return after, result, err
+			}
+		}
+	}
+	return s, nil
+}
+
+// misplaced runs a command that calls another service where that is not possible.
+func misplaced(name string) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "%s calls another service, which needs a saga, and a visit of its own; the generated step sees to that", name)
+	}
+}
+
+func (s *CommandSet) unknown(name string) error {
+	var known []string
+	for n := range s.byName {
+		known = append(known, n)
+	}
+	slices.Sort(known)
+	return txn.Errorf(errcode.Unimplemented, "concern %s has no command %q; it has %s", s.Definition.Name, name, strings.Join(known, ", "))
+}
+
+func (s *CommandSet) missing(ctx concern.Context) error {
+	return txn.Errorf(errcode.NotFound, "%s %q does not exist", s.Definition.Name, ctx.Key())
+}
+
+// payload is that of a step, serialized, with what earlier steps feed into it.
+type payload struct {
+	value   []byte
+	inputs  []*rkcyv1.Input
+	results []*rkcyv1.StepResult
+}
+
+// decode fills a message. Errors call it the "part of command".
+func (p payload) decode(part, command string, into proto.Message) error {
+	if err := proto.Unmarshal(p.value, into); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s is not a %s: %w", part, command, into.ProtoReflect().Descriptor().FullName(), err)
+	}
+	if err := txnplan.ApplyInputs(into, p.inputs, p.results); err != nil {
+		return txn.Errorf(errcode.InvalidArgument, "%s of %s: %w", part, command, err)
+	}
+	return nil
+}
+
+func (s *CommandSet) create(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
+	if instance != nil && s.Definition.Taken != nil {
+		return nil, nil, s.Definition.Taken(ctx)
+	}
+	if instance != nil {
+		return nil, nil, txn.Errorf(errcode.AlreadyExists, "%s %q exists already", s.Definition.Name, ctx.Key())
+	}
+	in := s.Definition.New()
+	if err := raw.decode("payload", txn.CommandCreate, in); err != nil {
+		return nil, nil, err
+	}
+	if key := s.Definition.KeyOf(in); key != ctx.Key() {
+		return nil, nil, txn.Errorf(errcode.InvalidArgument, "the %s to create has key %q, its step is on %q", s.Definition.Name, key, ctx.Key())
+	}
+	if s.Definition.ValidateCreate != nil {
+		if err := s.Definition.ValidateCreate(ctx, in); err != nil {
+			return nil, nil, err
+		}
+	}
+	return in, in, nil
+}
+
+func (s *CommandSet) read(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	return instance, instance, nil
+}
+
+func (s *CommandSet) update(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	change := &rkcyv1.UpdatePayload{}
+	if err := raw.decode("payload", txn.CommandUpdate, change); err != nil {
+		return nil, nil, err
+	}
+	in := s.Definition.New()
+	if err := (payload{value: change.GetValue()}).decode("value", txn.CommandUpdate, in); err != nil {
+		return nil, nil, err
+	}
+	after := proto.Clone(instance)
+	if len(change.GetPaths()) == 0 {
+		after = in
+		if s.Definition.KeyOf(in) != ctx.Key() {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "the key of a %s cannot be changed, from %q to %q", s.Definition.Name, ctx.Key(), s.Definition.KeyOf(in))
+		}
+	}
+	for _, path := range change.GetPaths() {
+		if err := setPath(after.ProtoReflect(), in.ProtoReflect(), path); err != nil {
+			return nil, nil, txn.Errorf(errcode.InvalidArgument, "update of %s: %w", s.Definition.Name, err).With(errdetail.Field, path)
+		}
+	}
+	if s.Definition.ValidateUpdate != nil {
+		if err := s.Definition.ValidateUpdate(ctx, instance, after); err != nil {
+			return nil, nil, err
+		}
+	}
+	return after, after, nil
+}
+
+// setPath sets the field of dst that a dotted path names to what src has.
+func setPath(dst, src protoreflect.Message, path string) error {
+	name, rest, nested := strings.Cut(path, ".")
+	fd := dst.Descriptor().Fields().ByName(protoreflect.Name(name))
+	if fd == nil {
+		fd = dst.Descriptor().Fields().ByJSONName(name)
+	}
+	switch {
+	case fd == nil:
+		return fmt.Errorf("message %s has no field %q", dst.Descriptor().FullName(), name)
+	case nested && (fd.Kind() != protoreflect.MessageKind || fd.IsList() || fd.IsMap()):
+		return fmt.Errorf("field %q is not a message, so it has no field %q", name, rest)
+	case nested:
+		return setPath(dst.Mutable(fd).Message(), src.Get(fd).Message(), rest)
+	case src.Has(fd):
+		dst.Set(fd, src.Get(fd))
+	default:
+		dst.Clear(fd)
+	}
+	return nil
+}
+
+func (s *CommandSet) delete(ctx concern.Context, instance proto.Message, _ payload) (proto.Message, proto.Message, error) {
+	if instance == nil {
+		return nil, nil, s.missing(ctx)
+	}
+	if s.Definition.ValidateDelete != nil {
+		if err := s.Definition.ValidateDelete(ctx, instance); err != nil {
+			return nil, nil, err
+		}
+	}
+	return nil, instance, nil
+}
+
+func (s *CommandSet) own(own concern.Command) func(concern.Context, proto.Message, payload) (proto.Message, proto.Message, error) {
+	return func(ctx concern.Context, instance proto.Message, raw payload) (proto.Message, proto.Message, error) {
+		if instance == nil {
+			return nil, nil, s.missing(ctx)
+		}
+		in := own.NewPayload()
+		if err := raw.decode("payload", own.Name, in); err != nil {
+			return nil, nil, err
+		}
+		given := instance
+		if own.ReadOnly {
+			given = proto.Clone(instance) // what it changes is dropped
+		}
+		result, err := own.Run(ctx, given, in)
+		return instance, result, err
+	}
+}

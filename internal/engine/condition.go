@@ -1,0 +1,102 @@
+package engine
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// Values of Condition.Reason. Each has an entry in docs/runbooks/partition-stalled.md.
+const (
+	ReasonDatabaseBehind = "database_behind"
+	ReasonLockOverdue    = "lock_overdue"
+	ReasonSequenceGap    = "sequence_gap"
+)
+
+// Condition is a reason why a partition makes no progress.
+type Condition struct {
+	Partition record.TopicPartition
+	// Reason is a label for metrics.
+	Reason string
+	// Cause says what is wrong, and Remedy what an operator should do.
+	Cause, Remedy string
+	// Grace is how long the condition must last before it is reported.
+	Grace time.Duration
+}
+
+// databaseGrace is how long the database may lag before that is reported.
+const databaseGrace = 10 * time.Second
+
+// Conditions returns the conditions that follow from the engine's current state, at most one for
+// each partition and reason. The worker calls it twice a second.
+func (e *Engine) Conditions() (out []Condition) {
+	for _, p := range e.order {
+		if c, ok := e.gapCondition(p); ok {
+			out = append(out, c)
+		}
+		if h, count := p.overdueLock(e.nowMs); h != nil {
+			out = append(out, Condition{
+				Partition: p.tp, Reason: ReasonLockOverdue, Grace: time.Second,
+				Cause:  fmt.Sprintf("transaction %s has locked %q for more than %v (overdue locks: %d)", h.id, h.key, lockOverdueAfter, count),
+				Remedy: fmt.Sprintf("fix any other problem and resume paused partitions; if the lock stays, run \"txn resolve %s\"", h.id),
+			})
+		}
+		if e.cache.PinnedBytes() > e.cfg.UnflushedBytes && p.instances.Unflushed() > 0 {
+			out = append(out, Condition{
+				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
+				Cause:  fmt.Sprintf("writes are rejected because more than %d MiB of changes have not reached the primary database", e.cfg.UnflushedBytes>>20),
+				Remedy: "start or resume the primary database and its storage workers, or raise processor.cache_bytes",
+			})
+		} else if p.claims.bytes+p.claims.completed.Bytes() > e.cfg.IdempotencyBytes {
+			out = append(out, Condition{
+				Partition: p.tp, Reason: ReasonDatabaseBehind, Grace: databaseGrace,
+				Cause:  fmt.Sprintf("new idempotency keys are rejected because more than %d MiB of records have not reached the primary database", e.cfg.IdempotencyBytes>>20),
+				Remedy: "start or resume the primary database and its storage workers",
+			})
+		}
+	}
+	return out
+}
+
+// overdueLock returns the overdue lock of the oldest transaction, or nil, and the number of overdue locks.
+func (p *partition) overdueLock(nowMs int64) (oldest *hold, count int) {
+	for _, holds := range p.holds {
+		for _, h := range holds {
+			if h.seenMs == 0 {
+				h.seenMs = nowMs
+			}
+			if nowMs-h.seenMs < lockOverdueAfter.Milliseconds() {
+				continue
+			}
+			if count++; oldest == nil || slices.Compare(h.id[:], oldest.id[:]) < 0 {
+				oldest = h
+			}
+		}
+	}
+	return oldest, count
+}
+
+// lockOverdueAfter is twice the default timeout of a transaction. A lock normally lasts milliseconds,
+// whatever its deadline. Its age is measured by the owner, so the edge's clock does not matter.
+const lockOverdueAfter = 2 * protocol.DefaultTimeout
+
+// gapGrace is how long a gap may stay open before it is reported. A sender notices a failed write
+// within 10 s, and then restores its partitions and sends the messages again.
+const gapGrace = 30 * time.Second
+
+// gapCondition describes the first open gap of a partition, if it has one.
+func (e *Engine) gapCondition(p *partition) (Condition, bool) {
+	gaps := p.inbound.gaps()
+	if len(gaps) == 0 {
+		return Condition{}, false
+	}
+	source := e.writerName(gaps[0].writer)
+	return Condition{
+		Partition: p.tp, Reason: ReasonSequenceGap, Grace: gapGrace,
+		Cause:  fmt.Sprintf("%v from %s cannot be processed because the first of them is missing", gaps[0], source),
+		Remedy: fmt.Sprintf("restart the processor that owns %s; its successor sends the messages again, or they are reported as lost in the error topic", source),
+	}, true
+}

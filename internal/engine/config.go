@@ -1,0 +1,178 @@
+package engine
+
+import (
+	"cmp"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Topics names the topics of one generation of a Concern. All except DeadLetter have the same number
+// of partitions.
+type Topics struct {
+	Process, State, Storage, DeadLetter, Journal string
+}
+
+// Concern is one generation of a Concern that an engine can serve.
+type Concern struct {
+	Commands   *CommandSet
+	Topics     Topics
+	Generation uint32
+	// Retired is nil for the current generation.
+	Retired *Retirement
+	// Parent is set if the instances of another Concern refer to this one. It can be omitted if that
+	// Concern is in the same Config.
+	Parent bool
+}
+
+// Name returns the name of the Concern.
+func (c *Concern) Name() string { return c.Commands.Definition.Name }
+
+// ParentsOf returns the names of the Concerns that others refer to.
+func ParentsOf(concerns map[string]*Concern) map[string]bool {
+	parents := map[string]bool{}
+	for _, c := range concerns {
+		for _, r := range c.Commands.Definition.Relations {
+			parents[r.Parent] = true
+		}
+		if c.Parent {
+			parents[c.Name()] = true
+		}
+	}
+	return parents
+}
+
+// Config configures an Engine. Concerns, ResponseTopic, Router and Database are required.
+type Config struct {
+	// Concerns has the Concerns by process topic, including retired generations.
+	Concerns      map[string]*Concern
+	ResponseTopic string
+	// History makes each record in ResponseTopic include its transaction.
+	History  bool
+	Router   txnplan.Router
+	Database Database
+
+	// BatchRecords is the number of input records at which a batch is full. The default is
+	// defaults.BatchMax.
+	BatchRecords int
+	// CacheBytes bounds the instances in memory. If it is 0, only pinned instances are kept.
+	CacheBytes int64
+	// UnflushedBytes is the size of pinned instances above which new writes are rejected. The default
+	// is defaults.CacheBytes.
+	UnflushedBytes int64
+	// StateRecords is the number of records in a state partition above which a snapshot replaces
+	// them. The default is 20,000.
+	StateRecords int
+	// IdempotencyBytes bounds the idempotency records that a partition keeps in memory. The default
+	// is 64 MiB.
+	IdempotencyBytes int64
+	// IdempotencyWindow returns how long the database keeps idempotency records. The default is
+	// defaults.IdempotencyWindow.
+	IdempotencyWindow func() time.Duration
+	// IdempotencyFilterBytes is the size of a partition's filter of idempotency keys. The default is
+	// defaults.IdempotencyFilterBytes.
+	IdempotencyFilterBytes int64
+	// EagerParents writes a change of the parent for every update from a child. Otherwise updates
+	// are kept as state records until they add up to the size of the parent.
+	EagerParents bool
+
+	// SaveCheckpoint writes a checkpoint to the state partition and waits for it. The engine calls it
+	// to record the attempts of handlers after repeated crashes. If it is nil, they are not recorded.
+	SaveCheckpoint func(record.TopicPartition, Checkpoint)
+	// Exclusive is held during a recorded attempt. The engines of a process share it, so that a crash
+	// has only one suspect.
+	Exclusive sync.Locker
+	// Watchdog, if not nil, is notified around each call of a handler.
+	Watchdog Watchdog
+	// Observer, if not nil, is notified around each execution of a transaction step.
+	Observer Observer
+	Logger   *slog.Logger
+
+	// Only tests set the remaining fields.
+
+	limits sizeLimits
+	// parkedBytes bounds the waiters of a partition, and separately its timers.
+	parkedBytes int64
+	// Each of these disables a mechanism, to show that the simulation notices its absence.
+	holdsOff, overtakingOff, cutsOff, sizesOff      bool
+	keyLookupsOff, keyBoundsOff, evictUnflushedKeys bool
+}
+
+const (
+	defaultParkedBytes      = 64 << 20
+	defaultIdempotencyBytes = 64 << 20
+	defaultStateRecords     = 20_000
+)
+
+func (c Config) withDefaults() Config {
+	c.BatchRecords = cmp.Or(c.BatchRecords, defaults.BatchMax)
+	c.UnflushedBytes = cmp.Or(c.UnflushedBytes, defaults.CacheBytes)
+	c.StateRecords = cmp.Or(c.StateRecords, defaultStateRecords)
+	c.IdempotencyBytes = cmp.Or(c.IdempotencyBytes, defaultIdempotencyBytes)
+	c.IdempotencyFilterBytes = cmp.Or(c.IdempotencyFilterBytes, defaults.IdempotencyFilterBytes)
+	c.limits.record = cmp.Or(c.limits.record, defaultRecordBytes)
+	c.parkedBytes = cmp.Or(c.parkedBytes, defaultParkedBytes)
+	c.holdsOff = c.holdsOff || failpoint.Off(failpoint.Locks)
+	c.cutsOff = c.cutsOff || failpoint.Off(failpoint.ReadEpochs)
+	if c.IdempotencyWindow == nil {
+		c.IdempotencyWindow = func() time.Duration { return defaults.IdempotencyWindow }
+	}
+	if c.SaveCheckpoint == nil {
+		c.SaveCheckpoint = func(record.TopicPartition, Checkpoint) {}
+	}
+	if c.Exclusive == nil {
+		c.Exclusive = &sync.Mutex{}
+	}
+	if c.Logger == nil {
+		c.Logger = slog.New(slog.DiscardHandler)
+	}
+	return c
+}
+
+// Database reads the primary storage target. Step calls it before any handler runs, at most once
+// for each Concern and once for idempotency keys.
+type Database interface {
+	// Load reads instances of a Concern. keys is sorted.
+	Load(concern string, keys []string) Rows
+	// LoadKeys reads the idempotency records of keys that were written within the window.
+	LoadKeys(keys []string, window time.Duration) KeyLookup
+}
+
+// Rows is the result of Database.Load. An error rejects the transactions that need the instance, and
+// is returned to their clients.
+type Rows struct {
+	// Instances has the instances that exist, by key.
+	Instances map[string]*rkcyv1.Instance
+	// Err is set if no row could be read.
+	Err error
+	// KeyErrs has the errors of single unreadable rows.
+	KeyErrs map[string]error
+}
+
+// ErrOf returns the error for a key, or nil if it was read.
+func (r Rows) ErrOf(key string) error { return cmp.Or(r.Err, r.KeyErrs[key]) }
+
+// Watchdog detects handlers that do not return.
+type Watchdog interface {
+	// Begin is called before a handler runs. Its result is passed to End.
+	Begin(ctx concern.Context, command string) uint64
+	// End is called when the handler has returned or panicked. If the caller has abandoned the
+	// engine meanwhile, End must not return; it calls runtime.Goexit.
+	End(call uint64)
+}
+
+// KeyLookup is the result of Database.LoadKeys.
+type KeyLookup struct {
+	// Found has the records that exist, by idempotency key.
+	Found map[string]*rkcyv1.IdempotencyRecord
+	// Since is the start of the window by the database's clock. Older records have expired.
+	Since time.Time
+	Err   error
+}

@@ -1,0 +1,150 @@
+package engine
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// quarantined returns what is in the error topic of a Concern.
+func (x *table) quarantined(concern string) (out []*rkcyv1.DeadLetter) {
+	x.t.Helper()
+	for _, r := range x.read(record.TopicPartition{Topic: x.served[processTopic(concern)].Topics.DeadLetter}, 0) {
+		q := &rkcyv1.DeadLetter{}
+		if err := proto.Unmarshal(r.Value, q); err != nil {
+			x.t.Fatal(err)
+		}
+		out = append(out, q)
+	}
+	return out
+}
+
+func (x *table) wantFates(concern string, want ...rkcyv1.Disposition) []*rkcyv1.DeadLetter {
+	x.t.Helper()
+	all := x.quarantined(concern)
+	var got []rkcyv1.Disposition
+	for _, q := range all {
+		got = append(got, q.GetDisposition())
+	}
+	if !slices.Equal(got, want) {
+		x.t.Fatalf("the error topic of %s has fates %v, want %v", concern, got, want)
+	}
+	return all
+}
+
+// A panic in the middle of an isolated transaction keeps all of it, since
+// nothing took effect.
+func TestQuarantineKeepsTransaction(t *testing.T) {
+	x := newTable(t)
+	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Panic", "alpha/k1 Append <0")
+	x.restAll()
+	wantCode(t, s, errcode.Internal)
+	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]
+	if id, err := protocol.IDFromBytes(q.GetTxn().GetId()); err != nil || id != s.id || len(q.GetTxn().GetSteps()) != 3 {
+		t.Errorf("the record has %v", q.GetTxn())
+	}
+	if err := protocol.CheckVisit(&rkcyv1.Visit{Txn: q.GetTxn(), Attempt: 1}); err != nil {
+		t.Errorf("it could not start again: %v", err)
+	}
+	x.wantPaths(s, 0, "alpha/k0", "alpha/k1")
+	x.wantFree()
+}
+
+// Of a saga that had done something nothing is kept that could do it twice.
+func TestQuarantineOfSagas(t *testing.T) {
+	x := newTable(t)
+	first := x.submitAs(request{saga: true}, "alpha/k0 Panic noundo")
+	x.restAll()
+	wantCode(t, first, errcode.Internal)
+	x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Panic noundo")
+	x.restAll()
+	x.submitAs(request{saga: true}, "alpha/k0 Append noundo", "beta/k0 Panic noundo")
+	x.restAll()
+	if q := x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED)[0]; q.GetTxn() == nil {
+		t.Error("a saga that had done nothing is not kept")
+	}
+	for _, q := range x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE) {
+		if q.GetTxn() != nil {
+			t.Errorf("%v is kept", q.GetTxn())
+		}
+	}
+	// The compensation panics, again and again.
+	x.submitAs(request{saga: true}, "alpha/k1 Append undo=Panic", "beta/k0 Refuse")
+	x.restAll()
+	all := x.quarantined("alpha")[1:]
+	if len(all) < 2 {
+		t.Fatalf("%d panics of a compensation", len(all))
+	}
+	for _, q := range all {
+		if q.GetDisposition() != rkcyv1.Disposition_DISPOSITION_COMPENSATING || q.GetTxn() != nil {
+			t.Errorf("a compensation that panics: %v", q)
+		}
+	}
+}
+
+func TestQuarantineOfRecords(t *testing.T) {
+	x := newTable(t)
+	topic := processTopic("alpha")
+	x.append([]record.Record{
+		{Topic: topic, Value: []byte("\xff no message")},
+		{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{Concern: "beta", Parent: "k0"}}})},
+	})
+	x.send(time.Hour, "beta/k0 Append")
+	v := proto.CloneOf(x.lastVisit("beta"))
+	x.append([]record.Record{{Topic: topic, Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}})
+	x.restAll()
+	x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE, rkcyv1.Disposition_DISPOSITION_PARENT_NOT_UPDATED, rkcyv1.Disposition_DISPOSITION_ABORTED)
+}
+
+// elsewhere is a router by which the instances of beta are at home where nobody is.
+type elsewhere struct{ fixedRoute }
+
+func (e elsewhere) Route(concern, key string) (string, int32, error) {
+	topic, partition, err := e.fixedRoute.Route(concern, key)
+	if concern == "beta" {
+		partition = 5
+	}
+	return topic, partition, err
+}
+
+// A saga whose visit has come to a place where it cannot run is undone, not cut off.
+func TestMisplacedSagaIsUndone(t *testing.T) {
+	x := newTable(t)
+	home := x.engines["beta"].engine.cfg.Router
+	x.engines["beta"].engine.cfg.Router = elsewhere{}
+	s := x.submitAs(request{saga: true}, "alpha/k0 Append", "beta/k0 Append")
+	x.restAll()
+	wantCode(t, s, errcode.Internal)
+	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING)
+	x.wantFree()
+	x.engines["beta"].engine.cfg.Router = home
+
+	// So is one whose compensation has come there: it is sent home.
+	s = x.submitAs(request{saga: true}, "beta/k0 Append", "alpha/k0 Refuse <0")
+	x.work("beta")
+	x.work("alpha")
+	x.engines["beta"].engine.cfg.Router = elsewhere{}
+	x.work("beta")
+	x.engines["beta"].engine.cfg.Router = home
+	if s.answers != 0 {
+		t.Fatalf("answered: %v", s.response)
+	}
+	x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNDOING, rkcyv1.Disposition_DISPOSITION_COMPENSATING)
+	// Its home by the router of then.
+	for _, r := range x.read(record.TopicPartition{Topic: processTopic("beta"), Partition: 5}, 0) {
+		r.Partition = 0
+		x.append([]record.Record{r})
+	}
+	x.restAll()
+	wantCode(t, s, errcode.FailedPrecondition)
+	x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+	x.wantFree()
+}

@@ -1,0 +1,45 @@
+// Package engine is the state machine that runs transactions on the partitions of one worker.
+//
+// An Engine has no clock, no goroutines and no Kafka client. Its output depends only on its input
+// and on the rows that its Database returns, so the simulation in this package can replay any
+// failure from a seed. Package processor connects it to Kafka, and package rehearsal runs it in
+// memory for the unit tests of applications.
+//
+// # Input and output
+//
+// Like the core of etcd's raft package, the engine has one input and one output. Step takes an Input
+// and adds its effects to the batch being built; Ready returns that Batch. The caller loops:
+//
+//	e.Step(engine.Input{Now: time.Now, Records: records}) // while e.Room() > 0
+//	e.Tick()
+//	b, err := e.Ready(checkpoint)
+//	// Append b.Marshal(nil) to the journal. This is the commit point.
+//	calls := e.Committed()
+//	// Start the calls. Send b.Messages, then b.Responses; send b.Changes and b.StateRecords.
+//	checkpoints := e.Delivered(b, last, position)
+//	// Write the checkpoints, and report the result to CheckpointWritten or CheckpointFailed.
+//
+// Step may run again as soon as Ready has returned, so one batch is built while the previous one
+// is committed. The engine applies changes to its memory at once and cannot roll them back. If a
+// commit or a send fails, the caller calls Discard, creates a new engine, and takes its partitions
+// over from the log like any other worker.
+//
+// # Ownership
+//
+// A Restorer rebuilds a partition from the log, and Adopt adds it to an engine. To hand a partition
+// over in order, deliver a checkpoint batch, write the FinalCheckpoints, and Drop it. A Mover
+// converts the logs of a Concern to another number of partitions.
+//
+// # Inspection
+//
+// Status, Waiting, Conditions, Room, Pending, Backlogged, Dirty and NextDue do not affect the output.
+// View serves direct reads, and is the only part of an engine that other goroutines may use.
+//
+// # Invariants
+//
+// The engine asserts its invariants in production. After a violation it ignores input and closes
+// its views, and Ready returns an *invariant.Violation that names the partition. The caller discards
+// the engine and stops that partition.
+//
+// The package must not use cgo, or import package kafka or a database driver.
+package engine

@@ -1,0 +1,298 @@
+package engine
+
+import (
+	"fmt"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// ran is what the steps of a visit did.
+type ran struct {
+	// after is the instance as it is to be, nil if it is not to exist. Only
+	// meaningful if wrote.
+	after   []byte
+	wrote   bool
+	results []*rkcyv1.StepResult
+	// added are steps that keep values unique, related what parents are told.
+	added   []*rkcyv1.Step
+	related []*rkcyv1.Related
+	events  []*rkcyv1.Event
+}
+
+// run executes the steps of a visit on a private copy of base.
+func (e *Engine) run(p *partition, v *rkcyv1.Visit, key string, base *rkcyv1.Instance, related []*rkcyv1.RelatedInstance) (out ran, failure *txn.Error) {
+	set := p.concern.Commands
+	var published []proto.Message
+	ctx := e.context(p, v, key, related).WithEvents(&published)
+	out.results = e.resultsFor(v)
+	for _, i := range protocol.StepsOf(v) {
+		s := protocol.StepAt(v, i)
+		if failure := protocol.CheckPrecondition(s, base.GetVersion()); failure != nil {
+			return out, stepError(failure, s)
+		}
+	}
+	if reads(v) && base.GetVersion() > 0 {
+		// The provided read returns what is stored, as it is stored.
+		for _, i := range protocol.StepsOf(v) {
+			e.stepBegins()
+			out.results[i] = &rkcyv1.StepResult{Value: base.GetValue(), Version: base.GetVersion()}
+			e.stepEnds(p, set.byName[txn.CommandRead], v, i, nil)
+		}
+		return out, nil
+	}
+	instance, err := set.decode(base, key)
+	if err != nil {
+		return out, err
+	}
+	var serialized []byte // the instance, if the last step that ran has returned it
+	steps := protocol.StepsOf(v)
+	for _, i := range steps {
+		s := protocol.StepAt(v, i)
+		c := set.byName[s.GetCommand()]
+		if c == nil { // parked by a program that had it
+			return out, stepError(set.unknown(s.GetCommand()), s)
+		}
+		skip, err := txnplan.Skips(s, out.results)
+		switch {
+		case err != nil:
+			return out, stepError(txn.Errorf(errcode.InvalidArgument, "%w", err), s)
+		case skip:
+			out.results[i] = &rkcyv1.StepResult{Version: base.GetVersion(), Skipped: true}
+			continue
+		}
+		e.stepBegins()
+		next, result, err := e.step(c, ctx, instance, v, s, out.results)
+		e.stepEnds(p, c, v, i, err)
+		if err != nil {
+			return out, stepError(err, s)
+		}
+		if !c.readOnly {
+			instance = next
+			out.wrote = true
+		}
+		for _, m := range published {
+			event, err := set.event(c, m)
+			if err != nil {
+				return out, stepError(err, s)
+			}
+			out.events = append(out.events, event)
+		}
+		published = nil
+		if protocol.Undoing(v) {
+			continue // compensations that follow may want the results
+		}
+		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(result)
+		if err != nil {
+			return out, stepError(txn.Errorf(errcode.Internal, "the result of %s cannot be serialized: %w", c.Name, err), s)
+		}
+		out.results[i] = &rkcyv1.StepResult{Value: value, Version: base.GetVersion()}
+		if serialized = nil; result == instance {
+			serialized = value
+		}
+	}
+	if !out.wrote {
+		return out, nil
+	}
+	if n := sizeOfEvents(out.events); n > e.cfg.limits.events() {
+		return out, errTooLarge("list of published events", n, e.cfg.limits.events())
+	}
+	if err := set.conclude(&out, key, base, instance, serialized, protocol.Undoing(v), e.cfg.limits.instance()); err != nil {
+		return out, stepError(err, protocol.StepAt(v, steps[len(steps)-1]))
+	}
+	return out, nil
+}
+
+// conclude checks the instance that a visit has made of base, and adds it to out with what follows from the change.
+// serialized, unless it is nil, has the instance already.
+func (s *CommandSet) conclude(out *ran, key string, base *rkcyv1.Instance, instance proto.Message, serialized []byte, undoing bool, limit int) error {
+	var decoded proto.Message
+	before := func() proto.Message { // most changes do not need it
+		if decoded == nil {
+			decoded, _ = s.decode(base, key) // it was decoded before
+		}
+		return decoded
+	}
+	if s.Definition.Keep != nil {
+		if err := s.Definition.Keep(instance, before()); err != nil {
+			return err
+		}
+		serialized = nil
+	}
+	var failure *txn.Error
+	if out.after, failure = s.encode(instance, key, serialized, limit); failure != nil {
+		return failure
+	}
+	// What a saga took away may come back.
+	if !undoing && instance != nil && !wire.Known(instance.ProtoReflect().Descriptor(), out.after) && hasUnknown(instance) && !hasUnknown(before()) {
+		return txn.Errorf(errcode.InvalidArgument, "%s %q would get a field that no program here knows, so it could not be stored", s.Definition.Name, key)
+	}
+	if len(s.Definition.Unique)+len(s.Definition.References) > 0 {
+		if out.added, failure = s.constrain(key, before(), instance); failure != nil {
+			return failure
+		}
+	}
+	if slices.ContainsFunc(s.Definition.Relations, func(r concern.Relation) bool {
+		return base.GetVersion() == 0 || instance == nil || r.Fields == nil || !wire.Same(base.GetValue(), out.after, r.Fields)
+	}) {
+		var err error
+		if out.related, err = s.relate(key, before(), instance); err != nil {
+			return txn.Errorf(errcode.Internal, "relations of %s %q: %w", s.Definition.Name, key, err)
+		}
+	}
+	return nil
+}
+
+// context returns what the handlers of a visit may know.
+func (e *Engine) context(p *partition, v *rkcyv1.Visit, key string, related []*rkcyv1.RelatedInstance) concern.Context {
+	effective := time.UnixMilli(v.GetTxn().GetEffectiveTimeMs()).UTC()
+	return concern.NewContext(txn.ID(v.GetTxn().GetId()), p.concern.Name(), key, effective, related...).WithConfig(e.config)
+}
+
+// event returns what a command has published.
+func (s *CommandSet) event(c *Command, m proto.Message) (*rkcyv1.Event, error) {
+	name := m.ProtoReflect().Descriptor().FullName()
+	topic := EventTopic(m.ProtoReflect().Descriptor())
+	switch {
+	case c.readOnly:
+		return nil, txn.Errorf(errcode.Internal, "%s is read-only and cannot publish %s", c.Name, name)
+	case topic == "":
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: it has no option (rkcy.v1.event) with a topic", name)
+	case s.Definition.Topics != nil && !slices.Contains(s.Definition.Topics, topic):
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be published: no file of the program's Concerns imports it, so the platform does not know topic %s", name, topic)
+	}
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
+	if err != nil {
+		return nil, txn.Errorf(errcode.Internal, "%s cannot be serialized: %w", name, err)
+	}
+	return &rkcyv1.Event{Type: string(name), Topic: topic, Value: value}, nil
+}
+
+// EventTopic returns the topic that messages of a type are published to; "" if they are no events.
+func EventTopic(m protoreflect.MessageDescriptor) string {
+	option, _ := proto.GetExtension(m.Options(), rkcyv1.E_Event).(*rkcyv1.EventOptions)
+	return option.GetTopic()
+}
+
+// resultsFor returns where the steps of a visit put their results, behind those that there
+// are.
+func (e *Engine) resultsFor(v *rkcyv1.Visit) []*rkcyv1.StepResult {
+	if e.measured.visit == v && e.measured.bytes > 0 && !txnplan.IsSaga(v.GetTxn()) {
+		// It was made here a moment ago, and nobody looks at it again. In a saga it tells
+		// what has to be undone.
+		return v.GetResults()
+	}
+	results := make([]*rkcyv1.StepResult, len(v.GetTxn().GetSteps()))
+	copy(results, v.GetResults())
+	for i, r := range results {
+		if r == nil {
+			results[i] = e.noResult // a step that runs gets one of its own
+		}
+	}
+	return results
+}
+
+// hasUnknown reports whether an instance, nil for none, has fields that only a newer program
+// knows. Where it had none before, they are from a client, in an Any for instance.
+func hasUnknown(instance proto.Message) bool {
+	if instance == nil {
+		return false
+	}
+	in, _ := txnplan.UnknownField(instance)
+	return in != nil
+}
+
+// reads reports whether a visit is made of the provided read alone.
+func reads(v *rkcyv1.Visit) bool {
+	for _, i := range protocol.StepsOf(v) {
+		s := protocol.StepAt(v, i)
+		if s.GetCommand() != txn.CommandRead || len(s.GetSkipWhen()) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// decode returns the message of an instance, nil if it does not exist.
+func (s *CommandSet) decode(base *rkcyv1.Instance, key string) (proto.Message, *txn.Error) {
+	if base.GetVersion() == 0 {
+		return nil, nil //nolint:nilnil // no instance
+	}
+	m := s.Definition.New()
+	if err := proto.Unmarshal(base.GetValue(), m); err != nil {
+		return nil, txn.Errorf(errcode.DataLoss, "the stored %s %q cannot be decoded: %w", s.Definition.Name, key, err)
+	}
+	return m, nil
+}
+
+// encode checks an instance and serializes it, unless after has it already. It returns nil if it is not to exist.
+func (s *CommandSet) encode(instance proto.Message, key string, after []byte, limit int) ([]byte, *txn.Error) {
+	if instance == nil {
+		return nil, nil
+	}
+	if k := s.Definition.KeyOf(instance); k != key {
+		return nil, txn.Errorf(errcode.Internal, "a handler changed the key of %s %q to %q", s.Definition.Name, key, k)
+	}
+	var err error
+	if after == nil {
+		after, err = proto.MarshalOptions{Deterministic: true}.Marshal(instance)
+	}
+	switch {
+	case err != nil:
+		return nil, txn.Errorf(errcode.Internal, "%s %q cannot be serialized: %w", s.Definition.Name, key, err)
+	case len(after) > limit:
+		return nil, errTooLarge(s.Definition.Name, len(after), limit)
+	}
+	if err := txnplan.CheckText(instance, after); err != nil {
+		return nil, txn.Errorf(errcode.InvalidArgument, "%s %q: %w", s.Definition.Name, key, err)
+	}
+	if after == nil {
+		after = []byte{}
+	}
+	return after, nil
+}
+
+// step runs one command. A panic ends the transaction, goes to the error
+// topic, and the processor goes on.
+func (e *Engine) step(
+	c *Command, ctx concern.Context, instance proto.Message, v *rkcyv1.Visit, s *rkcyv1.Step, results []*rkcyv1.StepResult,
+) (after, result proto.Message, err error) {
+	defer func() {
+		if r := recover(); r != nil {
+			e.stats.Panics++
+			e.cfg.Logger.Error("handler panicked", "txn_id", ctx.TxnID().String(), "concern", ctx.Concern(), "step", s.GetCommand(),
+				"panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			e.quarantineStep(ctx, v, s, fmt.Sprintf("handler panicked: %v", r))
+			err = txn.Errorf(errcode.Internal, "the handler of %s panicked; the transaction is in the error topic", c.Name)
+		}
+	}()
+	if d := e.cfg.Watchdog; d != nil {
+		defer d.End(d.Begin(ctx, c.Name))
+	}
+	return c.run(ctx, instance, payload{s.GetPayload(), s.GetInputs(), results})
+}
+
+// stepError adds to an error which step it came from.
+func stepError(err error, s *rkcyv1.Step) *txn.Error {
+	e := txn.AsError(err)
+	for _, d := range [][2]string{
+		{errdetail.Concern, s.GetConcern()}, {errdetail.Key, s.GetKey()}, {errdetail.Command, s.GetCommand()},
+	} {
+		if _, ok := e.Details[d[0]]; !ok {
+			e = e.With(d[0], d[1])
+		}
+	}
+	return e
+}

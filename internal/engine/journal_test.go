@@ -1,0 +1,51 @@
+package engine
+
+import (
+	"strconv"
+	"testing"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// The replay of a tail moves the end of the storage partition only if it wrote there. Otherwise a new owner
+// would wait forever for a record that does not exist.
+func TestCheckpointAfterATail(t *testing.T) {
+	storage := record.TopicPartition{Topic: "storage"}
+	for name, c := range map[string]struct {
+		last       map[record.TopicPartition]int64
+		from, want int64
+	}{
+		"nothing":          {nil, 0, 0},
+		"nothing new":      {nil, 5, 5},
+		"the first record": {map[record.TopicPartition]int64{storage: 0}, 0, 1},
+		"an earlier one":   {map[record.TopicPartition]int64{storage: 2}, 5, 5},
+	} {
+		if got := (Checkpoint{StorageEnd: c.from}).Follow(record.TopicPartition{}, storage, NewTail(0), c.last); got.StorageEnd != c.want {
+			t.Errorf("%s: the storage partition ends at %d, want %d", name, got.StorageEnd, c.want)
+		}
+	}
+}
+
+// A record of another program may have any bytes as the key of a header. The next owner must still be able to read the commit.
+func TestCommitWithOddHeaderIsReadable(t *testing.T) {
+	b := &Batch{Effects: Effects{Messages: []record.Record{{Topic: "t", Value: []byte("v"), Headers: []record.Header{{Key: "\xff"}}}}}}
+	left := NewTail(0)
+	if err := left.Add(b.Marshal(nil)); err != nil || len(left.Messages) != 1 || string(left.Messages[0].Value) != "v" {
+		t.Errorf("%v, %v", left.Messages, err)
+	}
+}
+
+// The client can append a commit again after later ones. If a checkpoint covers it, a replay would bring
+// back locks that have ended.
+func TestTailSkipsCommitBeforeItsCheckpoint(t *testing.T) {
+	left := NewTail(8)
+	for _, offset := range []int64{7, 8} {
+		b := &Batch{Offset: offset, state: []record.Record{{Topic: "state", Key: []byte(strconv.FormatInt(offset, 10))}}}
+		if err := left.Add(b.Marshal(nil)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if len(left.State) != 1 || string(left.State[0].Key) != "8" {
+		t.Errorf("got the state records %v, want only that of commit 8", left.State)
+	}
+}

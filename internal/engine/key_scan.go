@@ -1,0 +1,60 @@
+package engine
+
+import (
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// nextKeyScan returns the partition whose filter most needs rebuilding, or nil.
+// A filter is built after a takeover, and twice per window to remove expired keys.
+func (e *Engine) nextKeyScan() (next *partition) {
+	for _, p := range e.order {
+		switch c := &p.claims; {
+		case !c.completed.HasFilter():
+			return p
+		case !c.completed.Filtered():
+			c.scannedMs = e.nowMs
+		case e.nowMs-c.scannedMs > e.cfg.IdempotencyWindow().Milliseconds()/2:
+			next = p
+		}
+	}
+	return next
+}
+
+// KeyScan rebuilds the filter of idempotency keys of one partition from the database. The caller
+// feeds it on any goroutine, and then passes it to Step.
+type KeyScan struct {
+	Partition  record.TopicPartition
+	Generation uint32
+	// Failed is set by the caller if the scan is incomplete.
+	Failed bool
+
+	part   *partition
+	filter *idempotency.Filter
+}
+
+// Add adds the index terms of a row.
+func (s *KeyScan) Add(terms []int64) { s.filter.Add(terms) }
+
+// Obsolete reports whether the partition was dropped, so that the scan can be cancelled.
+func (s *KeyScan) Obsolete() bool { return s.part.instances.View().Closed() }
+
+// NextKeyScan begins the scan that is most urgent, or returns nil if none is due. The previous scan
+// must have been passed to Step.
+func (e *Engine) NextKeyScan() *KeyScan {
+	p := e.nextKeyScan()
+	if p == nil {
+		return nil
+	}
+	return &KeyScan{Partition: p.tp, Generation: p.concern.Generation, part: p, filter: p.claims.completed.BeginScan()}
+}
+
+func (e *Engine) endKeyScan(s *KeyScan) {
+	c := &s.part.claims
+	if s.Failed {
+		c.completed.EndScan(nil)
+		return
+	}
+	c.completed.EndScan(s.filter)
+	c.scannedMs = e.nowMs
+}

@@ -1,0 +1,203 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// What waits behind a hold is bounded, and what leaves makes room.
+func TestParkedIsBounded(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.cfg.parkedBytes = 1
+	holder := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+	x.work("alpha")
+	first := x.send(time.Hour, "alpha/k0 Append")
+	second := x.send(time.Hour, "alpha/k0 Append")
+	x.work("alpha")
+	wantCode(t, second, errcode.ResourceExhausted)
+	if first.answers != 0 || x.part("alpha").parkedBytes == 0 {
+		t.Fatalf("the first did not park: %v", first.response)
+	}
+	x.rest()
+	wantCode(t, holder, 0)
+	wantCode(t, first, 0)
+	if n := x.part("alpha").parkedBytes; n != 0 {
+		t.Errorf("%d bytes are left", n)
+	}
+}
+
+// One instance that everybody wants leaves room for those who wait for others.
+func TestParkedForOneInstance(t *testing.T) {
+	x := newTable(t)
+	x.engines["alpha"].engine.cfg.parkedBytes = 8000
+	x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+	x.send(time.Hour, "alpha/k1 Append", "beta/k1 Append")
+	x.work("alpha")
+	last, n := (*simTxn)(nil), 0
+	for ; n < 100 && last.refusal() == ""; n++ {
+		last = x.send(time.Hour, "alpha/k0 Append")
+		x.work("alpha")
+	}
+	if p := x.part("alpha"); !strings.Contains(last.refusal(), `wait for alpha "k0", the limit for one instance`) || p.parkedBytes > 4000 || p.parkedBytes != p.slots["k0"].bytes {
+		t.Errorf("%d parked, %d bytes, then %q", n, p.parkedBytes, last.refusal())
+	}
+	other := x.send(time.Hour, "alpha/k1 Append")
+	x.rest()
+	wantCode(t, other, 0)
+}
+
+func (s *simTxn) refusal() string {
+	if s == nil {
+		return ""
+	}
+	return s.response.GetError().GetMessage()
+}
+
+func TestLimitsAreNamed(t *testing.T) {
+	const excess = 9 << 20
+	for limit, fill := range map[string]func(p *partition) request{
+		"2 MiB": func(p *partition) request {
+			p.instances.Pin("large")
+			p.instances.Put("large", &rkcyv1.Instance{Value: make([]byte, excess), Version: 1})
+			return request{}
+		},
+		"3 MiB": func(p *partition) request { p.parkedBytes += excess; return request{} },
+		"4 MiB": func(p *partition) request { p.claims.bytes += excess; return request{key: "key"} },
+	} {
+		x := newTable(t)
+		x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+		x.work("alpha")
+		cfg := &x.engines["alpha"].engine.cfg
+		cfg.UnflushedBytes, cfg.parkedBytes, cfg.IdempotencyBytes = 2<<20, 3<<20, 4<<20
+		s := x.submitAs(fill(x.part("alpha")), "alpha/k0 Append")
+		x.work("alpha")
+		wantCode(t, s, errcode.ResourceExhausted)
+		if m := s.response.GetError().GetMessage(); !strings.Contains(m, "more than "+limit+" of") {
+			t.Errorf("%s: %s", limit, m)
+		}
+	}
+}
+
+// A visit that comes to a partition which is not its instance's would give the
+// instance a second owner.
+func TestMisplacedVisitIsRefused(t *testing.T) {
+	x := newTable(t)
+	s := x.send(time.Hour, "alpha/k1 Append")
+	v := x.lastVisit("alpha")
+	x.partitions = 2 // k1 now belongs to partition 1
+	p := x.part("alpha")
+	if x.engines["alpha"].engine.checkPlace(p, v) == nil {
+		t.Fatal("accepted")
+	}
+	x.work("alpha")
+	wantCode(t, s, errcode.Internal)
+	if n := len(x.read(record.TopicPartition{Topic: "error.alpha"}, 0)); n != 1 {
+		t.Errorf("%d records in the error topic", n)
+	}
+}
+
+// A transaction with thousands of instances goes through the log once for each partition,
+// with all its steps, and not once for each instance: neither for those that have to be
+// read first, nor for parents.
+func TestLargeTransactionHopsSeldom(t *testing.T) {
+	for _, parents := range []bool{false, true} {
+		x := newTable(t)
+		var steps []string
+		for i := range 3000 {
+			at := fmt.Sprintf("%s/n%d", simConcerns[i%2], i)
+			x.database[at] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(fmt.Sprint("n", i))}), Version: 1}
+			steps = append(steps, at+" Append")
+		}
+		hops := uint64(0)
+		for _, w := range x.workers {
+			w.engine.parents = map[string]bool{"alpha": parents, "beta": parents}
+			hops -= w.engine.stats.Hops
+		}
+		s := x.send(time.Hour, steps...)
+		x.rest()
+		wantCode(t, s, 0)
+		for _, w := range x.workers {
+			hops += w.engine.stats.Hops
+		}
+		if hops != 1 { // from alpha to beta
+			t.Errorf("%d hops, parents: %v", hops, parents)
+		}
+		x.wantPaths(s, 1, "alpha/n0", "beta/n2999")
+		x.wantFree()
+	}
+}
+
+// An instance as large as is allowed is kept, one byte more is refused.
+func TestInstanceLimitIsExact(t *testing.T) {
+	set, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	const limit = txnplan.MaxRecordBytes / 4
+	sized := func(n int) *list { return &list{Value: []byte("k0"), Paths: []string{strings.Repeat("x", n)}} }
+	around := proto.Size(sized(limit-100)) - (limit - 100)
+	for _, n := range []int{limit - 1, limit, limit + 1} {
+		after, failure := set.encode(sized(n-around), "k0", nil, sizeLimits{defaultRecordBytes}.instance())
+		if fits := n <= limit; fits != (failure == nil) || fits && len(after) != n {
+			t.Errorf("%d bytes: %d, %v", n, len(after), failure)
+		}
+		if failure != nil && (failure.Code != errcode.ResourceExhausted || failure.Details[errdetail.LimitBytes] != "1048576" ||
+			!strings.Contains(failure.Message, "at most 1048576 are")) {
+			t.Errorf("%d bytes: %v", n, failure)
+		}
+	}
+}
+
+// What a transaction changes in one partition is committed at once, so it is bounded. Up to there
+// nothing that is committed is larger than a record of a journal may be.
+func TestHeldBytesAreBounded(t *testing.T) {
+	def := enginetest.ListDefinition("alpha")
+	for i := range def.Commands {
+		if def.Commands[i].Name == "Append" {
+			def.Commands[i].Run = func(ctx concern.Context, instance, _ proto.Message) (proto.Message, error) {
+				l := instance.(*list)
+				l.Paths = []string{strings.Repeat("x", 1000<<10), ctx.TxnID().String()}
+				return &list{}, nil
+			}
+		}
+	}
+	set, err := NewCommandSet(def)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		instances int
+		want      errcode.Code
+	}{{30, 0}, {35, errcode.ResourceExhausted}} {
+		x := newTable(t)
+		x.served[processTopic("alpha")].Commands = set
+		var steps []string
+		for i := range c.instances {
+			key := fmt.Sprintf("n%d", i)
+			raw := x.marshal(&list{Value: []byte(key)})
+			x.database["alpha/"+key] = &rkcyv1.Instance{Value: raw, Version: 1}
+			steps = append(steps, "alpha/"+key+" Append")
+		}
+		s := x.send(time.Hour, append(steps, "beta/k0 Look")...)
+		x.restAll()
+		wantCode(t, s, c.want)
+		x.wantFree()
+		for _, r := range x.journals[record.TopicPartition{Topic: "journal.alpha"}] {
+			if len(r.value) > MaxBatchBytes {
+				t.Errorf("%d instances: a commit of %d bytes", c.instances, len(r.value))
+			}
+		}
+	}
+}

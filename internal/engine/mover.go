@@ -1,0 +1,318 @@
+package engine
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/wire"
+	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Move says from where to where a Concern moves.
+type Move struct {
+	Concern string
+	From    Topics
+	To      Topics
+	// Partitions of the new topics; FromPartitions of the old ones.
+	Partitions, FromPartitions int32
+	// MaxBytes bounds what is taken along, all of which is in memory. Default 256 MiB.
+	MaxBytes int64
+}
+
+// Mover makes the records that a Concern's new partitions begin with from what
+// its old ones have. It is pure, and used by one goroutine. Give it, for each old
+// partition, all state records, the storage records from the primary's watermark on, and the
+// process records from the committed offset on; nobody else may write to them but edges.
+type Mover struct {
+	move  Move
+	parts []movedPartition
+	// changes are the last storage records of the instances that the primary does
+	// not have yet, by key; order is that of their first one.
+	changes map[string]record.Record
+	order   []string
+	// blocks are the new storage records for the unflushed idempotency records.
+	blocks  []record.Record
+	numbers []uint64 // of the last storage record, by new partition
+	bytes   int64
+}
+
+type movedPartition struct {
+	state   *Restorer
+	changes record.Sequence
+	process []record.Record
+	// end is behind the last storage record that counts.
+	end int64
+	// number is the sequence number of that record.
+	number uint64
+}
+
+// NewMover returns a mover. watermarks has, for each old partition, the number of the last
+// storage record that the primary has, and the offset behind it.
+func NewMover(m Move, watermarks []record.AppliedOffset) *Mover {
+	if m.MaxBytes == 0 {
+		m.MaxBytes = 256 << 20
+	}
+	mv := &Mover{move: m, changes: map[string]record.Record{}, parts: make([]movedPartition, m.FromPartitions), numbers: make([]uint64, m.Partitions)}
+	for i := range mv.parts {
+		tp := record.TopicPartition{Topic: m.From.Process, Partition: int32(i)} //nolint:gosec // below FromPartitions
+		mv.parts[i] = movedPartition{state: newRestorer(newPartition(tp, nil), 0), end: watermarks[i].Next, number: watermarks[i].Number}
+		mv.parts[i].changes.Begin(watermarks[i].Number)
+	}
+	return mv
+}
+
+func (m *Mover) partition(key string) int32 {
+	return record.PartitionFor([]byte(key), m.move.Partitions)
+}
+
+// State takes a state record, in the order of its partition.
+func (m *Mover) State(r record.Record) error { return m.parts[r.Partition].state.AddState(r) }
+
+// Change takes a storage record, in the order of its partition, from the watermark on.
+func (m *Mover) Change(r record.Record) error {
+	p := &m.parts[r.Partition]
+	if !p.changes.Take(&r) {
+		return nil
+	}
+	p.end, p.number = r.Offset+1, r.Sequence
+	c, err := wire.Change(r.Value)
+	if err != nil {
+		return fmt.Errorf("storage record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	if block := c.GetIdempotency(); block != nil {
+		return m.moveBlock(block)
+	}
+	old, known := m.changes[c.GetKey()]
+	if !known {
+		m.order = append(m.order, c.GetKey())
+	}
+	m.changes[c.GetKey()] = record.Record{
+		Topic: m.move.To.Storage, Partition: m.partition(c.GetKey()), Key: []byte(c.GetKey()), Value: bytes.Clone(r.Value), // not its whole pack
+		Headers: append(r.Headers, record.Header{Key: record.Again}),
+	}
+	return m.grow(int64(len(r.Value) - len(old.Value)))
+}
+
+// Process takes a process record that was not worked on, in the order of its
+// partition.
+func (m *Mover) Process(r record.Record) error {
+	p := &m.parts[r.Partition]
+	p.process = append(p.process, r)
+	return m.grow(int64(len(r.Value)))
+}
+
+func (m *Mover) grow(n int64) error {
+	if m.bytes += n; m.bytes > m.move.MaxBytes {
+		return txn.Errorf(errcode.FailedPrecondition,
+			"more than %d MiB of Concern %s wait for the primary storage target or for a processor, too much to move at once; try again once they have caught up",
+			m.move.MaxBytes>>20, m.move.Concern)
+	}
+	return nil
+}
+
+// StorageEnds returns, by old partition, the offset behind the last storage
+// record: what a target must have applied before it begins with the new generation.
+func (m *Mover) StorageEnds() []int64 {
+	ends := make([]int64, len(m.parts))
+	for i, p := range m.parts {
+		ends[i] = p.end
+	}
+	return ends
+}
+
+// Check returns an error if state records or changes of an old partition are missing. Call it when all were given.
+func (m *Mover) Check(partition int32, s Settled) error {
+	p := &m.parts[partition]
+	if err := p.state.checkComplete(record.TopicPartition{Topic: m.move.From.State, Partition: partition}, s.StateEnd); err != nil {
+		return err
+	}
+	if p.number < s.Changes {
+		return txn.Errorf(errcode.FailedPrecondition, "%s[%d] no longer has change %d, and the storage group does not show it as applied; "+
+			"start the storage worker of the primary target, which repairs the group's offsets, and try again", m.move.From.Storage, partition, p.number+1)
+	}
+	return nil
+}
+
+// Checkpoints returns the first checkpoints of the new partitions, to be written after the result of
+// Records. last has the offset of the last of those records in each partition.
+func (m *Mover) Checkpoints(last map[record.TopicPartition]int64) []record.Record {
+	var out []record.Record
+	for i := range m.move.Partitions {
+		c := Checkpoint{Epoch: 1, Changes: m.numbers[i]}
+		if at, written := last[record.TopicPartition{Topic: m.move.To.Storage, Partition: i}]; written {
+			c.StorageEnd = at + 1
+		}
+		out = append(out, c.Record(record.TopicPartition{Topic: m.move.To.State, Partition: i}))
+	}
+	return out
+}
+
+// Settled is the position of a process partition that has no owner.
+type Settled struct {
+	// Next is the offset of the next process record.
+	Next int64
+	// Changes is the sequence number of the last change.
+	Changes uint64
+	// StateEnd and StorageEnd are the offsets after all records that processors have committed.
+	StateEnd, StorageEnd int64
+}
+
+// Moved counts what a Mover takes along.
+type Moved struct {
+	State, Changes, Process int
+}
+
+// Records returns what has to be written, in order, and how much that is.
+func (m *Mover) Records() ([]record.Record, Moved, error) {
+	var out []record.Record
+	var n Moved
+	seq, cut := uint64(0), uint64(0)
+	bounds := &rkcyv1.IdempotencyBounds{}
+	var waiting []*rkcyv1.SuspendedVisit
+	var deferred []record.Record
+	var ghosts = map[*rkcyv1.SuspendedVisit]string{}
+	put := func(partition int32, key string, rec *rkcyv1.StateRecord) error {
+		value, err := proto.Marshal(rec)
+		if err != nil {
+			return fmt.Errorf("state record: %w", err)
+		}
+		n.State++
+		out = append(out, record.Record{Topic: m.move.To.State, Partition: partition, Key: []byte(key), Value: value})
+		return m.grow(int64(len(value)))
+	}
+	everywhere := func(key string, record *rkcyv1.StateRecord) (err error) {
+		for i := range m.move.Partitions {
+			err = errors.Join(err, put(i, key, record))
+		}
+		return err
+	}
+	for _, p := range m.parts {
+		live := p.state.p.state.live
+		for _, key := range sortedKeys(live) {
+			rec := live[key]
+			var err error
+			switch k := rec.GetKind().(type) {
+			case *rkcyv1.StateRecord_Lock:
+				err = put(m.partition(k.Lock.GetKey()), key, rec)
+			case *rkcyv1.StateRecord_SuspendedVisit:
+				waiting = append(waiting, k.SuspendedVisit)
+				ghosts[k.SuspendedVisit] = key
+			case *rkcyv1.StateRecord_IdempotencyRecord:
+				err = put(m.partition(protocol.CoordinatorKey(k.IdempotencyRecord.GetKey())), key, rec)
+			case *rkcyv1.StateRecord_IdempotencyBounds:
+				idempotency.Extend(bounds, k.IdempotencyBounds)
+			case *rkcyv1.StateRecord_Related:
+				err = put(m.partition(k.Related.GetParent()), key, rec)
+			case *rkcyv1.StateRecord_Received:
+				p.state.p.inbound.restore(k.Received)
+			case *rkcyv1.StateRecord_Deferred: // the keys are in order
+				deferred = append(deferred, record.Record{Key: k.Deferred.GetKey(), Value: k.Deferred.GetValue()})
+			case *rkcyv1.StateRecord_Cancel:
+				err = everywhere(key, rec) // the transaction may come anywhere
+			case *rkcyv1.StateRecord_ReadEpoch:
+				cut = max(cut, k.ReadEpoch.GetNumber())
+			default:
+				err = fmt.Errorf("a state record of a kind that is not known here: %T", k)
+			}
+			if err != nil {
+				return nil, n, err
+			}
+		}
+	}
+	if proto.Size(bounds) > 0 {
+		if err := everywhere(stateBounds, boundsRecord(bounds)); err != nil {
+			return nil, n, err
+		}
+	}
+	if cut > 0 {
+		if err := everywhere(stateCut, cutRecord(cut)); err != nil {
+			return nil, n, err
+		}
+	}
+	// All that waits for one instance comes from one old partition, so its order
+	// stays.
+	slices.SortStableFunc(waiting, func(a, b *rkcyv1.SuspendedVisit) int { return cmp.Compare(a.GetSequence(), b.GetSequence()) })
+	for _, w := range waiting {
+		seq++
+		key := ghosts[w]
+		w = proto.CloneOf(w)
+		w.Sequence = seq
+		if err := put(m.partition(w.GetKey()), key, &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: w}}); err != nil {
+			return nil, n, err
+		}
+	}
+	out = append(out, m.blocks...)
+	for _, key := range m.order {
+		r := m.changes[key]
+		m.numbers[r.Partition]++
+		r.Sequence = m.numbers[r.Partition]
+		out = append(out, r)
+	}
+	n.Changes = len(m.order)
+	// A request can still arrive at an old topic, from where it is forwarded to any new partition.
+	requests, counts := newInbound(), make([]uint64, m.move.Partitions)
+	self := writerid.Partition(m.move.To.Process, -1)
+	for _, r := range deferred { // they precede the unread records
+		for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
+			counts[moved.Partition]++
+			moved.Writer, moved.Sequence = self, counts[moved.Partition]
+			n.Process++
+			out = append(out, moved)
+		}
+	}
+	for i := range m.parts {
+		in := m.parts[i].state.p.inbound
+		for _, r := range m.parts[i].process {
+			v, lost := in.receive(&r, math.MaxInt, math.MaxInt)
+			if lost != nil {
+				return nil, n, m.errGap(i, lost)
+			}
+			if v != accepted && v != uncertain {
+				continue
+			}
+			for _, moved := range rerouted(r, m.move.Concern, m.move.To.Process, m.move.Partitions) {
+				if v == uncertain { // the new partition dead-letters it
+					moved.Writer, moved.Sequence = r.Writer, r.Sequence
+				} else {
+					counts[moved.Partition]++
+					moved.Writer, moved.Sequence = self, counts[moved.Partition]
+				}
+				n.Process++
+				out = append(out, moved)
+			}
+		}
+		if gaps := in.gaps(); len(gaps) > 0 {
+			return nil, n, m.errGap(i, gaps[0])
+		}
+		requests.inheritRequests(in)
+	}
+	requests.evictEdges(maxEdges)
+	var err error
+	requests.flush(func(key string, record *rkcyv1.StateRecord) {
+		if record != nil && err == nil {
+			err = everywhere(key, record)
+		}
+	})
+	if err != nil {
+		return nil, n, err
+	}
+	return out, n, nil
+}
+
+// errGap reports that an old partition lacks messages. Only a processor can dead-letter them.
+func (m *Mover) errGap(partition int, g *gap) error {
+	return txn.Errorf(errcode.FailedPrecondition, "nothing was changed: %s[%d] is missing %v; run \"status\", apply the remedy that it names, and try again",
+		m.move.From.Process, partition, g)
+}

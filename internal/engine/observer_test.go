@@ -1,0 +1,117 @@
+package engine
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const testTraceparent = "00-01000000000000000000000000000000-0200000000000000-01"
+
+// sendTraced submits a transaction that appends to two instances, which hop.
+func (x *table) sendTraced(headers map[string]string) {
+	x.t.Helper()
+	b := txn.New()
+	for _, concern := range simConcerns {
+		txn.Add(b, txn.NewStep(concern, "k0", "Append", rkcyv1.Access_ACCESS_WRITE, &list{}, func() *list { return &list{} }))
+	}
+	x.clock++
+	s := &simTxn{id: txn.ID{14: byte(x.clock >> 8), 15: byte(x.clock)}}
+	t, err := b.Build(s.id, x.now, x.now.Add(time.Hour), &rkcyv1.ReplyTo{})
+	if err != nil {
+		x.t.Fatal(err)
+	}
+	t.Headers = headers
+	x.txns[s.id] = s
+	v := &rkcyv1.Visit{Txn: t, Attempt: 1}
+	concern, key := protocol.Instance(v)
+	topic, partition, _ := x.Route(concern, key)
+	r := record.Record{Topic: topic, Partition: partition, Key: []byte(key), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})}
+	for name, value := range headers {
+		r.Headers = append(r.Headers, record.Header{Key: name, Value: []byte(value)})
+	}
+	x.append([]record.Record{r})
+}
+
+// carried counts the records with and without a trace, by kind of their topic.
+func (x *table) carried() (with, without map[string]int) {
+	with, without = map[string]int{}, map[string]int{}
+	for tp, records := range x.log {
+		kind, _, _ := strings.Cut(tp.Topic, ".")
+		for _, r := range records {
+			switch {
+			case r.Topic == "control":
+			case r.Header(txnctx.HeaderTraceparent) == testTraceparent:
+				with[kind]++
+			default:
+				without[kind]++
+			}
+		}
+	}
+	return with, without
+}
+
+func TestTracesTravelInTheLog(t *testing.T) {
+	x := newTable(t)
+	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
+	x.rest()
+	with, without := x.carried()
+	// Two visits and a marker; a change each; the answer.
+	if with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
+		t.Errorf("with the trace: %v", with)
+	}
+	if without["process"]+without["storage"]+without["response"] > 0 || with["state"] > 0 {
+		t.Errorf("without the trace: %v; with: %v", without, with)
+	}
+	x.sendTraced(nil)
+	x.rest()
+	if again, _ := x.carried(); again["process"] != 3 || again["storage"] != 2 || again["response"] != 1 {
+		t.Errorf("a transaction without a trace carries one: %v", again)
+	}
+	x.wantFree()
+}
+
+// A parked visit goes on in its own trace, not in that of who lets it.
+func TestParkedVisitsKeepTheirTrace(t *testing.T) {
+	x := newTable(t)
+	x.sendTraced(nil)
+	x.work(simConcerns[0]) // it holds the first instance
+	x.sendTraced(map[string]string{txnctx.HeaderTraceparent: testTraceparent})
+	x.rest()
+	if with, _ := x.carried(); with["process"] != 3 || with["storage"] != 2 || with["response"] != 1 {
+		t.Errorf("with the trace: %v", with)
+	}
+	if e := x.engines[simConcerns[0]].engine; e.stats.LockWaits == 0 {
+		t.Error("nothing was parked; the test shows nothing")
+	}
+}
+
+func TestWaiting(t *testing.T) {
+	x := newTable(t)
+	x.sendTraced(nil)
+	x.work(simConcerns[0])
+	x.sendTraced(nil)
+	x.work(simConcerns[0])
+	w := x.engines[simConcerns[0]].engine.Waiting()
+	if w.Locks != 1 || w.Waiters != 1 || w.WaiterBytes == 0 || w.OldestMs == 0 {
+		t.Errorf("%+v", w)
+	}
+	x.rest()
+	total := Stats{}
+	for _, c := range simConcerns {
+		e := x.engines[c].engine
+		if w := e.Waiting(); w != (Waiting{}) {
+			t.Errorf("%s: %+v is left", c, w)
+		}
+		total = total.Add(e.Status().Stats)
+	}
+	if total.Ended[0] != 2 || total.Cache.Hits+total.Cache.Misses != 4 || total.Cache.Misses == 0 {
+		t.Errorf("%+v", total)
+	}
+}

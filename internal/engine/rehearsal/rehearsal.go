@@ -1,0 +1,265 @@
+// Package rehearsal runs transactions in memory, on an engine that owns every partition and a
+// database that applies each change at once. Package concerntest is built on it.
+package rehearsal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnclient"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// responseTopic is the response topic of a rehearsal.
+const responseTopic = "response"
+
+// Config configures a Rehearsal.
+type Config struct {
+	// Concerns lists the Concerns. The indexes of their unique fields are added.
+	Concerns []concern.Definition
+	Logger   *slog.Logger
+}
+
+// Rehearsal is a platform in memory. It is a txnplan.Router and a txnclient.Sender. It has no clock,
+// and is used by one goroutine at a time.
+type Rehearsal struct {
+	keys     idempotency.Table // stands in for the database
+	engine   *engine.Engine
+	concerns map[string]*engine.Concern // by process topic
+	// processes has the process topic of each storage topic.
+	processes   map[string]string
+	coordinator string
+	// ends of all topics, each of which has one partition.
+	ends map[record.TopicPartition]int64
+	// state is what the database has: by Concern and key.
+	state   map[string]map[string]*rkcyv1.Instance
+	waiting []record.Record // in process topics, not worked on
+	// applied has the sequence number of the last change, by process partition.
+	applied     map[record.TopicPartition]uint64
+	now         time.Time
+	config      *concern.ConfigSet
+	results     []*engine.CallResult // of other services
+	responses   [][]byte
+	changes     []Change
+	deadLetters []*rkcyv1.DeadLetter
+}
+
+// Change is a record of a storage topic, with the previous state of its instance.
+type Change struct {
+	Concern string
+	Before  *rkcyv1.Instance // nil: there was none
+	*rkcyv1.Change
+}
+
+var (
+	_ txnplan.Router   = (*Rehearsal)(nil)
+	_ txnclient.Sender = (*Rehearsal)(nil)
+)
+
+// New returns a rehearsal without instances.
+func New(cfg Config) (*Rehearsal, error) {
+	if len(cfg.Concerns) == 0 {
+		return nil, errors.New("rehearsal: no Concern")
+	}
+	r := &Rehearsal{
+		concerns: map[string]*engine.Concern{}, processes: map[string]string{}, coordinator: cfg.Concerns[0].Name,
+		applied: map[record.TopicPartition]uint64{}, ends: map[record.TopicPartition]int64{}, state: map[string]map[string]*rkcyv1.Instance{},
+	}
+	var all []concern.Definition
+	for _, d := range cfg.Concerns {
+		all = append(all, d)
+		for _, u := range d.Unique {
+			all = append(all, u.Definition())
+		}
+	}
+	for _, d := range all {
+		set, err := engine.NewCommandSet(d)
+		if err != nil {
+			return nil, fmt.Errorf("rehearsal: %w", err)
+		}
+		c := &engine.Concern{Commands: set, Topics: engine.Topics{
+			Process: d.Name + ".process", State: d.Name + ".state", Storage: d.Name + ".storage", DeadLetter: d.Name + ".error",
+		}}
+		if r.concerns[c.Topics.Process] != nil {
+			return nil, fmt.Errorf("rehearsal: concern %q is there twice", d.Name)
+		}
+		r.concerns[c.Topics.Process], r.state[d.Name] = c, map[string]*rkcyv1.Instance{}
+		r.processes[c.Topics.Storage] = c.Topics.Process
+	}
+	r.engine = engine.New(engine.Config{
+		Concerns: r.concerns, ResponseTopic: responseTopic, Router: r, Database: database{r}, Logger: cfg.Logger, EagerParents: true,
+		CacheBytes: math.MaxInt64, UnflushedBytes: math.MaxInt64, StateRecords: math.MaxInt,
+	})
+	for topic, c := range r.concerns {
+		r.engine.Adopt(engine.NewRestorer(record.TopicPartition{Topic: topic}, c).Bid(engine.Checkpoint{}))
+	}
+	return r, nil
+}
+
+// Route implements txnplan.Router.
+func (r *Rehearsal) Route(concern, _ string) (string, int32, error) {
+	if r.concerns[concern+".process"] == nil {
+		return "", 0, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", concern)
+	}
+	return concern + ".process", 0, nil
+}
+
+// IdempotencyCoordinator implements txnplan.Router.
+func (r *Rehearsal) IdempotencyCoordinator() string { return r.coordinator }
+
+// Send implements txnclient.Sender. Run does the work.
+func (r *Rehearsal) Send(_ context.Context, topic string, partition int32, key, value []byte) error {
+	r.write(record.Record{Topic: topic, Partition: partition, Key: key, Value: value})
+	return nil
+}
+
+// Put stores an instance in the database without a transaction. It fails if the engine has already
+// loaded the instance.
+func (r *Rehearsal) Put(concern, key string, instance *rkcyv1.Instance) error {
+	topic, partition, err := r.Route(concern, key)
+	if err != nil {
+		return err
+	}
+	if r.engine.View(record.TopicPartition{Topic: topic, Partition: partition}).Lookup(key, false, nil).Value != nil {
+		return txn.Errorf(errcode.FailedPrecondition, "%s %q is in use already", concern, key)
+	}
+	r.state[concern][key] = proto.CloneOf(instance)
+	return nil
+}
+
+// Instance returns the committed state of an instance, nil if there is none. It
+// must not be changed.
+func (r *Rehearsal) Instance(concern, key string) *rkcyv1.Instance { return r.state[concern][key] }
+
+// Keys returns the keys of the instances that exist, sorted.
+func (r *Rehearsal) Keys(concern string) []string {
+	return slices.Sorted(maps.Keys(r.state[concern]))
+}
+
+// Configure replaces the instances of config Concerns.
+func (r *Rehearsal) Configure(set *concern.ConfigSet) { r.config = set }
+
+// Responses returns the serialized responses since the last call.
+func (r *Rehearsal) Responses() [][]byte {
+	defer func() { r.responses = nil }()
+	return r.responses
+}
+
+// Changes returns the changes since the last call.
+func (r *Rehearsal) Changes() []Change {
+	defer func() { r.changes = nil }()
+	return r.changes
+}
+
+// DeadLetters returns the dead letters since the last call.
+func (r *Rehearsal) DeadLetters() []*rkcyv1.DeadLetter {
+	defer func() { r.deadLetters = nil }()
+	return r.deadLetters
+}
+
+// Due returns the earliest time that a transaction waits for. ok is false if none waits.
+func (r *Rehearsal) Due() (at time.Time, ok bool) { return r.engine.NextDue() }
+
+// Run works until there is nothing left to do at now.
+func (r *Rehearsal) Run(now time.Time) error {
+	r.now = now
+	for {
+		in := engine.Input{Now: func() time.Time { return now }, Records: r.waiting, CallResults: r.results, Applied: r.applied, Config: r.config}
+		r.waiting, r.results = nil, nil
+		r.engine.Step(in)
+		r.engine.Tick()
+		b, err := r.engine.Ready(false)
+		if err == nil {
+			err = r.commit(b)
+		}
+		if err != nil {
+			return err
+		}
+		if due, ok := r.Due(); b.Inputs == 0 && b.IsEmpty() && !r.engine.Pending() && (!ok || due.After(now)) {
+			return nil
+		}
+	}
+}
+
+// database implements engine.Database.
+type database struct{ r *Rehearsal }
+
+func (d database) Load(concern string, keys []string) engine.Rows {
+	found := map[string]*rkcyv1.Instance{}
+	for _, key := range keys {
+		found[key] = proto.CloneOf(d.r.state[concern][key])
+	}
+	return engine.Rows{Instances: found}
+}
+
+func (d database) LoadKeys(keys []string, window time.Duration) (l engine.KeyLookup) {
+	l.Found, l.Err = d.r.keys.Load(keys, d.r.now.Add(-window))
+	return l
+}
+
+// commit delivers the effects of a batch, applies its changes to the database and makes its calls.
+func (r *Rehearsal) commit(b *engine.Batch) error {
+	for _, rec := range slices.Concat(b.Messages, b.Responses) {
+		for _, one := range rec.Split() {
+			r.write(one)
+		}
+	}
+	for _, rec := range b.Changes {
+		process := r.processes[rec.Topic]
+		r.applied[record.TopicPartition{Topic: process}] = rec.Sequence
+		name, c := r.concerns[process].Name(), &rkcyv1.Change{}
+		if err := proto.Unmarshal(rec.Value, c); err != nil {
+			return fmt.Errorf("rehearsal: change of %s: %w", name, err)
+		}
+		if block := c.GetIdempotency(); block != nil {
+			if err := r.keys.Insert(0, rec.Partition, []*rkcyv1.Change{c}, time.UnixMilli(block.GetTimeMs())); err != nil {
+				return fmt.Errorf("rehearsal: %w", err)
+			}
+			continue
+		}
+		r.changes = append(r.changes, Change{name, r.state[name][c.GetKey()], c})
+		if c.GetAfter().GetVersion() > 0 {
+			r.state[name][c.GetKey()] = c.GetAfter()
+		} else {
+			delete(r.state[name], c.GetKey())
+		}
+	}
+	for _, c := range r.engine.Committed() {
+		r.results = append(r.results, c.Run(context.Background(), c.Command.External.Timeout))
+	}
+	return nil
+}
+
+// write appends a record to its topic.
+func (r *Rehearsal) write(rec record.Record) {
+	tp := record.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}
+	rec.Offset = r.ends[tp]
+	r.ends[tp]++
+	rec.Sequence = 0 // nothing comes twice here
+	switch {
+	case r.concerns[rec.Topic] != nil:
+		r.waiting = append(r.waiting, rec)
+	case rec.Topic == responseTopic:
+		r.responses = append(r.responses, rec.Value)
+	default: // a dead-letter topic
+		q := &rkcyv1.DeadLetter{}
+		if proto.Unmarshal(rec.Value, q) == nil {
+			r.deadLetters = append(r.deadLetters, q)
+		}
+	}
+}

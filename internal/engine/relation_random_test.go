@@ -1,0 +1,62 @@
+package engine
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+)
+
+// Parents know their children in the end, whatever was done in whichever order, with
+// caches that forget, batches that are lost, partitions that move and a database that is
+// away at times.
+func TestRelationsAtRandom(t *testing.T) {
+	seeds := uint64(400)
+	if testing.Short() {
+		seeds = 50
+	}
+	for seed := range seeds {
+		for _, together := range []bool{false, true} {
+			k := newKin(t, together)
+			rng := rand.New(rand.NewPCG(seed, 1)) //nolint:gosec // repeatable
+			parents := []string{"p1", "p2", "p3"}
+			for _, p := range parents {
+				k.run(0, create("parent", p, "name of "+p, ""))
+			}
+			parent := func() string { return parents[rng.IntN(len(parents))] }
+			child := func() string { return fmt.Sprint("c", rng.IntN(4)) }
+			for step := range 60 {
+				name := fmt.Sprint("x", step)
+				switch rng.IntN(16) {
+				case 0, 1:
+					k.submitSteps(create("child", child(), name, parent()))
+				case 2:
+					k.submit(addTo(parent(), child(), name))
+				case 3, 4:
+					k.submitSteps(rename("child", child(), name))
+				case 5:
+					k.submitSteps(do("child", child(), "Move", &person{Concern: parent()}))
+				case 6:
+					k.submitSteps(remove("child", child()))
+				case 7:
+					k.submitSteps(rename("child", child(), name), do("parent", parent(), "Touch", &person{}), remove("child", child()))
+				case 8:
+					k.persist()
+				case 9:
+					k.takeOver(kinConcerns[rng.IntN(len(kinConcerns))])
+				case 10:
+					k.work(kinConcerns[rng.IntN(len(kinConcerns))], true)
+				case 11:
+					k.away = !k.away
+				default:
+					k.work(kinConcerns[rng.IntN(len(kinConcerns))], false)
+				}
+			}
+			k.away = false
+			k.consistent()
+			k.free()
+			if t.Failed() {
+				t.Fatalf("seed %d, together: %v", seed, together)
+			}
+		}
+	}
+}

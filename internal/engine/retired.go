@@ -1,0 +1,126 @@
+package engine
+
+import (
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Retirement describes the successor of a retired generation. Records that still arrive at the
+// retired process topic are forwarded to it.
+type Retirement struct {
+	Concern string
+	// Process is the current process topic, and Partitions its number of partitions.
+	Process    string
+	Partitions int32
+	// Ends has, by retired partition, the offset before which records were moved by the repartitioning.
+	Ends []int64
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// rerouted returns what becomes of a process record that was meant for another
+// number of partitions. What is not about one instance goes everywhere: where it
+// is not expected it does nothing. A record that cannot be read goes by its own
+// key, to be quarantined there.
+func rerouted(r record.Record, concern, topic string, partitions int32) []record.Record {
+	one := func(key string) []record.Record {
+		return []record.Record{{
+			Topic: topic, Partition: record.PartitionFor([]byte(key), partitions), Key: r.Key, Value: r.Value, Headers: r.Headers,
+		}}
+	}
+	pr := &rkcyv1.ProcessRecord{}
+	if proto.Unmarshal(r.Value, pr) != nil {
+		return one(string(r.Key))
+	}
+	switch k := pr.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Visit:
+		switch {
+		case k.Visit.GetCheckIdempotency():
+			return one(protocol.CoordinatorKey(k.Visit.GetTxn().GetIdempotency().GetKey()))
+		case protocol.CheckVisit(k.Visit) != nil:
+			return one(string(r.Key))
+		}
+		of, key := protocol.Instance(k.Visit)
+		if of != concern {
+			return one(string(r.Key))
+		}
+		return one(key)
+	case *rkcyv1.ProcessRecord_Outcome:
+		return one(protocol.CoordinatorKey(k.Outcome.GetKey()))
+	case *rkcyv1.ProcessRecord_Related:
+		return one(k.Related.GetParent())
+	case *rkcyv1.ProcessRecord_Marker, *rkcyv1.ProcessRecord_Cancel, *rkcyv1.ProcessRecord_Retry:
+		all := make([]record.Record, partitions)
+		for i := range all {
+			all[i] = record.Record{Topic: topic, Partition: int32(i), Key: r.Key, Value: r.Value, Headers: r.Headers} //nolint:gosec // below partitions
+		}
+		return all
+	default:
+		return one(string(r.Key))
+	}
+}
+
+// passOn forwards a record from a retired topic to the current one. A request keeps its sequence
+// number, because the current partitions have inherited the numbers that the retired ones accepted.
+// A message from another partition is a duplicate: all had arrived before the topic was retired.
+func (e *Engine) passOn(p *partition, r record.Record) {
+	if r.Sequence != 0 && !writerid.SendsRequests(r.Writer) {
+		e.stats.Duplicates++
+		return
+	}
+	to := p.concern.Retired
+	for _, out := range rerouted(r, to.Concern, to.Process, to.Partitions) {
+		out.Writer, out.Sequence = r.Writer, r.Sequence
+		e.stats.Forwarded++
+		e.count(&out)
+		e.out.Messages = append(e.out.Messages, out)
+	}
+}
+
+// remapParticipants replaces what a visit names of former generations: partitions that
+// hold something for it, and the home of its idempotency key. What was in one
+// partition is now where the hash of its key says; a partition that is told of
+// an end and holds nothing does nothing.
+func (e *Engine) remapParticipants(v *rkcyv1.Visit) {
+	if len(e.retired) == 0 {
+		return
+	}
+	if claim := v.GetTxn().GetIdempotency(); claim.GetCoordinator() != nil {
+		if concern, old := e.retired[claim.GetCoordinator().GetTopic()]; old {
+			if topic, partition, err := e.cfg.Router.Route(concern, protocol.CoordinatorKey(claim.GetKey())); err == nil {
+				claim.Coordinator = &rkcyv1.Participant{Topic: topic, Partition: partition}
+			}
+		}
+	}
+	moved := map[string]bool{}
+	kept := make([]*rkcyv1.Participant, 0, len(v.GetParticipants()))
+	for _, at := range v.GetParticipants() {
+		if concern, old := e.retired[at.GetTopic()]; old {
+			moved[concern] = true
+			continue
+		}
+		kept = append(kept, at)
+	}
+	if len(moved) == 0 {
+		return
+	}
+	v.Participants = kept
+	t := v.GetTxn()
+	for i := range min(int(v.GetVisit()), len(t.GetVisits())) {
+		s := t.GetSteps()[t.GetVisits()[i].GetSteps()[0]]
+		if !moved[s.GetConcern()] {
+			continue
+		}
+		topic, partition, err := e.cfg.Router.Route(s.GetConcern(), s.GetKey())
+		if err == nil && !protocol.IsParticipant(v, topic, partition) {
+			v.Participants = append(v.Participants, &rkcyv1.Participant{Topic: topic, Partition: partition})
+		}
+	}
+}

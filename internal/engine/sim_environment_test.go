@@ -1,0 +1,248 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/writerid"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// simEnvironment models the Kafka client, the brokers and the clocks. Every run has false
+// acknowledgements, resends and restarting edges; deliver reorders records across partitions.
+type simEnvironment struct {
+	// outages enables outages of up to two months.
+	outages bool
+	// maxSkew is how far a clock may be ahead or behind.
+	maxSkew time.Duration
+	// edgeSkew is how far the edge's clock is ahead.
+	edgeSkew time.Duration
+	// recent has all appended records, in order.
+	recent []record.Record
+
+	// trustAcks reintroduces a bug: an acknowledgement without an offset counts as success.
+	trustAcks bool
+	// forgetWriters reintroduces a bug: a new writer makes a partition forget those that started
+	// more than 48 hours earlier.
+	forgetWriters bool
+	// started has the time of the first message of each writer and epoch.
+	started map[[2]uint64]time.Time
+}
+
+func (s *sim) edgeNow() time.Time { return s.now.Add(s.env.edgeSkew) }
+
+// longRun prepares a run that spans months. Retries are only deduplicated within the idempotency
+// window, so the window covers the whole run.
+func (s *sim) longRun(outages bool) {
+	const year = 365 * 24 * time.Hour
+	s.now, s.idempotency.customWindow, s.env.outages = s.now.Add(year), 10*year, outages
+}
+
+// disturb causes at most one random event.
+func (s *sim) disturb() {
+	switch n := s.rng.IntN(300); {
+	case n < 15:
+		s.resend()
+	case n < 17:
+		s.resendCommit()
+	case n < 19:
+		s.restartEdge()
+	case n < 21 && s.env.outages:
+		s.outage()
+	case n >= 294:
+		s.setClocks(s.env.maxSkew)
+	}
+}
+
+// falseAck decides whether the client reports r as delivered, without an offset, although no broker
+// wrote it. Later records for the same partition are written.
+func (s *sim) falseAck(r record.Record) bool {
+	if s.table || s.rng.IntN(100) > 0 {
+		return false
+	}
+	s.say("%s[%d]: a record is acknowledged but not written", r.Topic, r.Partition)
+	return true
+}
+
+// resend appends a record a second time, as the client does under a new producer epoch. It is
+// usually a recent one, but a frozen process can also do this weeks later.
+func (s *sim) resend() {
+	records := s.env.recent
+	if s.rng.IntN(4) > 0 {
+		records = records[max(len(records)-20, 0):]
+	}
+	if len(records) > 0 {
+		s.say("the client resends a record")
+		s.append([]record.Record{records[s.rng.IntN(len(records))]})
+	}
+}
+
+// resendCommit does the same for a journal.
+func (s *sim) resendCommit() {
+	w := s.workers[s.rng.IntN(len(s.workers))]
+	journal := s.journals[w.journal]
+	if len(journal) == 0 {
+		return
+	}
+	if r := journal[max(len(journal)-1-s.rng.IntN(3), 0)]; r.kind == 'r' {
+		s.say("the client resends a commit of %x", r.writer)
+		s.journals[w.journal] = append(journal, r)
+	}
+}
+
+// restartEdge makes the edge use new writer ids.
+func (s *sim) restartEdge() {
+	for _, l := range s.lanes {
+		l.writer = 0
+	}
+}
+
+// outage stops the platform, in order or not, for two days to two months. When it starts again,
+// direct requests can overtake the backlog.
+func (s *sim) outage() {
+	s.giveUp(true)
+	s.rebalance(true)
+	away := time.Duration(49+s.rng.IntN(60*24)) * time.Hour
+	s.say("outage of %v", away)
+	s.now = s.now.Add(away)
+	s.restartEdge()
+	s.rebalance(true)
+}
+
+// setClocks sets each clock right, or off by up to limit.
+func (s *sim) setClocks(limit time.Duration) {
+	skew := func() time.Duration {
+		if limit == 0 || s.rng.IntN(3) > 0 {
+			return 0
+		}
+		return time.Duration(s.rng.Int64N(int64(2*limit))) - limit
+	}
+	s.env.edgeSkew = skew()
+	for _, w := range s.workers {
+		w.skew = skew()
+	}
+}
+
+// skipIdleTime advances the clock to the next timer if that is far away, as it is after a wrong
+// clock has set it.
+func (s *sim) skipIdleTime() {
+	if s.env.maxSkew == 0 || s.clock%20 != 0 {
+		return
+	}
+	next := int64(never)
+	for _, w := range s.workers {
+		for _, p := range w.engine.order {
+			if len(p.timers.due) > 0 {
+				next = min(next, p.timers.due[0].dueMs)
+			}
+		}
+	}
+	if next != never && next > s.now.Add(time.Minute).UnixMilli() {
+		s.now = time.UnixMilli(next)
+	}
+}
+
+// dropNumbers applies the switches that disable deduplication, just before an input is processed.
+func (s *sim) dropNumbers(e *Engine, in *message) {
+	r, inbound := &in.record, in.part.inbound
+	if r.Sequence == 0 {
+		return
+	}
+	if s.env.forgetWriters {
+		s.forgetWriters(inbound, r)
+	}
+	var off bool
+	if stream := inbound.streams[r.Writer]; writerid.SendsRequests(r.Writer) {
+		off = s.requestsOff
+	} else if stream != nil {
+		next := stream.sequence // a copy
+		off = s.numbersOff && inbound.isDuplicate(r) || s.gapsOff && !inbound.isDuplicate(r) && !next.Take(r)
+	}
+	if off {
+		r.Sequence = 0
+		again := e.decode(*r) // a duplicate was not decoded
+		again.submission = in.submission
+		*in = *again
+	}
+}
+
+func (s *sim) forgetWriters(in *inbound, r *record.Record) {
+	if s.env.started == nil {
+		s.env.started = map[[2]uint64]time.Time{}
+	}
+	key := func(writer, number uint64) [2]uint64 {
+		epoch, _ := record.SplitSequenceNumber(number)
+		return [2]uint64{writer, epoch}
+	}
+	at := r.Time
+	if isDirect(r) {
+		at = s.now
+	}
+	if _, known := s.env.started[key(r.Writer, r.Sequence)]; known {
+		return
+	}
+	s.env.started[key(r.Writer, r.Sequence)] = at
+	maps.DeleteFunc(in.streams, func(writer uint64, stream *stream) bool {
+		return at.Sub(s.env.started[key(writer, stream.highest)]) > 48*time.Hour
+	})
+}
+
+// checkSequences verifies that no gap is open, and that no message was reported as lost.
+func (s *sim) checkSequences() (errs []error) {
+	for _, w := range s.workers {
+		for _, p := range w.engine.order {
+			for _, g := range p.inbound.gaps() {
+				errs = append(errs, fmt.Errorf("%v is missing %v", p.tp, g))
+			}
+		}
+	}
+	for _, c := range simConcerns {
+		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
+			q := &rkcyv1.DeadLetter{}
+			s.unmarshal(r.Value, q)
+			if slices.Contains([]rkcyv1.Disposition{rkcyv1.Disposition_DISPOSITION_LOST, rkcyv1.Disposition_DISPOSITION_UNCERTAIN}, q.GetDisposition()) {
+				errs = append(errs, fmt.Errorf("dead letter: %s", q.GetReason()))
+			}
+		}
+	}
+	return errs
+}
+
+// Safety depends neither on the length of an outage nor on any clock.
+func TestSimulationOutagesAndSkew(t *testing.T) {
+	t.Parallel()
+	first, last := uint64(1), uint64(*simSeeds)
+	if *simSeed != 0 {
+		first, last = *simSeed, *simSeed
+	}
+	committed, submitted := 0, 0
+	for seed := first; seed <= last; seed++ {
+		s, err := runSeed(t, seed, func(s *sim) {
+			s.verbose = *simSeed != 0
+			s.longRun(seed%3 != 0)
+			if seed%3 != 1 {
+				s.env.maxSkew = 5 * 24 * time.Hour
+			}
+			if seed%4 == 0 {
+				s.move()
+			}
+		})
+		if err != nil {
+			t.Fatalf("run it again with -sim.seed=%d: %v", seed, err)
+		}
+		submitted += len(s.order)
+		for _, x := range s.order {
+			if x.response.GetError() == nil {
+				committed++
+			}
+		}
+	}
+	t.Logf("%d of %d transactions committed", committed, submitted)
+	if *simSeed == 0 && committed < submitted/10 {
+		t.Error("too few transactions committed to prove anything")
+	}
+}

@@ -1,0 +1,129 @@
+package engine
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/defaults"
+	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// simIdempotency is the database's side of idempotency keys.
+type simIdempotency struct {
+	table idempotency.Table
+	// customWindow replaces the default window if it is not zero.
+	customWindow time.Duration
+	// down makes lookups and scans fail.
+	down bool
+	// scans are the scans in progress. Their filters hold the table as it was at their start.
+	scans map[*Engine]*KeyScan
+	// failed has the transactions whose key could not be looked up.
+	failed map[txn.ID]bool
+
+	lookupsOff, boundsOff, evictUnflushed, scansOff bool
+}
+
+func (k *simIdempotency) window() time.Duration {
+	return cmp.Or(k.customWindow, defaults.IdempotencyWindow)
+}
+
+// datedKey returns a UUIDv7 with a time and a serial number.
+func datedKey(at time.Time, n int) string {
+	ms := at.UnixMilli()
+	return fmt.Sprintf("%08x-%04x-7000-8000-%012d", ms>>16, ms&0xffff, n)
+}
+
+// newKey returns an opaque key, or a UUIDv7 from a client whose clock may be wrong.
+func (s *sim) newKey() string {
+	n := len(s.keyed)
+	if s.rng.IntN(3) == 0 {
+		return fmt.Sprintf("key%d", n)
+	}
+	skews := []time.Duration{0, 0, 0, 0, -2 * time.Second, -5 * time.Minute, 2 * time.Second, 72 * time.Hour}
+	return datedKey(s.now.Add(skews[s.rng.IntN(len(skews))]), n)
+}
+
+// storeKeys writes a block of a storage partition to the database.
+func (s *sim) storeKeys(tp record.TopicPartition, c *rkcyv1.Change) {
+	generation, _ := strconv.ParseUint(tp.Topic[strings.LastIndexByte(tp.Topic, '.')+1:], 10, 32) // the first has no number
+	s.must(s.idempotency.table.Insert(uint32(generation), tp.Partition, []*rkcyv1.Change{c}, s.now))
+}
+
+// lookUpKeys does the worker's part before a batch: it scans, evicts and looks up.
+// Scans span batches, and the database is sometimes unavailable.
+func (s *sim) lookUpKeys(e *Engine, inputs []*message, calm bool) {
+	k := &s.idempotency
+	if k.scans == nil {
+		k.scans, k.failed = map[*Engine]*KeyScan{}, map[txn.ID]bool{}
+	}
+	down := k.down || !calm && s.rng.IntN(10) == 0
+	if _, running := k.scans[e]; !running {
+		if scan := e.NextKeyScan(); scan != nil {
+			if !k.scansOff {
+				k.table.Scan(scan.Generation, scan.Partition.Partition, scan.Add)
+			}
+			k.scans[e] = scan
+		}
+	}
+	if scan, running := k.scans[e]; running && (calm || s.rng.IntN(2) == 0) {
+		scan.Failed = down
+		e.endKeyScan(scan)
+		delete(k.scans, e)
+	}
+	limit := e.cfg.IdempotencyBytes
+	if !s.table && s.rng.IntN(2) == 0 {
+		e.cfg.IdempotencyBytes = 0 // evict everything that may be evicted
+	}
+	e.lookUpKeys(inputs, func(keys []string) (l KeyLookup) {
+		if down {
+			return KeyLookup{Err: txn.Errorf(errcode.Unavailable, "the database is unavailable")}
+		}
+		l.Since = s.now.Add(-k.window())
+		l.Found, l.Err = k.table.Load(keys, l.Since)
+		s.must(l.Err)
+		return l
+	})
+	e.cfg.IdempotencyBytes = limit
+	for _, in := range inputs {
+		if in.lookup != nil && down {
+			k.failed[txn.ID(in.visit.GetTxn().GetId())] = true
+		}
+	}
+}
+
+// lookupFailed reports whether x was rejected because its key could not be looked up.
+func (s *sim) lookupFailed(x *simTxn) bool {
+	return s.idempotency.failed[x.id] && x.response.GetError().GetCode() == errcode.Unavailable
+}
+
+// flushKeys writes the idempotency records in the storage topic to the database.
+// It applies the other changes too, without the checks of persist.
+func (x *table) flushKeys() {
+	for _, c := range simConcerns {
+		for i := range x.partitions {
+			tp := record.TopicPartition{Topic: "storage." + c, Partition: i}
+			for _, r := range x.read(tp, x.watermarks[tp].Next) {
+				if r.Sequence != x.watermarks[tp].Number+1 {
+					continue
+				}
+				change := &rkcyv1.Change{}
+				if x.unmarshal(r.Value, change); change.GetIdempotency() != nil {
+					x.storeKeys(tp, change)
+				} else {
+					x.database[c+"/"+change.GetKey()] = change.GetAfter()
+				}
+				x.watermarks[tp] = record.AppliedOffset{Next: r.Next(), Number: r.Sequence}
+			}
+			for _, w := range x.workers {
+				w.engine.advance(record.TopicPartition{Topic: processTopic(c), Partition: i}, x.watermarks[tp].Number)
+			}
+		}
+	}
+}

@@ -1,0 +1,168 @@
+package engine
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// simProvider takes payments. It answers no, late, twice or not at all, and a payment may arrive when
+// nobody waits for it any more, even after it was refunded.
+type simProvider struct {
+	payments map[string]*simPayment // by idempotency key
+	late     []string               // keys of payments on their way
+	// answer, where set, says how a call ends, in the order of the calls.
+	answer func(concern.Call) error
+	calls  []concern.Call
+}
+
+type simPayment struct {
+	by                       txn.ID
+	step                     string
+	declined, paid, refunded bool
+}
+
+// payments are the commands that call the provider.
+func (s *sim) payments() []concern.Command {
+	own := func(name string, call func(concern.Call, *list) error) concern.Command {
+		return concern.Command{
+			Name: name, NewPayload: enginetest.NewList, NewResult: enginetest.NewList,
+			External: &concern.External{Call: func(ctx concern.Call, instance, _ proto.Message) (proto.Message, error) {
+				instance.(*list).Paths = nil // must have no effect
+				s.provider.calls = append(s.provider.calls, ctx)
+				if s.provider.answer != nil {
+					if err := s.provider.answer(ctx); err != nil {
+						return nil, err
+					}
+				}
+				return &list{Paths: []string{ctx.IdempotencyKey()}}, call(ctx, instance.(*list))
+			}},
+		}
+	}
+	return []concern.Command{
+		own("Pay", func(ctx concern.Call, _ *list) error {
+			p := s.payment(ctx, ctx.IdempotencyKey())
+			switch {
+			case s.table:
+				return s.provider.pay(ctx.IdempotencyKey())
+			case s.rng.IntN(6) == 0:
+				return txn.Errorf(errcode.Unavailable, "no connection")
+			case s.rng.IntN(8) == 0:
+				s.provider.late = append(s.provider.late, ctx.IdempotencyKey())
+				return fmt.Errorf("time-out")
+			case p.declined:
+				return txn.Errorf(errcode.FailedPrecondition, "declined")
+			}
+			err := s.provider.pay(ctx.IdempotencyKey())
+			if s.rng.IntN(6) == 0 {
+				return fmt.Errorf("the answer is lost")
+			}
+			return err
+		}),
+		own("Refund", func(ctx concern.Call, _ *list) error {
+			if !s.table && s.rng.IntN(4) == 0 {
+				return txn.Errorf(errcode.Unavailable, "no connection")
+			}
+			s.payment(ctx, ctx.Undoes()).refunded = true
+			return nil
+		}),
+	}
+}
+
+// payment returns what is known of a key. A step has one, and no other step has the same.
+func (s *sim) payment(ctx concern.Call, key string) *simPayment {
+	p := s.provider.payments[key]
+	if p == nil {
+		p = &simPayment{by: ctx.TxnID(), step: ctx.Concern() + "/" + ctx.Key(), declined: !s.table && s.rng.IntN(6) == 0}
+		s.provider.payments[key] = p
+	}
+	if p.by != ctx.TxnID() || p.step != ctx.Concern()+"/"+ctx.Key() {
+		s.fail("%v has the idempotency key %s of %v", ctx.TxnID(), key, p.by)
+	}
+	return p
+}
+
+func (p *simProvider) pay(key string) error {
+	of := p.payments[key]
+	if of.refunded && !of.paid {
+		return txn.Errorf(errcode.FailedPrecondition, "was refunded before it came")
+	}
+	of.paid = true
+	return nil
+}
+
+// call lets some of the calls of a worker end, and gives the engine what became of them.
+func (s *sim) call(w *simWorker, calm bool) {
+	for i := 0; i < len(w.calls); {
+		if !calm && s.rng.IntN(2) == 0 {
+			i++
+			continue
+		}
+		c := w.calls[i]
+		w.calls = slices.Delete(w.calls, i, i+1)
+		r := c.Run(s.t.Context(), c.Command.External.Timeout)
+		s.say("call %s: %v", c.Context.IdempotencyKey(), r.Err)
+		s.killInCall(c)
+		w.engine.called(r)
+	}
+}
+
+// forgetCalls makes an engine believe that no former owner has called anybody, where a test wants that.
+func (s *sim) forgetCalls(e *Engine) {
+	for _, p := range e.order {
+		for _, w := range p.timers.byKey {
+			w.restored = w.restored && !s.forgetful
+		}
+	}
+}
+
+// stray lets calls go on whose worker is gone, and payments arrive that were on their way.
+func (s *sim) stray(all bool) {
+	for len(s.strays) > 0 && (all || s.rng.IntN(3) == 0) {
+		s.strays[0].Run(s.t.Context(), s.strays[0].Command.External.Timeout)
+		s.strays = s.strays[1:]
+	}
+	for len(s.provider.late) > 0 && (all || s.rng.IntN(3) == 0) {
+		_ = s.provider.pay(s.provider.late[0])
+		s.provider.late = s.provider.late[1:]
+	}
+}
+
+// checkPayments verifies that who has what he paid for has paid, once, and nobody else has.
+func (s *sim) checkPayments() (faults []error) {
+	paid := map[txn.ID]int{}
+	for _, key := range slices.Sorted(maps.Keys(s.provider.payments)) {
+		if p := s.provider.payments[key]; p.paid && !p.refunded {
+			paid[p.by]++
+		}
+	}
+	for _, x := range s.order {
+		want := 0
+		for i, step := range x.steps {
+			if step.Command == "Pay" && x.response.GetError() == nil && x.response.GetOriginalTxnId() == nil && !x.response.GetResults()[i].GetSkipped() {
+				want++
+			}
+		}
+		if paid[x.id] != want {
+			faults = append(faults, fmt.Errorf("%v has paid %d times, not %d: %v", x.id, paid[x.id], want, x.response.GetError()))
+		}
+	}
+	return faults
+}
+
+// undidPayment reports whether a saga went back over a payment.
+func (s *sim) undidPayment(id txn.ID) bool {
+	for _, p := range s.provider.payments {
+		if p.by == id && p.refunded {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,128 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// simLethal models handlers that kill their process.
+type simLethal struct {
+	// kills counts how often the handlers of each transaction have done so. It is nil if there are no such handlers.
+	kills map[txn.ID]int
+	// tooMany is a transaction that has killed more than maxSimKills processes.
+	tooMany *txn.ID
+	// counted makes takeovers count crashes, which is the fix.
+	counted bool
+	// dead is set from the kill until the worker is replaced. The engine runs on, but nothing of it is written.
+	dead bool
+}
+
+// makeLethal turns panics, rejected compensations and some payments into the death of the process.
+func (s *sim) makeLethal(counted bool) {
+	s.lethal = simLethal{kills: map[txn.ID]int{}, counted: counted}
+	for _, served := range s.served {
+		served.Commands.byName["Panic"].run = func(ctx concern.Context, _ proto.Message, _ payload) (proto.Message, proto.Message, error) {
+			return nil, nil, s.kill(ctx.TxnID())
+		}
+	}
+	unwilling := s.unwilling
+	s.unwilling = func(id txn.ID) error {
+		if s.reluctant[id] == errcode.FailedPrecondition {
+			return s.kill(id)
+		}
+		return unwilling(id)
+	}
+}
+
+// maxSimKills leaves room for the other crashes of the simulation, which can delay a dead letter.
+const maxSimKills = 40
+
+func (s *sim) kill(id txn.ID) error {
+	s.say("a handler of %v kills its process", id)
+	if s.lethal.dead {
+		return txn.Errorf(errcode.Internal, "the process was dead already")
+	}
+	s.lethal.dead = true
+	if s.lethal.kills[id]++; s.lethal.kills[id] > maxSimKills {
+		s.lethal.tooMany = &id // not s.fail, whose panic the engine would recover
+	}
+	return txn.Errorf(errcode.Internal, "the process is dead")
+}
+
+// killInCall lets some external calls kill the process, after they have reached the other service.
+func (s *sim) killInCall(c *Call) {
+	if id := c.Context.TxnID(); s.lethal.kills != nil && c.Command.Name == "Pay" && id[15]%8 == 0 {
+		_ = s.kill(id)
+	}
+}
+
+// died replaces a worker whose process a handler has killed.
+func (s *sim) died(w *simWorker) bool {
+	if !s.lethal.dead {
+		return false
+	}
+	if id := s.lethal.tooMany; id != nil {
+		s.fail("%v has killed more than %d processes", *id, maxSimKills)
+	}
+	s.crash(w)
+	s.lethal.dead = false
+	return true
+}
+
+// SaveCheckpoint implements Config.SaveCheckpoint.
+func (s *sim) saveCheckpoint(tp record.TopicPartition, c Checkpoint) {
+	if !s.lethal.dead {
+		s.append([]record.Record{c.Record(record.TopicPartition{Topic: s.served[tp.Topic].Topics.State, Partition: tp.Partition})})
+	}
+}
+
+// lethalDeadLetters returns the dead letters of handlers that killed their process.
+func (s *sim) lethalDeadLetters() (out []*rkcyv1.DeadLetter) {
+	for _, c := range simConcerns {
+		for _, r := range s.read(record.TopicPartition{Topic: "error." + c}, 0) {
+			q := &rkcyv1.DeadLetter{}
+			if s.unmarshal(r.Value, q); strings.Contains(q.GetReason(), "crashed its process") {
+				out = append(out, q)
+			}
+		}
+	}
+	return out
+}
+
+// Handlers that kill their process are dead-lettered, whether they run for a request, a timer, a compensation or an
+// external call. No other transaction is, and all guarantees hold.
+func TestSimulationLethalHandlers(t *testing.T) {
+	t.Parallel()
+	first, last := uint64(1), uint64(*simSeeds/5)
+	if *simSeed != 0 {
+		first, last = *simSeed, *simSeed
+	}
+	commands := map[string]int{}
+	for seed := first; seed <= last; seed++ {
+		s, err := runSeed(t, seed, func(s *sim) { s.verbose = *simSeed != 0; s.makeLethal(true) })
+		for _, q := range s.lethalDeadLetters() {
+			step := &rkcyv1.Step{}
+			s.unmarshal(q.GetValue(), step)
+			commands[step.GetCommand()]++
+			if id := txn.ID(q.GetTxnId()); s.lethal.kills[id] == 0 {
+				err = fmt.Errorf("%s of %v was dead-lettered, but has not killed a process", step.GetCommand(), id)
+			}
+		}
+		if err != nil {
+			t.Fatalf("run it again with -sim.seed=%d: %v", seed, err)
+		}
+	}
+	t.Log(commands)
+	if *simSeed == 0 && (commands["Panic"] == 0 || commands["Unappend"] == 0 || commands["Pay"] == 0) {
+		t.Errorf("some kinds of handlers were never dead-lettered: %v", commands)
+	}
+}

@@ -1,0 +1,157 @@
+package engine
+
+import (
+	"strconv"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// sizeLimits derives the engine's size limits, in bytes, from the size R of the largest transaction record.
+//
+// A batch cannot exceed commit, because the engine counts every record in outBytes and works in bounded
+// steps. A step runs one visit, commits one lock, ends one waiter, or applies one relation update. It
+// starts only while the batch is below full. Work that remains is resumed in the next batch or sent through
+// the log. The largest step is a last visit:
+//
+//	the batch so far, and queued local visits               2 R
+//	its change or lock                                      2.25 R
+//	tombstones of the relation updates in that change       3.5 R
+//	relation updates for parents                            2 R
+//	markers                                                 1 R
+//	the response with its transaction, and the outcome      3 R
+//	the rest of its aggregated input record, put aside      1 R
+//
+// No record exceeds 2.25 R plus a few keys, and topics accept 2.5 R.
+type sizeLimits struct{ record int }
+
+const defaultRecordBytes = txnplan.MaxRecordBytes
+
+// MaxBatchBytes is the size that no marshaled Batch exceeds.
+const MaxBatchBytes = 16 * defaultRecordBytes
+
+// full is the size at which a batch starts no further step.
+func (l sizeLimits) full() int { return l.record }
+
+// instance is the limit for the value of an instance.
+func (l sizeLimits) instance() int { return l.record / 4 }
+
+// events is the limit for the events that one visit publishes.
+func (l sizeLimits) events() int { return l.record / 4 }
+
+// after is the limit for the after-image of a change: the value and the copies of the children.
+func (l sizeLimits) after() int { return l.record + l.instance() }
+
+// extras is the limit for the before-image and the events of a change.
+func (l sizeLimits) extras() int { return l.record }
+
+// message is the limit for an input record, a logged response, and the relation updates of a
+// transaction. It leaves room for the error in an undo visit.
+func (l sizeLimits) message() int { return 2 * l.record }
+
+// locks is the limit for the write intents of a transaction in one partition.
+func (l sizeLimits) locks() int { return 8 * l.record }
+
+// commit is the size that no batch exceeds.
+func (l sizeLimits) commit() int { return 16 * l.record }
+
+// recordOverhead bounds the bytes that the journal needs for a record besides its key, value and headers.
+const recordOverhead = 48
+
+// maxReasonBytes is the length at which the reason and the key of a dead letter are truncated.
+const maxReasonBytes = 8 << 10
+
+// sizeOfExtras returns an upper bound for the size of the before-image and the events of a change.
+func sizeOfExtras(c *rkcyv1.Change) int {
+	n := sizeOfEvents(c.GetEvents())
+	if c.GetBefore() != nil {
+		n += len(c.GetBefore()) + around
+	}
+	return n
+}
+
+func sizeOfEvents(events []*rkcyv1.Event) (n int) {
+	for _, e := range events {
+		n += len(e.GetType()) + len(e.GetTopic()) + len(e.GetValue()) + around
+	}
+	return n
+}
+
+// sizeOfLock returns an upper bound for the size of a lock's state record. change is nil for a shared lock.
+func (e *Engine) sizeOfLock(key string, change *rkcyv1.Change) int {
+	const fixed = 80 // the id, twice, and the numbers
+	if e.cfg.sizesOff {
+		return len(change.GetAfter().GetValue())
+	}
+	return len(key) + sizeAtMost(change.GetAfter()) + sizeOfExtras(change) + fixed + recordOverhead
+}
+
+// checkChange returns an error if a change would not fit into a record.
+func (e *Engine) checkChange(c *rkcyv1.Change) *txn.Error {
+	limits := e.cfg.limits
+	if n := sizeOfExtras(c); n > limits.extras() && !e.cfg.sizesOff {
+		return errTooLarge("previous value of the instance with its events", n, limits.extras())
+	}
+	if !fits(c.GetAfter(), limits.after()) {
+		return errTooLarge("instance with the copies of its children", proto.Size(c.GetAfter()), limits.after())
+	}
+	return nil
+}
+
+// fits reports whether an instance has at most limit bytes.
+func fits(i *rkcyv1.Instance, limit int) bool {
+	return sizeAtMost(i) <= limit || proto.Size(i) <= limit
+}
+
+// checkLocks returns an error if the locks of a transaction in a partition would be too large with change.
+// own is the lock that change replaces, or nil.
+func (e *Engine) checkLocks(p *partition, id txn.ID, own *hold, key string, change *rkcyv1.Change) *txn.Error {
+	if change == nil && own != nil {
+		return nil
+	}
+	n, limit := p.heldBytes(id)+e.sizeOfLock(key, change), e.cfg.limits.locks()
+	if own != nil {
+		n -= own.bytes
+	}
+	if n <= limit {
+		return nil
+	}
+	return txn.Errorf(errcode.ResourceExhausted,
+		"the transaction's changes in one partition, with events and previous values, have grown to %d bytes; at most %d are allowed, so split the transaction", n, limit).
+		With(errdetail.LimitBytes, strconv.Itoa(limit))
+}
+
+// checkRelated returns an error if the relation updates of a commit are too large.
+func (e *Engine) checkRelated(updates []*rkcyv1.Related) *txn.Error {
+	n := 0
+	for _, r := range updates {
+		n += len(r.GetParent()) + proto.Size(r) + around + recordOverhead
+	}
+	if limit := e.cfg.limits.message(); n > limit {
+		return errTooLarge("list of updates for parents", n, limit)
+	}
+	return nil
+}
+
+// resize updates the size of a lock and the total of its transaction, and returns the growth.
+func (e *Engine) resize(p *partition, h *hold) int {
+	growth := e.sizeOfLock(h.key, h.change) - h.bytes
+	h.bytes += growth
+	all := p.holds[h.id]
+	all[len(all)-1].total += growth
+	return growth
+}
+
+// addHold adds a lock, whose size the caller then sets with resize.
+func (p *partition) addHold(h *hold) {
+	h.total = p.heldBytes(h.id)
+	p.holds[h.id] = append(p.holds[h.id], h)
+}
+
+// mustPause reports whether work that can be resumed has to wait for the next batch.
+func (e *Engine) mustPause() bool { return e.isFull() && !e.cfg.sizesOff }

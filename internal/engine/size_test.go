@@ -1,0 +1,236 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// newSmallTable returns a table with the limits of shrink, on which each Append publishes the given
+// number of bytes. The table fails the test if a commit or a record exceeds its limit.
+func newSmallTable(t *testing.T, eventBytes int) *table {
+	x := newTable(t)
+	x.shrink()
+	x.sizes.eventBytes = func(txn.ID) int { return eventBytes }
+	for _, c := range simConcerns {
+		x.takeOver(c)
+	}
+	return x
+}
+
+// fatten replaces an instance in the database with one of about n bytes.
+func (x *table) fatten(key string, n int) {
+	x.database["alpha/"+key] = &rkcyv1.Instance{Value: x.marshal(&list{Value: []byte(key), Paths: []string{strings.Repeat("x", n)}}), Version: 1}
+}
+
+func bulkSteps(from, to int) (steps []string) {
+	for i := from; i < to; i++ {
+		steps = append(steps, "alpha/"+bulkKey(i)+" Append")
+	}
+	return steps
+}
+
+// packUnread aggregates the records that the partition of alpha has not read yet.
+func (x *table) packUnread() {
+	p := x.part("alpha")
+	records := x.read(p.tp, p.next)
+	for i := range records {
+		records[i].Aggregatable = true
+	}
+	x.log[p.tp] = x.log[p.tp][:p.next]
+	x.append(record.Aggregate(records))
+}
+
+// restWithTakeovers gives the partition of alpha a new owner after each batch.
+func (x *table) restWithTakeovers() {
+	for range 200 {
+		x.work("alpha")
+		x.work("alpha")
+		x.takeOver("alpha")
+		x.work("beta")
+	}
+	x.rest()
+}
+
+func wantTooLarge(t *testing.T, s *simTxn) {
+	t.Helper()
+	if wantCode(t, s, errcode.ResourceExhausted); s.response.GetError().GetDetails()[errdetail.LimitBytes] == "" {
+		t.Errorf("the error names no limit: %v", s.response.GetError())
+	}
+}
+
+func TestEventsCountTowardsLockLimit(t *testing.T) {
+	for name, rest := range map[string]func(*table){"one owner": (*table).rest, "takeovers": (*table).restWithTakeovers} {
+		t.Run(name, func(t *testing.T) {
+			x := newSmallTable(t, 8000)
+			large := x.send(0, append(bulkSteps(0, 75), "beta/k0 Look")...)
+			rest(x)
+			wantTooLarge(t, large)
+			x.wantPaths(large, 0, "alpha/"+bulkKey(0))
+			legal := x.send(0, append(bulkSteps(0, 30), "beta/k0 Look")...)
+			rest(x)
+			wantCode(t, legal, 0)
+			x.wantPaths(legal, 1, "alpha/"+bulkKey(0), "alpha/"+bulkKey(29))
+			x.wantFree()
+		})
+	}
+}
+
+func TestEventsOfSeveralVisitsAddUp(t *testing.T) {
+	x := newSmallTable(t, 8000)
+	steps := []string{"alpha/k0 Append"}
+	for i := range 12 {
+		steps = append(steps, fmt.Sprintf("beta/k0 Look <%d", 2*i), fmt.Sprintf("alpha/k0 Append !%d", 2*i+1))
+	}
+	s := x.send(0, steps...)
+	x.rest()
+	wantTooLarge(t, s)
+	x.wantFree()
+}
+
+func TestLargeBeforeImageIsRejected(t *testing.T) {
+	x := newSmallTable(t, 0)
+	x.fatten("k0", 3*x.sizes.limits.record)
+	s := x.send(0, "alpha/k0 delete", "beta/k0 Look")
+	x.rest()
+	wantTooLarge(t, s)
+	if err := x.engines["alpha"].engine.checkChange(&rkcyv1.Change{After: &rkcyv1.Instance{}, Before: make([]byte, x.sizes.limits.extras())}); err == nil {
+		t.Error("a large before-image was accepted")
+	}
+}
+
+func TestAggregatedMarkersSpanBatches(t *testing.T) {
+	x := newSmallTable(t, 8000)
+	var all []*simTxn
+	for i := range 3 {
+		all = append(all, x.send(0, append(bulkSteps(30*i, 30*i+30), "beta/k0 Look")...))
+	}
+	for range 100 {
+		x.work("alpha")
+	}
+	x.work("beta") // sends the three markers in one record
+	reader := x.submitAs(request{saga: true}, "alpha/"+bulkKey(89)+" Look")
+	x.restWithTakeovers()
+	for i, s := range all {
+		wantCode(t, s, 0)
+		x.wantPaths(s, 1, "alpha/"+bulkKey(30*i), "alpha/"+bulkKey(30*i+29))
+	}
+	if got := reader.response.GetResults()[0].GetVersion(); got != 2 {
+		t.Errorf("a read overtook a deferred marker and saw version %d", got)
+	}
+	x.wantFree()
+}
+
+func TestAggregatedVisitsSpanBatches(t *testing.T) {
+	x := newSmallTable(t, 8000)
+	var all []*simTxn
+	for i := range bulkKeys {
+		all = append(all, x.send(0, bulkSteps(i, i+1)...))
+	}
+	x.packUnread()
+	x.rest()
+	for i, s := range all {
+		x.wantPaths(s, 1, "alpha/"+bulkKey(i))
+	}
+}
+
+func TestWaitersSpanBatches(t *testing.T) {
+	// Each case makes 100 waiters end at once, with 7000 bytes each.
+	for name, c := range map[string]struct {
+		request request
+		wait    time.Duration
+	}{
+		"woken":   {},
+		"retries": {request: request{key: "key"}},
+		"expired": {request: request{timeout: time.Minute}, wait: 2 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newSmallTable(t, 0)
+			x.fatten("k0", 7000)
+			x.send(0, "alpha/k0 Append", "beta/k0 Look")
+			steps := []string{"alpha/k0 Look"}
+			if c.wait > 0 {
+				x.engines["alpha"].engine.cfg.History = true // a response then contains its transaction
+				for i := range 14 {
+					steps = append(steps, fmt.Sprintf("beta/%s%d Look", strings.Repeat("k", 500), i))
+				}
+			}
+			var all []*simTxn
+			for range 100 {
+				all = append(all, x.submitAs(c.request, steps...))
+				x.work("alpha")
+			}
+			x.now = x.now.Add(c.wait)
+			x.work("alpha")
+			x.rest()
+			for _, s := range all {
+				if c.wait > 0 {
+					wantCode(t, s, errcode.DeadlineExceeded)
+				} else {
+					wantCode(t, s, 0)
+				}
+			}
+		})
+	}
+}
+
+func TestRelationUpdatesGrowLocks(t *testing.T) {
+	x := newSmallTable(t, 0)
+	s := x.send(0, append(bulkSteps(0, bulkKeys), "beta/k0 Look")...)
+	for range 10 {
+		x.work("alpha")
+	}
+	for i := range bulkKeys {
+		x.append([]record.Record{{Topic: processTopic("alpha"), Value: x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Related{Related: &rkcyv1.Related{
+			Concern: "alpha", Parent: bulkKey(i), Child: &rkcyv1.RelatedInstance{Concern: "beta", Key: "child", Value: make([]byte, 8000)},
+		}}})}})
+	}
+	x.packUnread()
+	x.restWithTakeovers()
+	wantCode(t, s, 0)
+	children := map[string]int{}
+	for _, c := range x.feed[record.TopicPartition{Topic: "storage.alpha"}] {
+		children[c.GetKey()] = len(c.GetAfter().GetRelated())
+	}
+	for i := range bulkKeys {
+		if x.wantPaths(s, 1, "alpha/"+bulkKey(i)); children[bulkKey(i)] != 1 {
+			t.Errorf("%s knows %d children, want 1", bulkKey(i), children[bulkKey(i)])
+		}
+	}
+}
+
+func TestDeadLetterOmitsLargeValue(t *testing.T) {
+	x := newSmallTable(t, 0)
+	x.append([]record.Record{{Topic: processTopic("alpha"), Value: make([]byte, 3*x.sizes.limits.record)}})
+	x.rest()
+	letters, q := x.read(record.TopicPartition{Topic: "error.alpha"}, 0), &rkcyv1.DeadLetter{}
+	if len(letters) != 1 || proto.Unmarshal(letters[0].Value, q) != nil || !strings.Contains(q.GetReason(), "omitted") {
+		t.Errorf("%d dead letters: %v", len(letters), q)
+	}
+}
+
+// A full batch sends even its own markers through the log. The hold that the next owner finds must have
+// what the last visit wrote, not only the one before.
+func TestFullBatchKeepsSecondVisit(t *testing.T) {
+	for first, want := range map[string]int{"Append": 2, "Look": 1} {
+		x := newTable(t)
+		s := x.send(0, "alpha/k0 "+first, "beta/k0 Append <0", "alpha/k0 Append <1")
+		x.work("alpha")
+		x.work("beta")
+		x.engines["alpha"].engine.outBytes = defaultRecordBytes - 1
+		x.work("alpha")
+		x.takeOver("alpha")
+		x.rest()
+		x.wantPaths(s, want, "alpha/k0")
+		x.wantFree()
+	}
+}

@@ -1,0 +1,88 @@
+package engine
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Another program owns the name of a child. What it writes reaches instances in memory, whatever the
+// database does not have of them yet, and transactions do not undo it.
+func TestColumnsOfOtherPrograms(t *testing.T) {
+	inBothLayouts(t, func(k *kin) {
+		k.served["process.child"].Commands.Definition.Keep = func(after, before proto.Message) error {
+			if after == nil || before == nil || nameOf(after) == nameOf(before) {
+				return nil
+			}
+			after.(*person).Command = nameOf(before)
+			return txn.Errorf(errcode.FailedPrecondition, "the name changed")
+		}
+		touch := func(with string) txn.TypedStep[*person] {
+			return do("child", "c", "Touch", &person{Payload: []byte(with)})
+		}
+		// name is what the other program does, payload what the database has of the platform.
+		name := func(name string, told bool) {
+			t.Helper()
+			row := &person{}
+			k.must(proto.Unmarshal(k.database["child/c"].GetValue(), row))
+			row.Command = name
+			raw, err := proto.Marshal(row)
+			k.must(err)
+			k.database["child/c"] = &rkcyv1.Instance{Value: raw, Version: k.database["child/c"].GetVersion()}
+			if told {
+				k.part("child").instances.Invalidate("c")
+			}
+		}
+		want := func(name, payload string) {
+			t.Helper()
+			got := &person{}
+			k.must(proto.Unmarshal(k.run(0, do("child", "c", txn.CommandRead, &person{})).GetResults()[0].GetValue(), got))
+			direct := &person{}
+			if value := k.part("child").instances.View().Lookup("c", false, nil).Value; value != nil {
+				k.must(proto.Unmarshal(value.GetValue(), direct))
+			} else {
+				direct = got // it is not in memory
+			}
+			if got.GetCommand() != name || string(got.GetPayload()) != payload || !proto.Equal(got, direct) {
+				t.Errorf("the child is %v, and %v in direct reads; want %s, %s", got, direct, name, payload)
+			}
+		}
+		k.run(0, create("child", "c", "anna", ""), create("parent", "p", "x", ""))
+		k.persist()
+		k.run(errcode.FailedPrecondition, rename("child", "c", "eve"))
+		k.run(0, touch("1"))
+		name("bert", true)
+		want("bert", "1")
+
+		// A transaction that has read the old name is on its way to the parent.
+		id := k.submitSteps(touch("2"), do("parent", "p", "Touch", &person{}))
+		k.work("child", false)
+		name("carl", true)
+		k.rest()
+		k.ended(id, 0)
+		want("carl", "2")
+
+		// Whoever takes over has what was committed with the old name.
+		name("dora", false)
+		k.takeOver("child")
+		want("dora", "2")
+
+		// While the database is away, the last known name counts.
+		name("emil", true)
+		k.away = true
+		want("dora", "2")
+		k.away, k.now = false, k.now.Add(renewInterval)
+		k.run(0, touch("2"))
+		want("emil", "2")
+
+		k.rest()
+		k.persist()
+		delete(k.database, "child/c")
+		k.part("child").instances.Invalidate("c")
+		k.run(errcode.NotFound, touch("3"))
+	})
+}

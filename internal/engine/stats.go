@@ -1,0 +1,92 @@
+package engine
+
+import rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+
+// looked counts whether an instance was in memory.
+func (s *Stats) looked(found bool) {
+	if found {
+		s.Cache.Hits++
+	} else {
+		s.Cache.Misses++
+	}
+}
+
+// ended counts the end of a transaction.
+func (s *Stats) ended(r *rkcyv1.Response) {
+	if code := int(r.GetError().GetCode()); code >= 0 && code < len(s.Ended) {
+		s.Ended[code]++
+	}
+}
+
+// Stats counts the work of an engine.
+type Stats struct {
+	// Visits counts the visits that ran.
+	Visits uint64
+	// LocalVisits counts the visits that were passed on in memory, and Hops those written to the log.
+	LocalVisits, Hops uint64
+	// Markers counts the markers received.
+	Markers uint64
+	// Changes counts the changes of instances.
+	Changes uint64
+	// Committed and Aborted count the transactions that were decided here.
+	Committed, Aborted uint64
+	// LockWaits counts the visits that had to wait for a lock.
+	LockWaits uint64
+	// Restarts counts the attempts that wait-die aborted.
+	Restarts uint64
+	// Duplicates counts the messages that arrived again.
+	Duplicates uint64
+	// Early counts the messages that were dropped because they followed a gap.
+	Early uint64
+	// Shed counts the transactions that were rejected because a memory limit was reached.
+	Shed        uint64
+	DeadLetters uint64
+	// Panics counts the panics of handlers.
+	Panics uint64
+	// Undone counts the sagas that began to compensate, and Stuck those whose compensation kept failing.
+	Undone, Stuck uint64
+	// Repeats counts the requests whose idempotency key was known.
+	Repeats uint64
+	// KeyLookups counts the idempotency keys that were looked up in the database.
+	KeyLookups uint64
+	// Forwarded counts the records that were forwarded from retired topics.
+	Forwarded uint64
+	// Expired counts the waiters whose deadline passed.
+	Expired uint64
+	// Deferred counts the messages that a full batch left for the next one.
+	Deferred uint64
+	Cache    CacheStats
+	// Ended counts finished transactions by error code. Index 0 counts commits.
+	Ended [15]uint64
+}
+
+// CacheStats counts the work of the cache.
+type CacheStats struct {
+	// Hits and Misses count incoming messages by whether their instance was in memory.
+	Hits, Misses uint64
+	// Loads counts the instances that were read from the database.
+	Loads     uint64
+	Evictions uint64
+}
+
+// Add returns the sum of two Stats.
+func (s Stats) Add(o Stats) Stats {
+	ended := s.Ended
+	for i := range ended {
+		ended[i] += o.Ended[i]
+	}
+	return Stats{
+		Visits: s.Visits + o.Visits, LocalVisits: s.LocalVisits + o.LocalVisits, Hops: s.Hops + o.Hops,
+		Markers: s.Markers + o.Markers, Changes: s.Changes + o.Changes,
+		Committed: s.Committed + o.Committed, Aborted: s.Aborted + o.Aborted,
+		LockWaits: s.LockWaits + o.LockWaits, Restarts: s.Restarts + o.Restarts, Duplicates: s.Duplicates + o.Duplicates,
+		Forwarded: s.Forwarded + o.Forwarded, Early: s.Early + o.Early,
+		Shed: s.Shed + o.Shed, DeadLetters: s.DeadLetters + o.DeadLetters, Panics: s.Panics + o.Panics,
+		Undone: s.Undone + o.Undone, Stuck: s.Stuck + o.Stuck, Repeats: s.Repeats + o.Repeats, KeyLookups: s.KeyLookups + o.KeyLookups,
+		Deferred: s.Deferred + o.Deferred, Expired: s.Expired + o.Expired, Ended: ended,
+		Cache: CacheStats{
+			Hits: s.Cache.Hits + o.Cache.Hits, Misses: s.Cache.Misses + o.Cache.Misses,
+			Loads: s.Cache.Loads + o.Cache.Loads, Evictions: s.Cache.Evictions + o.Cache.Evictions,
+		},
+	}
+}

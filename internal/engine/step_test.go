@@ -1,0 +1,176 @@
+package engine
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine/enginetest"
+	"github.com/rocketcycle/rocketcycle/internal/engine/invariant"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// fakeDatabase has a list for every key.
+type fakeDatabase struct {
+	// loads has the keys of each call of Load.
+	loads [][]string
+	// onLoad, if not nil, runs during Load.
+	onLoad func()
+}
+
+func (d *fakeDatabase) Load(_ string, keys []string) Rows {
+	if d.loads = append(d.loads, keys); d.onLoad != nil {
+		d.onLoad()
+	}
+	rows := Rows{Instances: map[string]*rkcyv1.Instance{}}
+	for _, key := range keys {
+		rows.Instances[key] = &rkcyv1.Instance{Value: serialized(proto.Marshal(&list{Value: []byte(key)})), Version: 1}
+	}
+	return rows
+}
+
+func (*fakeDatabase) LoadKeys([]string, time.Duration) KeyLookup { return KeyLookup{} }
+
+// stepper drives an engine with one partition through its exported methods.
+type stepper struct {
+	*Engine
+	tb       testing.TB
+	tp       record.TopicPartition
+	database *fakeDatabase
+	// requests counts the requests so far, and offset those in the log.
+	requests uint64
+	offset   int64
+}
+
+func newStepper(tb testing.TB, batchRecords int) *stepper {
+	commands, err := NewCommandSet(enginetest.ListDefinition("alpha"))
+	if err != nil {
+		tb.Fatal(err)
+	}
+	s := &stepper{tb: tb, tp: record.TopicPartition{Topic: processTopic("alpha")}, database: &fakeDatabase{}}
+	c := &Concern{Commands: commands, Topics: Topics{Process: s.tp.Topic, State: "state", Storage: "storage", DeadLetter: "error"}}
+	s.Engine = New(Config{
+		Concerns: map[string]*Concern{s.tp.Topic: c}, ResponseTopic: "response", Router: fixedRoute{}, Database: s.database,
+		BatchRecords: batchRecords, CacheBytes: 1 << 20,
+	})
+	s.Adopt(NewRestorer(s.tp, c).Bid(Checkpoint{Epoch: 1}))
+	return s
+}
+
+func stepTime() time.Time { return time.UnixMilli(1_000_000) }
+
+// request returns the first record of a transaction that runs a command on each key.
+func (s *stepper) request(command string, keys ...string) record.Record {
+	b := txn.New()
+	for _, key := range keys {
+		txn.Add(b, txn.NewStep("alpha", key, command, rkcyv1.Access_ACCESS_WRITE, &list{}, func() *list { return &list{} }))
+	}
+	t, err := b.Build(txn.NewID(), stepTime(), stepTime().Add(time.Hour), &rkcyv1.ReplyTo{})
+	if err != nil {
+		s.tb.Fatal(err)
+	}
+	s.requests++
+	visit := &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: &rkcyv1.Visit{Txn: t, Attempt: 1}}}
+	return record.Record{Topic: s.tp.Topic, Key: []byte(keys[0]), Value: serialized(proto.Marshal(visit)), Writer: 1<<40 | 1, Sequence: s.requests}
+}
+
+// step passes records as the next ones in the log.
+func (s *stepper) step(records ...record.Record) {
+	for i := range records {
+		records[i].Offset = s.offset
+		s.offset++
+	}
+	s.Step(Input{Now: stepTime, Records: records})
+}
+
+func (s *stepper) commit() *Batch {
+	s.Tick()
+	b, err := s.Ready(false)
+	if err != nil {
+		s.tb.Fatal(err)
+	}
+	s.Committed()
+	return b
+}
+
+func TestStepLoadsEachMissingInstanceOnce(t *testing.T) {
+	s := newStepper(t, 0)
+	s.step(s.request("Append", "b"), s.request("Append", "a"), s.request("Append", "b"))
+	s.step(s.request("Append", "a"))
+	if got := fmt.Sprint(s.database.loads); got != "[[a b]]" {
+		t.Errorf("loads %s, want [[a b]]", got)
+	}
+	if b := s.commit(); b.Inputs != 4 || len(b.Changes) != 4 || len(b.Replies) != 4 {
+		t.Errorf("%d inputs, %d changes and %d replies, want 4 of each", b.Inputs, len(b.Changes), len(b.Replies))
+	}
+}
+
+func TestRoomIsLimitedByRecordsAndBytes(t *testing.T) {
+	s := newStepper(t, 2)
+	first := s.request("Look", "a")
+	for _, want := range []int{1, 0} {
+		if s.step(first); s.Room() != want { // a duplicate counts, too
+			t.Errorf("room for %d records, want %d", s.Room(), want)
+		}
+	}
+	s.commit()
+	if s.Room() != 2 {
+		t.Errorf("room for %d records in a new batch, want 2", s.Room())
+	}
+	first.Value = make([]byte, maxInputBytes)
+	if s.step(first); s.Room() != 0 {
+		t.Errorf("room for %d records after %d bytes", s.Room(), maxInputBytes)
+	}
+}
+
+func TestSubmissionIsReturnedExactlyOnce(t *testing.T) {
+	s := newStepper(t, 0)
+	submit := func() (*Submission, []*Submission) {
+		one := &Submission{Record: s.request("Append", "a")}
+		return one, s.Step(Input{Now: stepTime, Submissions: []*Submission{one}})
+	}
+	want := func(where string, got []*Submission, want ...*Submission) {
+		t.Helper()
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: submissions %v, want %v", where, got, want)
+		}
+	}
+	accepted, declined := submit()
+	want("first Step", declined)
+	want("batch", s.commit().Submissions, accepted)
+
+	s.outBytes = s.cfg.limits.full()
+	queued, declined := submit()
+	want("Step of a full batch", declined)
+	if !s.Pending() || !s.Backlogged() {
+		t.Error("a queued submission is not pending")
+	}
+	want("full batch", s.commit().Submissions)
+	want("Drop", s.Drop(s.tp), queued)
+	foreign, declined := submit()
+	want("Step without the partition", declined, foreign)
+
+	s = newStepper(t, 0)
+	unfinished, _ := submit()
+	want("Discard", s.Discard(), unfinished)
+}
+
+func TestViolationEndsOutputAndDirectReads(t *testing.T) {
+	s := newStepper(t, 0)
+	s.step(s.request("Append", "a"))
+	s.database.onLoad = func() { invariant.Fail(s.tp, "on purpose") }
+	s.step(s.request("Append", "b"))
+	if !s.View(s.tp).Closed() || s.Room() != 0 {
+		t.Error("the engine still serves reads or accepts input")
+	}
+	b, err := s.Ready(true)
+	if v, ok := errors.AsType[*invariant.Violation](err); b != nil || !ok || v.Partition != s.tp {
+		t.Errorf("got batch %v and error %v, want a violation in %v", b, err, s.tp)
+	}
+}

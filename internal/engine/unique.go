@@ -1,0 +1,83 @@
+package engine
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// constrain returns the steps that a change of an instance adds to its
+// transaction, so that unique values stay unique: take the new value, give the
+// old one back. An instance that it refers to now is read, which fails without one.
+func (s *CommandSet) constrain(key string, before, after proto.Message) ([]*rkcyv1.Step, *txn.Error) {
+	var out []*rkcyv1.Step
+	for _, u := range s.Definition.Unique {
+		var old, now string
+		if before != nil {
+			old = u.Value(before)
+		}
+		if after != nil {
+			now = u.Value(after)
+		}
+		if old == now {
+			continue
+		}
+		if now != "" {
+			if err := txnplan.CheckKey(now); err != nil {
+				return nil, txn.Errorf(errcode.InvalidArgument, "%s is unique, so it has the rules of a key: %w", u.Field, err).
+					With(errdetail.Field, u.Field)
+			}
+			payload, err := proto.Marshal(&rkcyv1.UniqueEntry{Value: now, Owner: key})
+			if err != nil {
+				return nil, txn.Errorf(errcode.Internal, "%w", err)
+			}
+			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: now, Command: txn.CommandCreate, Payload: payload})
+		}
+		if old != "" {
+			out = append(out, &rkcyv1.Step{Concern: u.Index, Key: old, Command: txn.CommandDelete})
+		}
+	}
+	for _, r := range s.Definition.References {
+		if after == nil {
+			break
+		}
+		if now := r.Key(after); now != "" && (before == nil || r.Key(before) != now) {
+			if err := txnplan.CheckKey(now); err != nil {
+				return nil, txn.Errorf(errcode.InvalidArgument, "a reference to %s: %w", r.Concern, err)
+			}
+			out = append(out, &rkcyv1.Step{Concern: r.Concern, Key: now, Command: txn.CommandRead})
+		}
+	}
+	return out, nil
+}
+
+// extend returns the visit with steps added to the end of its transaction, as
+// visits of their own in order of (Concern, key).
+func extend(v *rkcyv1.Visit, results []*rkcyv1.StepResult, steps []*rkcyv1.Step) (*rkcyv1.Visit, []*rkcyv1.StepResult) {
+	// What another attempt adds may be something else.
+	submitted := v.GetTxn().GetSubmittedSteps()
+	if submitted == 0 {
+		submitted = uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
+	}
+	// Nobody else adds to them, so they grow in place.
+	t := protocol.WithPlan(v.GetTxn(), append(v.GetTxn().GetSteps(), steps...), v.GetTxn().GetVisits(), submitted)
+	first := uint32(len(v.GetTxn().GetSteps())) //nolint:gosec // < MaxSteps
+	for _, p := range txnplan.Visits(steps, nil, nil) {
+		own := &rkcyv1.VisitPlan{}
+		for _, i := range p.GetSteps() {
+			own.Steps = append(own.Steps, first+i)
+		}
+		t.Visits = append(t.Visits, own)
+	}
+	for range steps {
+		results = append(results, &rkcyv1.StepResult{})
+	}
+	return &rkcyv1.Visit{
+		Txn: t, Attempt: v.GetAttempt(), Visit: v.GetVisit(), Results: results, Participants: v.GetParticipants(), Related: v.GetRelated(),
+	}, results
+}

@@ -1,0 +1,143 @@
+package engine
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/base/failpoint"
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// rewrite lets the last record of a process log, a visit, be one of a transaction
+// that needs some version of the protocol.
+func (x *table) rewrite(concern string, wire uint32) {
+	x.t.Helper()
+	v := proto.CloneOf(x.lastVisit(concern))
+	v.Txn.Wire = wire
+	hidden := x.hide(concern)
+	hidden[len(hidden)-1].Value = x.marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Visit{Visit: v}})
+	x.show(hidden)
+}
+
+// A transaction of the next version of the protocol is refused where it begins, with
+// the code that says what to do; its record is kept to be redriven.
+func TestNewerTransactionIsRefused(t *testing.T) {
+	x := newTable(t)
+	for _, r := range []request{{}, {saga: true}, {key: "k"}} {
+		s := x.submitAs(r, "alpha/k0 Append", "beta/k0 Append")
+		x.rewrite("alpha", protocol.WireVersion+1)
+		x.restAll()
+		wantCode(t, s, errcode.Unimplemented)
+		if text := s.response.GetError().GetMessage(); !strings.Contains(text, "upgrade processors") {
+			t.Error(text)
+		}
+		x.wantPaths(s, 0, "alpha/k0", "beta/k0")
+	}
+	x.wantFree()
+	for _, q := range x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED, rkcyv1.Disposition_DISPOSITION_ABORTED) {
+		r := &rkcyv1.ProcessRecord{}
+		if err := proto.Unmarshal(q.GetValue(), r); err != nil || len(r.GetVisit().GetTxn().GetSteps()) != 2 {
+			t.Errorf("%v %v", r, err)
+		}
+	}
+	// What this version knows goes on.
+	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+	x.rewrite("alpha", protocol.WireVersion)
+	x.restAll()
+	wantCode(t, s, 0)
+}
+
+// One that has done something already is not ended by who does not understand it: its
+// hold stays, until the record goes back to a program that does.
+func TestNewerTransactionUnderWayIsKept(t *testing.T) {
+	x := newTable(t)
+	s := x.send(time.Hour, "alpha/k0 Append", "beta/k0 Append")
+	x.work("alpha")
+	x.rewrite("beta", protocol.WireVersion+1)
+	x.restAll()
+	if s.answers != 0 {
+		t.Fatalf("answered: %v", s.response)
+	}
+	q := x.wantFates("beta", rkcyv1.Disposition_DISPOSITION_UNREADABLE)[0]
+	waits := x.send(time.Hour, "alpha/k0 Append")
+	x.takeOver("alpha")
+	x.restAll()
+	if waits.answers != 0 || len(x.part("alpha").holds) != 1 {
+		t.Fatal("the hold has gone")
+	}
+	failpoint.Disable(failpoint.WireCheck) // the upgrade
+	t.Cleanup(failpoint.Reset)
+	x.append([]record.Record{{Topic: q.GetTopic(), Partition: q.GetPartition(), Key: q.GetKey(), Value: q.GetValue()}})
+	x.restAll()
+	wantCode(t, s, 0)
+	wantCode(t, waits, 0)
+	x.wantPaths(s, 1, "alpha/k0", "beta/k0")
+	x.wantFree()
+}
+
+// A partition in whose state a transaction of the next version waits is not taken
+// over by a program of this one, which would end it when its turn comes.
+func TestNewerTransactionInTheState(t *testing.T) {
+	x := newTable(t)
+	v := func(wire uint32) *rkcyv1.StateRecord {
+		x.send(time.Hour, "alpha/k0 Append")
+		visit := proto.CloneOf(x.lastVisit("alpha"))
+		visit.Txn.Wire = wire
+		return &rkcyv1.StateRecord{Kind: &rkcyv1.StateRecord_SuspendedVisit{SuspendedVisit: &rkcyv1.SuspendedVisit{Visit: visit, Key: "k0"}}}
+	}
+	r := x.restorer("alpha", 0, 0)
+	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion))}); err != nil {
+		t.Error(err)
+	}
+	if err := r.AddState(record.Record{Key: []byte("pk"), Value: x.marshal(v(protocol.WireVersion + 1))}); err == nil || !strings.Contains(err.Error(), fmt.Sprintf("needs version %d", protocol.WireVersion+1)) {
+		t.Error(err)
+	}
+}
+
+// A marker that nobody could read leaves the hold that it would end, over a takeover,
+// until it goes back in a form that can be read.
+func TestUnreadMarkerLeavesHold(t *testing.T) {
+	for _, commit := range []bool{true, false} {
+		x := newTable(t)
+		steps := []string{"alpha/k0 Append", "beta/k0 Append"}
+		if !commit {
+			steps[1] = "beta/k0 Refuse"
+		}
+		s := x.send(time.Hour, steps...)
+		x.work("alpha")
+		x.work("beta")
+		marker := x.hide("alpha")
+		if len(marker) != 1 {
+			t.Fatalf("%d records, want the marker", len(marker))
+		}
+		broken := marker[0]
+		broken.Value = append([]byte{0xff, 0xff}, broken.Value...)
+		x.show([]record.Record{broken})
+		waits := x.send(time.Hour, "alpha/k0 Append")
+		x.restAll()
+		x.takeOver("alpha")
+		x.restAll()
+		x.wantFates("alpha", rkcyv1.Disposition_DISPOSITION_UNREADABLE)
+		if waits.answers != 0 || len(x.part("alpha").holds) != 1 {
+			t.Fatal("the hold has gone")
+		}
+		for range 2 { // a second time it does nothing
+			x.show(marker)
+			x.restAll()
+			wantCode(t, waits, 0)
+			want := 0
+			if commit {
+				want = 1
+			}
+			x.wantPaths(s, want, "alpha/k0")
+			x.wantFree()
+		}
+	}
+}

@@ -1,0 +1,182 @@
+package processor
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/journal"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// newCommittingWorker returns a worker that has a journal, and no partitions.
+func newCommittingWorker(t *testing.T) (*worker, *committer) {
+	t.Helper()
+	r := newRig(t, 1)
+	p, err := New(r.config(0))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w := newWorker(p, 0)
+	w.base = t.Context()
+	if w.group, err = kafka.NewGroup(r.cfg, kafka.GroupConfig{Group: r.prefix, Topics: []string{r.prefix + ".list.process"}}, w.poller); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := w.group.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	producer, err := kafka.NewProducer(r.cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(producer.Close)
+	journal, err := journal.Acquire(t.Context(), r.cfg, producer, record.TopicPartition{Topic: r.prefix + ".list.journal"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCommitter(t.Context(), journal, producer, producer)
+	w.fast, w.bulk = producer, producer
+	w.committer.Store(c)
+	return w, c
+}
+
+// Whoever gives partitions up does not wait for news of a committer that has failed.
+func TestSettleEndsWithItsCommitter(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	c.left = 1
+	c.stop(errors.New("a send has failed, and the news of it were taken"))
+	done := make(chan bool, 1)
+	go func() { done <- w.settle() }()
+	select {
+	case settled := <-done:
+		if settled || w.committer.Load() != nil {
+			t.Errorf("settled: %v", settled)
+		}
+	case <-time.After(time.Minute):
+		t.Fatal("it waits for news of a committer that is gone")
+	}
+}
+
+// The next owner of a partition that was given up reads its state topic only. So that has to have
+// the changes of state that no input record caused.
+func TestSettleSavesWhatWokeUp(t *testing.T) {
+	w, _ := newCommittingWorker(t)
+	tp, id, now := adoptEmpty(w), txn.NewID(), time.Now()
+	cancel, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: now.UnixMilli()}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, records := range [][]record.Record{{{Topic: tp.Topic, Value: cancel}}, nil} {
+		w.engine.Step(engine.Input{Now: func() time.Time { return now }, Records: records})
+		w.engine.Tick()
+		w.dirty = false // the last batch was a checkpoint
+		if !w.settle() {
+			t.Fatal("not settled")
+		}
+		now = now.Add(time.Second) // the cancel expires
+	}
+	reader, err := kafka.NewReader(w.cfg.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	var live []bool
+	_, err = reader.ReadTo(t.Context(), w.p.stateOf(tp), 0, func(r record.Record) error {
+		if bytes.HasSuffix(r.Key, id[:]) {
+			live = append(live, len(r.Value) > 0)
+		}
+		return nil
+	})
+	if err != nil || !slices.Equal(live, []bool{true, false}) {
+		t.Errorf("the state records of the cancel are live: %v, want a record and a tombstone (%v)", live, err)
+	}
+}
+
+// A checkpoint does not wait for the pause between rounds, nor do batches that are large together.
+func TestRoundEndsEarly(t *testing.T) {
+	for _, last := range []*sending{{batch: &engine.Batch{Checkpoint: true}}, {batch: &engine.Batch{}, bytes: roundBytes}} {
+		c := &committer{ctx: t.Context(), arriving: make(chan *sending, 3)}
+		for _, s := range []*sending{{batch: &engine.Batch{}}, last, {batch: &engine.Batch{}}} {
+			c.arriving <- s
+		}
+		if round := c.gather(time.Now().Add(time.Hour)); len(round) != 2 {
+			t.Errorf("a round of %d batches", len(round))
+		}
+	}
+}
+
+// Batches share rounds. All the same each partition gets its records in order, also answers of which some can
+// wait and others cannot, and each checkpoint learns the offset of its own state records.
+func TestRoundsKeepOrder(t *testing.T) {
+	w, c := newCommittingWorker(t)
+	var topics engine.Topics
+	for _, served := range w.p.served {
+		topics = served.Topics
+	}
+	answers := topics.DeadLetter // a client reads the response topic, and these are no responses
+	const batches, checkpoints = 600, 50
+	for i := range batches {
+		to := func(topic string) []record.Record {
+			return []record.Record{{Topic: topic, Key: []byte("k"), Value: []byte(strconv.Itoa(i))}}
+		}
+		b := &engine.Batch{Effects: engine.Effects{Changes: to(topics.Storage), Responses: to(answers), Replies: []engine.Reply{{Edge: 1}}}}
+		if i%7 != 0 {
+			b.Submissions = []*engine.Submission{{Record: to(topics.Process)[0], Tag: &submission{edge: 1, done: make(chan submitted, 1)}}}
+		}
+		if i%checkpoints == 0 {
+			b.Checkpoint, b.StateRecords = true, to(topics.State)
+		}
+		if err := c.commit(b); err != nil {
+			t.Fatal(err)
+		}
+	}
+	committed := time.Now()
+	for c.sending() > 0 {
+		<-c.news
+	}
+	arrived, _ := c.take()
+	if len(arrived) != batches {
+		t.Fatalf("%d batches have arrived: %v", len(arrived), c.failure())
+	}
+	for i := 0; i < batches; i += checkpoints {
+		if at, ok := arrived[i].last[record.TopicPartition{Topic: topics.State}]; !ok || at != int64(i/checkpoints) {
+			t.Errorf("the checkpoint of batch %d has the offsets %v", i, arrived[i].last)
+		}
+	}
+	reader, err := kafka.NewReader(w.cfg.Stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer reader.Close()
+	for _, topic := range []string{topics.Storage, answers} {
+		next := 0
+		_, err := reader.ReadTo(t.Context(), record.TopicPartition{Topic: topic}, 0, func(r record.Record) error {
+			if string(r.Value) != strconv.Itoa(next) || r.Time.After(committed) {
+				t.Fatalf("%s has %q of %v in place of %d", topic, r.Value, r.Time, next)
+			}
+			next++
+			return nil
+		})
+		if err != nil || next != batches {
+			t.Errorf("%s has %d records: %v", topic, next, err)
+		}
+	}
+}
+
+// adoptEmpty gives the worker's engine partition 0 of its Concern, without a restore.
+func adoptEmpty(w *worker) record.TopicPartition {
+	tp := record.TopicPartition{Topic: w.cfg.Concerns[0].Topics.Process}
+	w.engine.Adopt(engine.NewRestorer(tp, w.p.served[tp.Topic]).Bid(engine.Checkpoint{Epoch: 1}))
+	return tp
+}
