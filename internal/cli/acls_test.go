@@ -204,12 +204,12 @@ func TestACLs(t *testing.T) {
 	g := newGuardedKafka(t)
 	// Before, nobody may do anything, and is told so.
 	g.as("admin")
-	g.want(t, 3, []string{"not allow", "platform acls"}, "platform", "update")
+	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "update")
 	g.want(t, 3, []string{"platform update", "platform acls"}, "status")
 	g.as("nobody")
-	g.want(t, 3, []string{"not allow", "platform acls"}, "platform", "acls", "--apply") // it may not do that either
+	g.want(t, 3, []string{"not authorized", "platform acls"}, "platform", "acls", "--apply") // it may not do that either
 	t.Setenv(platformfile.EnvKafkaPasswordFile, g.secret["root"])
-	g.want(t, 3, []string{"do not let this process in", "kafka.security"}, "status") // a wrong password
+	g.want(t, 3, []string{"authentication or TLS verification failed", "kafka.security"}, "status") // a wrong password
 	g.as("root")
 	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply")
 	g.want(t, 0, []string{"ACLs are set"}, "platform", "acls", "--apply") // again does no harm
@@ -444,8 +444,8 @@ func TestACLsCommand(t *testing.T) {
 		s.want(t, 2, []string{want}, append([]string{"platform", "acls"}, args...)...)
 	}
 	for want, security := range map[string]string{
-		"in the clear": "{username: a}", "belong together": "{ca: x, cert: y}", "not a mechanism": "{ca: x, username: a, mechanism: MD5}",
-		"no user name": "{ca: x, mechanism: PLAIN}",
+		"in the clear": "{username: a}", "must be set together": "{ca: x, cert: y}", "unknown SASL mechanism": "{ca: x, username: a, mechanism: MD5}",
+		"without a user name": "{ca: x, mechanism: PLAIN}",
 	} {
 		text := "name: x\nkafka: {bootstrap: \"127.0.0.1:1\", security: " + security + "}\nconcerns: [{name: player}, {name: character}]\n"
 		if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {

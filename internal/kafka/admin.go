@@ -16,7 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Admin manages topics and looks at offsets. Safe for concurrent use.
+// Admin manages topics, groups and ACLs, and queries offsets. It is safe for concurrent use.
 type Admin struct {
 	cfg  Config
 	p    *kafka.Producer
@@ -24,20 +24,20 @@ type Admin struct {
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	refusal atomic.Pointer[kafka.Error] // why the brokers do not let this process in
+	refusal atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
 	mu      sync.Mutex
 	groups  map[string]*groupView // by group
-	located map[string]bool       // topics whose leaders the library was made to learn
+	located map[string]bool       // topics whose leaders the library has looked up
 }
 
-// NewAdmin returns an admin. It does not fail while the brokers are away; its
-// methods do, when their context ends.
+// NewAdmin returns an Admin. It succeeds even if no broker is reachable; the methods then fail when
+// they time out.
 func NewAdmin(cfg Config) (*Admin, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	// It produces nothing; its channels would take 24 MB.
+	// The admin produces nothing, so shrink the channels, which take 24 MB by default.
 	p, err := kafka.NewProducer(cfg.with(kafka.ConfigMap{
 		"go.delivery.reports": false, "go.events.channel.size": 64, "go.produce.channel.size": 1,
 	}))
@@ -64,7 +64,7 @@ func NewAdmin(cfg Config) (*Admin, error) {
 	return admin, nil
 }
 
-// Close ends the admin.
+// Close closes the admin's connections.
 func (a *Admin) Close() {
 	a.mu.Lock()
 	for _, g := range a.groups {
@@ -86,7 +86,7 @@ type TopicSpec struct {
 	Config      map[string]string
 }
 
-// timeout returns what is left until the end of ctx, at most 30 s.
+// timeout returns the time remaining in ctx, capped at 30 s.
 func timeout(ctx context.Context) time.Duration {
 	d := 30 * time.Second
 	if at, ok := ctx.Deadline(); ok {
@@ -95,8 +95,8 @@ func timeout(ctx context.Context) time.Duration {
 	return d
 }
 
-// EnsureTopics creates the topics that do not exist, waits until they can be
-// used, and returns their names. Existing topics are left as they are.
+// EnsureTopics creates the topics that do not exist, waits until all topics are usable, and returns
+// the names of the created ones. It does not modify existing topics.
 func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, error) {
 	var want []kafka.TopicSpecification
 	for _, s := range specs {
@@ -141,14 +141,14 @@ func (a *Admin) awaitTopics(ctx context.Context, specs []TopicSpec) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("kafka: topic %s is not there yet: %w", missing[0].Name, ctx.Err())
+			return fmt.Errorf("kafka: topic %s is not ready: %w", missing[0].Name, ctx.Err())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// Topics returns all topics with their number of partitions, 0 where a
-// partition has no leader.
+// Topics returns the partition count of every topic except Kafka's internal ones. The count is 0 if
+// any partition of the topic has no leader.
 func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
 	meta, err := a.metadata(ctx, true)
 	if err != nil {
@@ -169,8 +169,8 @@ func (a *Admin) Topics(ctx context.Context) (map[string]int, error) {
 	return out, nil
 }
 
-// metadata asks until a broker answers or ctx ends, but for 30 s at most. The
-// library's call does not notice the end of ctx, so it is made in pieces.
+// metadata retries until a broker responds or ctx is done, for at most 30 s. The library's call
+// cannot be cancelled, so each attempt is limited to one second.
 func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -195,8 +195,7 @@ func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, err
 	}
 }
 
-// Brokers returns how many brokers there are. It is also the way to ask
-// whether any can be reached.
+// Brokers returns the number of brokers. It also serves as a connectivity check.
 func (a *Admin) Brokers(ctx context.Context) (int, error) {
 	meta, err := a.metadata(ctx, false)
 	if err != nil {
@@ -205,7 +204,7 @@ func (a *Admin) Brokers(ctx context.Context) (int, error) {
 	return len(meta.Brokers), nil
 }
 
-// DeleteRecordsBefore deletes the records below an offset of each partition.
+// DeleteRecordsBefore truncates each partition, deleting the records below the given offset.
 func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.TopicPartition]int64) (err error) {
 	defer func() {
 		if err != nil {
@@ -237,26 +236,25 @@ func (a *Admin) EndOffsets(ctx context.Context, tps []record.TopicPartition) (ma
 	return a.offsets(ctx, tps, kafka.LatestOffsetSpec)
 }
 
-// LowWatermarks returns the offsets of the first records that the log has.
+// LowWatermarks returns the offset of the oldest retained record in each partition.
 func (a *Admin) LowWatermarks(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	return a.offsets(ctx, tps, kafka.EarliestOffsetSpec)
 }
 
-// leaderTimeout is what the library is told that a request to leaders may take. The
-// end of the context is noticed without that, and must not be told: up to version 2.15
-// at least, a request whose time is up before the library has begun to look for leaders
-// is freed by one of its threads while the caller's still works on it
-// (rd_kafka_topic_partition_list_query_leaders_async), and the process is gone.
+// leaderTimeout is the library's timeout for requests to partition leaders. Never pass the
+// context's deadline instead; the Go client observes the context separately. In librdkafka up to at
+// least 2.15, a request that expires before the leader lookup starts is freed by a library thread
+// while the calling thread still uses it (rd_kafka_topic_partition_list_query_leaders_async), which
+// crashes the process.
 const leaderTimeout = 30 * time.Second
 
-// coordinatorTimeout is the same for a request to the coordinator of a group, and the most
-// that the library takes. Where the coordinator is found only after the time is up, the
-// library looks twice at a request that it has freed (rd_kafka_admin_coord_request).
+// coordinatorTimeout is like leaderTimeout, for requests to a group coordinator. It is the maximum
+// that the library accepts. If the coordinator is found after the request has expired, the library
+// uses the request after freeing it (rd_kafka_admin_coord_request).
 const coordinatorTimeout = time.Hour
 
-// locate makes the library learn the leaders of topics, once. Requests to
-// leaders look them up by themselves, but while the client is young the answer
-// may go unnoticed, and the library then waits for a timer of 3 s.
+// locate makes the library look up the leaders of each topic once. A request would trigger the
+// lookup itself, but a new client can miss the response and then waits for a 3 s timer.
 func (a *Admin) locate(ctx context.Context, tps []record.TopicPartition) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout(ctx))
 	defer cancel()
@@ -313,7 +311,7 @@ func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec k
 		}
 		a.forgetLeaders(tps)
 		err = fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
-		// A leader that moves.
+		// Retry only if leadership is changing.
 		if e, ok := errors.AsType[kafka.Error](err); !ok || !leaderMoves(e) {
 			return nil, err
 		}
@@ -325,7 +323,8 @@ func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec k
 	}
 }
 
-// leaderMoves tells of errors that pass by themselves.
+// isLeaderChange reports whether e is a transient error of the kind seen while a partition's leader
+// changes.
 func leaderMoves(e kafka.Error) bool {
 	switch e.Code() {
 	case kafka.ErrNotLeaderForPartition, kafka.ErrLeaderNotAvailable, kafka.ErrFencedLeaderEpoch, kafka.ErrUnknownLeaderEpoch,

@@ -12,7 +12,7 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 )
 
-// AlterTopics changes settings of topics, and leaves the others as they are.
+// AlterTopics sets the given configuration entries of each topic. Other entries are unchanged.
 func (a *Admin) AlterTopics(ctx context.Context, settings map[string]map[string]string) error {
 	ask := make([]kafka.ConfigResource, 0, len(settings))
 	for _, topic := range slices.Sorted(maps.Keys(settings)) {
@@ -45,8 +45,8 @@ func setEach(settings map[string]string) map[string]kafka.AlterConfigOpType {
 	return ops
 }
 
-// DeleteTopics deletes topics, and waits until they are gone. One that does not
-// exist is no error.
+// DeleteTopics deletes topics and waits until they disappear from the metadata. It ignores topics
+// that do not exist.
 func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 	if len(topics) == 0 {
 		return nil
@@ -74,13 +74,13 @@ func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("kafka: deleted topics are still there: %w", ctx.Err())
+			return fmt.Errorf("kafka: the deleted topics still exist: %w", ctx.Err())
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// Groups returns the names of the consumer groups that begin with a prefix.
+// Groups returns the sorted names of the consumer groups that start with prefix.
 func (a *Admin) Groups(ctx context.Context, prefix string) ([]string, error) {
 	result, err := a.a.ListConsumerGroups(ctx, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
@@ -99,8 +99,8 @@ func (a *Admin) Groups(ctx context.Context, prefix string) ([]string, error) {
 	return out, nil
 }
 
-// DeleteGroups deletes consumer groups with their offsets. One that has members
-// cannot be deleted; one that does not exist is no error.
+// DeleteGroups deletes consumer groups and their offsets. It fails for a group that has members,
+// and ignores groups that do not exist.
 func (a *Admin) DeleteGroups(ctx context.Context, groups []string) error {
 	if len(groups) == 0 {
 		return nil
@@ -120,21 +120,22 @@ func (a *Admin) DeleteGroups(ctx context.Context, groups []string) error {
 	return errors.Join(faults...)
 }
 
-// ACL allows one operation on resources to one principal.
+// ACL allows one principal to perform one operation on matching resources.
 type ACL struct {
-	// Principal is as brokers name it, User:NAME.
+	// Principal has the form User:NAME.
 	Principal string `json:"principal"`
-	// Resource is topic, group, cluster or transactional-id.
+	// Resource is the resource type: topic, group, cluster or transactional-id.
 	Resource string `json:"resource"`
-	// Name is that of the resource or, with Prefix, how its name begins.
-	Name   string `json:"name"`
-	Prefix bool   `json:"prefix"`
-	// Operation is as kafka-acls names it: Read, Write, Describe, …
+	// Name is the name of the resource.
+	Name string `json:"name"`
+	// Prefix makes the ACL match every resource whose name starts with Name.
+	Prefix bool `json:"prefix"`
+	// Operation is spelled as in kafka-acls, such as Read, Write or Describe.
 	Operation string `json:"operation"`
 }
 
-// aclResources are numbered as in the protocol; the library has not named all of
-// them.
+// aclResources maps resource type names to their protocol codes. The library has no constants for
+// the last two.
 func aclResources() map[string]kafka.ResourceType {
 	return map[string]kafka.ResourceType{"topic": kafka.ResourceTopic, "group": kafka.ResourceGroup, "cluster": 4, "transactional-id": 5}
 }
@@ -147,13 +148,13 @@ func aclOperations() map[string]kafka.ACLOperation {
 	}
 }
 
-// CreateACLs creates what is not there yet.
+// CreateACLs creates ACLs. It is not an error if they already exist.
 func (a *Admin) CreateACLs(ctx context.Context, acls []ACL) error {
 	bindings := make(kafka.ACLBindings, 0, len(acls))
 	for _, acl := range acls {
 		kind, operation := aclResources()[acl.Resource], aclOperations()[acl.Operation]
 		if kind == 0 || operation == 0 {
-			return fmt.Errorf("kafka: %q on %q is no ACL", acl.Operation, acl.Resource)
+			return fmt.Errorf("kafka: invalid ACL: unknown operation %q or resource type %q", acl.Operation, acl.Resource)
 		}
 		pattern := kafka.ResourcePatternTypeLiteral
 		if acl.Prefix {

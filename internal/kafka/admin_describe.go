@@ -15,23 +15,22 @@ import (
 
 // GroupMember is one member of a consumer group.
 type GroupMember struct {
-	// ID is what the brokers call the member, ClientID what it calls itself, Host
-	// the address that it comes from.
+	// ID is assigned by the broker and ClientID by the client. Host is the member's address.
 	ID, ClientID, Host string
-	// Partitions that it was given.
+	// Partitions is the member's assignment.
 	Partitions []record.TopicPartition
 }
 
-// GroupInfo is what the brokers know of a consumer group. A group that does not
-// exist has no members.
+// GroupInfo describes a consumer group. A group that does not exist has no members.
 type GroupInfo struct {
-	// State as Kafka calls it: Stable, Empty, Dead, PreparingRebalance, …
+	// State is Kafka's name for the group's state, such as Stable, Empty, Dead or
+	// PreparingRebalance.
 	State   string
 	Members []GroupMember
 }
 
-// DescribeGroups returns who is in consumer groups, and what each has. It asks
-// again until the coordinators answer or ctx ends.
+// DescribeGroups returns the members of consumer groups and their assignments. It retries until the
+// coordinators respond or ctx is done.
 func (a *Admin) DescribeGroups(ctx context.Context, groups []string) (map[string]GroupInfo, error) {
 	out := map[string]GroupInfo{}
 	for _, group := range groups {
@@ -73,7 +72,8 @@ func (a *Admin) describeGroup(ctx context.Context, group string) (GroupInfo, err
 	}
 }
 
-// coordinatorMoves tells of errors that pass once a group has its coordinator.
+// isCoordinatorChange reports whether e is a transient error of the kind seen while a group's
+// coordinator moves or loads.
 func coordinatorMoves(e kafka.Error) bool {
 	switch e.Code() {
 	case kafka.ErrNotCoordinator, kafka.ErrCoordinatorNotAvailable, kafka.ErrCoordinatorLoadInProgress:
@@ -101,8 +101,8 @@ func groupInfo(d kafka.ConsumerGroupDescription) GroupInfo {
 	return info
 }
 
-// TopicReplicas returns the smallest number of replicas of any partition of each
-// topic, and how many of them are in sync.
+// TopicReplicas returns, for each topic, the minimum number of replicas and of in-sync replicas
+// over its partitions.
 func (a *Admin) TopicReplicas(ctx context.Context) (map[string]Replicas, error) {
 	meta, err := a.metadata(ctx, true)
 	if err != nil {
@@ -121,10 +121,10 @@ func (a *Admin) TopicReplicas(ctx context.Context) (map[string]Replicas, error) 
 	return out, nil
 }
 
-// Replicas of a partition.
+// Replicas counts the replicas of a partition.
 type Replicas struct{ Total, InSync int }
 
-// TopicConfigs returns the settings of topics that exist.
+// TopicConfigs returns the configuration of each topic. The topics must exist.
 func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]map[string]string, error) {
 	if len(topics) == 0 {
 		return map[string]map[string]string{}, nil
@@ -150,12 +150,12 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 	return out, nil
 }
 
-// OffsetsSince returns the offset of the first record of each partition that is
-// not older than at, as far as the producers' clocks tell; where there is none,
-// the high watermark.
+// OffsetsSince returns, for each partition, the offset of the first record whose timestamp is at or
+// after at, or the high watermark if there is no such record. Timestamps come from the producers'
+// clocks.
 func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, at time.Time) (map[record.TopicPartition]int64, error) {
-	// The ends come first: a record that is appended between the two questions
-	// must not be passed over.
+	// Fetch the end offsets first, so that a record appended between the two requests is not
+	// skipped.
 	ends, err := a.EndOffsets(ctx, tps)
 	if err != nil {
 		return nil, err
@@ -172,13 +172,13 @@ func (a *Admin) OffsetsSince(ctx context.Context, tps []record.TopicPartition, a
 	return since, nil
 }
 
-// TopicID returns what tells a topic from any other, also from one of the same
-// name at other brokers, or that is made again. Brokers that know no such ids
-// return "".
+// TopicID returns the unique id of a topic. It distinguishes the topic from one with the same name
+// in another cluster, or one that was deleted and recreated. The id is empty if the brokers do not
+// support topic ids.
 func (a *Admin) TopicID(ctx context.Context, topic string) (string, error) {
 	found, err := a.a.DescribeTopics(ctx, kafka.NewTopicCollectionOfTopicNames([]string{topic}), kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err == nil && len(found.TopicDescriptions) != 1 {
-		err = fmt.Errorf("%d answers", len(found.TopicDescriptions))
+		err = fmt.Errorf("got %d topic descriptions, want 1", len(found.TopicDescriptions))
 	}
 	if err == nil {
 		if e := found.TopicDescriptions[0].Error; e.Code() != kafka.ErrNoError {

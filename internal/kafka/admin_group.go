@@ -12,36 +12,34 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// groupView looks at the offsets of one group without being a member.
+// groupView reads the committed offsets of a group without joining it.
 //
-// ListConsumerGroupOffsets would be the call for that, but librdkafka 2.11 does
-// not survive it when the broker answers that it is not the coordinator, as
-// while a broker starts or the coordinator moves: it dereferences the consumer
-// group of a client that has none, or counts the request down twice, and the
-// process is gone. A consumer that never subscribes asks the same and finds
-// the coordinator by itself.
+// It avoids ListConsumerGroupOffsets, which crashes librdkafka 2.11 if the broker responds that it
+// is not the coordinator, as happens while a broker starts or the coordinator moves. The library
+// then dereferences a nil consumer group, or releases the request twice. A consumer that never
+// subscribes sends the same request and handles coordinator changes correctly.
 type groupView struct {
 	cfg Config
 	c   *kafka.Consumer
-	mu  sync.Mutex // of Poll
+	mu  sync.Mutex // serializes Poll
 }
 
 func newGroupView(cfg Config, group string) (*groupView, error) {
 	c, err := kafka.NewConsumer(cfg.consumer(kafka.ConfigMap{"group.id": group}))
 	if err != nil {
-		return nil, fmt.Errorf("kafka: view of group %s: %w", group, err)
+		return nil, fmt.Errorf("kafka: offset reader for group %s: %w", group, err)
 	}
 	g := &groupView{cfg: cfg, c: c}
 	return g, nil
 }
 
-// positions asks until there is an answer or ctx ends.
+// positions retries until the coordinator responds or ctx is done.
 func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
 		got, err := g.c.Committed(theirPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))
 		g.drain()
 		if e, ok := errors.AsType[kafka.Error](err); ok && e.Code() == kafka.ErrGroupIDNotFound {
-			got, err = theirPartitions(tps), nil // some brokers say so of a group that has not committed yet
+			got, err = theirPartitions(tps), nil // some brokers return this for a group without commits
 			for i := range got {
 				got[i].Offset = kafka.OffsetInvalid
 			}
@@ -55,7 +53,7 @@ func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) 
 		if IsDenied(err) {
 			return nil, denied(err)
 		}
-		g.cfg.Logger.Debug("offsets of a group are not known yet", "error", err)
+		g.cfg.Logger.Debug("fetching group offsets failed; retrying", "error", err)
 		select {
 		case <-ctx.Done():
 			return nil, errors.Join(ctx.Err(), err)
@@ -64,23 +62,22 @@ func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) 
 	}
 }
 
-// drain takes what the client has to say about brokers that come and go; it
-// would pile up.
+// drain discards the client's connection events, which would otherwise accumulate.
 func (g *groupView) drain() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for e := g.c.Poll(0); e != nil; e = g.c.Poll(0) {
-		g.cfg.Logger.Debug("view of a group", "event", e.String())
+		g.cfg.Logger.Debug("group offset reader", "event", e.String())
 	}
 }
 
 func (g *groupView) close() {
 	if err := g.c.Close(); err != nil {
-		g.cfg.Logger.Debug("view of a group did not close cleanly", "error", err)
+		g.cfg.Logger.Debug("group offset reader did not close cleanly", "error", err)
 	}
 }
 
-// GroupOffsets is GroupPositions without notes.
+// GroupOffsets is like GroupPositions but returns only the offsets.
 func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]int64, error) {
 	at, err := a.GroupPositions(ctx, group, tps)
 	if err != nil {
@@ -93,9 +90,9 @@ func (a *Admin) GroupOffsets(ctx context.Context, group string, tps []record.Top
 	return out, nil
 }
 
-// GroupPositions returns the committed positions of a group, with the offset -1 where there is
-// none. It asks again until it has an answer or ctx ends. The connection that
-// it needs per group stays until Close, with which it must not be concurrent.
+// GroupPositions returns the committed positions of a group, with offset -1 for a partition that
+// has none. It retries until the coordinator responds or ctx is done. It keeps a connection for
+// each group until Close, and must not be called concurrently with Close.
 func (a *Admin) GroupPositions(ctx context.Context, group string, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	if len(tps) == 0 {
 		return map[record.TopicPartition]Position{}, nil

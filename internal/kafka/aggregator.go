@@ -15,30 +15,30 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// Owner takes a record without the log, where somebody who reads the partition does. Once it returns nil
-// the record has its effect, and the log gets a copy of its visits. An error that is not ErrNotTaken says that it may
-// have been taken or not.
+// Owner sends a record directly to the worker that owns its partition, bypassing the log. If it
+// returns nil, the record has taken effect, and the worker copies its visits to the log. After any
+// error other than ErrNotTaken, the outcome is unknown.
 type Owner func(ctx context.Context, r record.Record) error
 
-// ErrNotTaken is of an Owner that has not taken a record, and will not.
-var ErrNotTaken = errors.New("kafka: the record belongs into the log")
+// ErrNotTaken is returned by an Owner that has not accepted a record and never will.
+var ErrNotTaken = errors.New("kafka: the owner did not accept the record; send it through the log")
 
 const (
-	// ownerPause is how long the log is used after an owner has not answered.
+	// ownerPause is the time for which a lane uses only the log after an owner failed to respond.
 	ownerPause = time.Second
 	// laneLife is how long a lane keeps its writer id. Partitions evict the oldest ids first, so
 	// renewing the id keeps a long-running edge from being evicted.
 	laneLife = 12 * time.Hour
 )
 
-// Aggregator appends records as a Producer does. Those that are sent while another record
-// of their partition is on its way wait for that, and then share one record of the log.
-// So nobody waits for others while there is little to do, and what a record costs
-// sinks as more come. Their order does not count. Safe for concurrent use.
+// Aggregator appends records like a Producer, but keeps at most one in flight per partition.
+// Records sent in the meantime share the next aggregated record. It thus adds no latency under
+// light load, and the cost per record falls as the load grows. It does not guarantee the order of
+// records. It is safe for concurrent use.
 //
-// librdkafka would gather them as well, but its thread does nothing but look at the
-// clock while records wait for others of an idempotent producer: whatever linger.ms is,
-// rd_kafka_toppar_producer_serve asks to be called again at once.
+// librdkafka's own batching is not used, because its broker thread spins while an idempotent
+// producer's records wait: rd_kafka_toppar_producer_serve requests an immediate wakeup regardless
+// of linger.ms.
 type Aggregator struct {
 	p     *Producer
 	owner Owner
@@ -48,28 +48,29 @@ type Aggregator struct {
 	wg    sync.WaitGroup
 }
 
-// lane is what is sent to one partition, a record at a time.
+// lane is the send queue of one partition.
 type lane struct {
+	// busy is set while a drain goroutine is running.
 	busy    bool
 	waiting []*parcel
-	size    int // of the last one
-	// writer is the id under which requests are numbered, until expires.
+	size    int // size of the last record sent, in bytes
+	// writer is the writer id of the lane's requests. It is replaced after expires.
 	writer  uint64
 	expires time.Time
-	// number is the sequence number of the last request.
+	// sequence is the sequence number of the last request.
 	number uint64
-	paused time.Time // until when no owner is asked
+	paused time.Time // the owner is not tried before this time
 }
 
-// parcel is a record that waits for its lane: one request, or a pack of several.
+// batch is a queued log record, which holds one or more requests.
 type parcel struct {
 	records record.Builder
 	done    chan struct{}
 	err     error
 }
 
-// add numbers a request and appends it to the last parcel, or to a new one if that is full.
-// It returns the parcel.
+// add assigns r a sequence number and adds it to the last batch, or to a new one if that is full.
+// It returns the batch.
 func (l *lane) add(r *record.Record) *parcel {
 	r.Sequence = l.number + 1
 	if n := len(l.waiting); n > 0 && l.waiting[n-1].records.Add(r) {
@@ -87,8 +88,8 @@ func (l *lane) add(r *record.Record) *parcel {
 	return w
 }
 
-// NewAggregator returns a Packer. It does not fail while the brokers are away. Records go to owner first,
-// unless it is nil.
+// NewAggregator returns an Aggregator. It succeeds even if no broker is reachable. If owner is not
+// nil, each record is offered to it before the log is used.
 func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
 	p, err := NewProducer(cfg)
 	if err != nil {
@@ -97,10 +98,10 @@ func NewAggregator(cfg Config, owner Owner) (*Aggregator, error) {
 	return &Aggregator{p: p, owner: owner, lanes: map[record.TopicPartition]*lane{}}, nil
 }
 
-// Send implements txnclient.Sender, as Producer.Send does.
+// Send is like Producer.Send. It implements txnclient.Sender.
 func (p *Aggregator) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	r := record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)}
-	if value == nil { // a pack cannot hold a tombstone
+	if value == nil { // an aggregated record cannot hold a tombstone
 		return p.p.send(ctx, r)
 	}
 	tp := record.TopicPartition{Topic: topic, Partition: partition}
@@ -124,9 +125,9 @@ func (p *Aggregator) Send(ctx context.Context, topic string, partition int32, ke
 	}
 }
 
-// drain sends what has come for a lane, until nothing is left.
+// drain sends the batches of a lane until its queue is empty.
 func (p *Aggregator) drain(l *lane) {
-	// Callers that are about to send, since they were answered together, say, go first.
+	// Yield, so that callers that were woken together can join the first batch.
 	runtime.Gosched()
 	for {
 		p.mu.Lock()
@@ -145,7 +146,7 @@ func (p *Aggregator) drain(l *lane) {
 // send offers a record to the owner of its partition, and appends it to the log if the owner does
 // not confirm it. The sequence numbers are the same on both paths, so each request runs once.
 func (p *Aggregator) send(l *lane, r record.Record) error {
-	ctx := context.Background() // for SendTimeout at most
+	ctx := context.Background() // SendTimeout bounds the wait
 	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.paused) {
 		return p.p.send(ctx, r)
 	}
@@ -164,7 +165,7 @@ func (p *Aggregator) send(l *lane, r record.Record) error {
 	return nil
 }
 
-// Close waits up to 5 s for what is under way, and gives up the rest.
+// Close waits up to 5 s for records in flight, and then closes the producer.
 func (p *Aggregator) Close() {
 	p.p.Close()
 	p.wg.Wait()

@@ -10,27 +10,28 @@ import (
 	"github.com/confluentinc/confluent-kafka-go/v2/kafka"
 )
 
-// Config says how to reach the brokers, and is shared by all clients.
+// Config holds the connection settings shared by all clients.
 type Config struct {
 	// Bootstrap is a comma-separated list of host:port.
 	Bootstrap string
-	// ClientID shows up in the brokers' logs. Default "rocketcycle".
+	// ClientID appears in the brokers' logs. The default is "rocketcycle".
 	ClientID string
-	// Security says how connections are encrypted, and who this program is.
+	// Security configures TLS and authentication.
 	Security Security
-	// Extra are librdkafka settings that are applied last.
+	// Extra holds librdkafka settings that override all others.
 	Extra map[string]string
-	// SendTimeout bounds how long a record waits for its acknowledgement when
-	// the context allows longer. Default 30 s.
+	// SendTimeout limits the wait for a record's acknowledgement, even if the context allows
+	// longer. The default is 30 s.
 	SendTimeout time.Duration
-	// Linger is how long a record waits for others to share a request with. Default: not at all.
+	// Linger is the time for which the producer delays a record to batch it with others. The
+	// default is 0.
 	Linger time.Duration
-	// MaxMessageBytes is the largest record. Default 8 MiB.
+	// MaxMessageBytes is the maximum size of a record. The default is 8 MiB.
 	MaxMessageBytes int
 	Logger          *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with zero values replaced by their defaults.
 func (c Config) WithDefaults() Config {
 	if c.ClientID == "" {
 		c.ClientID = "rocketcycle"
@@ -47,14 +48,14 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
 	var faults []error
 	if c.Bootstrap == "" {
 		faults = append(faults, errors.New("bootstrap is empty; want host:port[,host:port]"))
 	}
 	if c.SendTimeout < 0 || c.MaxMessageBytes < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		faults = append(faults, errors.New("SendTimeout and MaxMessageBytes must not be negative"))
 	}
 	faults = append(faults, c.Security.Validate())
 	if err := errors.Join(faults...); err != nil {
@@ -63,18 +64,18 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// common returns the settings of every client.
+// common returns the librdkafka settings shared by all clients.
 func (c Config) common() kafka.ConfigMap {
 	return kafka.ConfigMap{
 		"bootstrap.servers":   c.Bootstrap,
 		"client.id":           c.ClientID,
 		"enable.metrics.push": false,
-		// What matters comes as an error, too. To have its log would cost a thread per client, which
-		// wakes up ten times a second.
+		// Important problems are also reported as error events. Receiving the library's log would
+		// cost a thread per client that wakes up ten times a second.
 		"log_level":            0,
 		"log.connection.close": false,
 		"socket.nagle.disable": true,
-		// A broker that is frozen, not gone, is given up after this time.
+		// This timeout detects a broker that hangs without closing its connections.
 		"socket.timeout.ms":                  int(min(10*time.Second, c.SendTimeout).Milliseconds()),
 		"socket.connection.setup.timeout.ms": 5_000,
 		"reconnect.backoff.ms":               20,
@@ -94,7 +95,7 @@ func (c Config) with(more kafka.ConfigMap) *kafka.ConfigMap {
 	return &m
 }
 
-// producer returns the settings of producers.
+// producer returns the librdkafka settings of a producer.
 func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 	m := kafka.ConfigMap{
 		"enable.idempotence":           true,
@@ -105,10 +106,9 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 		"queue.buffering.max.messages": 1_000_000,
 		"retry.backoff.ms":             20,
 		"retry.backoff.max.ms":         1000,
-		// Channels of the Go client. By default they have room for a million each,
-		// 24 MB that the garbage collector looks through whenever it runs. Nothing
-		// is sent through the one of Produce; reports wait in the library while the
-		// other is full.
+		// The Go client's channels default to a million elements each, 24 MB that every garbage
+		// collection scans. The produce channel is unused, and delivery reports wait in the library
+		// while the events channel is full.
 		"go.events.channel.size":  4096,
 		"go.produce.channel.size": 1,
 	}
@@ -116,7 +116,7 @@ func (c Config) producer(more kafka.ConfigMap) *kafka.ConfigMap {
 	return c.with(m)
 }
 
-// consumer returns the settings of consumers.
+// consumer returns the librdkafka settings of a consumer.
 func (c Config) consumer(more kafka.ConfigMap) *kafka.ConfigMap {
 	m := kafka.ConfigMap{
 		"isolation.level":            "read_uncommitted",

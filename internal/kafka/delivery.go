@@ -13,10 +13,10 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Delivery is a number of records on their way to the brokers.
+// Delivery tracks a batch of records until the brokers acknowledge them.
 type Delivery struct {
 	done   chan struct{}
-	closed <-chan struct{} // the producer was
+	closed <-chan struct{} // closed when the producer closes
 
 	mu   sync.Mutex
 	left int
@@ -47,7 +47,8 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Deliv
 		m := message(r)
 		err := cur.queue(ctx, m, d)
 		if i == 0 && refuses(err) {
-			// What others have given to this one may be lost, and they hear of it.
+			// Records that other callers queued on the broken producer may be lost; those callers
+			// get errors.
 			if cur, err = p.replace(cur); err == nil {
 				err = cur.queue(ctx, m, d)
 			}
@@ -95,7 +96,7 @@ func (d *Delivery) report(tp record.TopicPartition, offset int64, err error) {
 	defer d.mu.Unlock()
 	if err == nil {
 		d.last[tp] = max(d.last[tp], offset)
-	} else if d.err == nil { // the others say the same
+	} else if d.err == nil { // keep only the first error
 		d.err = fmt.Errorf("kafka: write to %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	if d.left--; d.left == 0 {
@@ -115,8 +116,8 @@ func (d *Delivery) finish(n int, err error) {
 	}
 }
 
-// Wait waits until every in-sync replica has all records, and returns the offset of the last
-// one in each partition. After an error some may have been written, and others not.
+// Wait blocks until all in-sync replicas have all records, and returns the offset of the last
+// record in each partition. After an error, any subset of the records may have been written.
 func (d *Delivery) Wait(ctx context.Context) (map[record.TopicPartition]int64, error) {
 	select {
 	case <-d.done:

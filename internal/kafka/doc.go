@@ -1,19 +1,18 @@
-// Package kafka is the only place that knows librdkafka. It offers what the
-// platform needs of Kafka: an idempotent Producer, a consumer Group whose partitions start
-// paused, a Reader that reads a partition to its true end, and an Admin. Workers commit with
-// package journal, not with Kafka transactions.
+// Package kafka is the only package that imports librdkafka. It provides an idempotent Producer, a
+// consumer Group whose partitions start paused, a Reader that reads a partition up to its end, and
+// an Admin. Workers commit with package journal, not with Kafka transactions.
 //
 //	records, err := group.Poll(ctx, 1000, 50*time.Millisecond)
 //	...
 //	if _, err := journal.Append(ctx, batch); err != nil {
-//		// ErrLost: drop what the batch did in memory, and restore from the log.
+//		// ErrLost: discard the in-memory state and restore from the log.
 //	}
-//	// Committed. What follows from it is sent, and sent again after a crash.
+//	// The batch is committed. Send its effects; a crash causes a resend.
 //	delivery := producer.Deliver(ctx, output)
 //
-// What may be sent again has numbers, and a record.Sequence tells a reader which records
-// count.
+// Records that may be sent more than once carry sequence numbers, by which a record.Sequence drops
+// the duplicates.
 //
-// The package imports pkg/txn for its error type only. It must not know what
-// is in the records.
+// The package imports pkg/txn only for its error type. It must not depend on the contents of
+// records.
 package kafka

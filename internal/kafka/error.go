@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// UnreachableError says that no broker answered.
+// UnreachableError reports that no broker responded.
 type UnreachableError struct {
 	Bootstrap string
 	Err       error
@@ -20,7 +20,7 @@ type UnreachableError struct {
 
 // Error implements error.
 func (e *UnreachableError) Error() string {
-	return fmt.Sprintf("no broker answers at %s: %v", e.Bootstrap, e.Err)
+	return fmt.Sprintf("no broker is reachable at %s: %v", e.Bootstrap, e.Err)
 }
 
 // Unwrap returns the cause.
@@ -32,7 +32,8 @@ func isInvalidRecord(err error) bool {
 	return ok && (e.Code() == kafka.ErrMsgSizeTooLarge || e.Code() == kafka.ErrInvalidMsgSize || e.Code() == kafka.ErrInvalidRecord)
 }
 
-// sendError turns the fate of a record into the platform's error.
+// sendError converts a produce error to a txn.Error, and marks the outcome as unknown if the record
+// may have been written.
 func sendError(ctx context.Context, topic string, err error) error {
 	unknown := func(e *txn.Error) error { return e.With(errdetail.Outcome, errdetail.OutcomeUnknown) }
 	if ctx.Err() != nil {
@@ -49,7 +50,7 @@ func sendError(ctx context.Context, topic string, err error) error {
 	case kafka.ErrUnknownTopicOrPart, kafka.ErrUnknownTopic, kafka.ErrUnknownPartition:
 		return txn.Errorf(errcode.Unavailable, "topic %s or its partition does not exist; has the platform been updated? %w", topic, err)
 	case kafka.ErrQueueFull:
-		return txn.Errorf(errcode.ResourceExhausted, "too much is waiting to be sent to the brokers; try again later: %w", err)
+		return txn.Errorf(errcode.ResourceExhausted, "the producer queue is full; try again later: %w", err)
 	default:
 		if IsDenied(err) {
 			return denied(fmt.Errorf("write to %s: %w", topic, err))

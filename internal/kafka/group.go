@@ -18,14 +18,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Listener learns which partitions a group member owns. Its methods are called
-// on the goroutine that calls Poll or Close, from within that call.
+// Listener is notified when a group member's assignment changes. Its methods are called
+// synchronously from Poll or Close.
 type Listener interface {
-	// Assigned gives partitions, paused; none if the group has more members than
-	// partitions. Call Group.Start when one is ready to be read.
+	// Assigned reports new partitions, which start paused. Call Group.Start for each when it is
+	// ready to be read. tps may be empty if the group has more members than partitions.
 	Assigned(tps []record.TopicPartition)
-	// Revoked takes partitions away. lost says that others may own them
-	// already; it can be wrong either way, so let the brokers decide.
+	// Revoked reports partitions that the member no longer owns. lost suggests that other members
+	// may own them already. It can be wrong either way, so rely on fencing.
 	Revoked(tps []record.TopicPartition, lost bool)
 }
 
@@ -33,17 +33,17 @@ type Listener interface {
 type GroupConfig struct {
 	Group  string
 	Topics []string
-	// SessionTimeout is how long a member may be silent before its partitions
-	// go to others. Default 6 s.
+	// SessionTimeout is the time without a heartbeat after which the member's partitions are
+	// reassigned. The default is 6 s.
 	SessionTimeout time.Duration
-	// InstanceID, where set, makes the member static: restarted within
-	// SessionTimeout, it gets its partitions back at once.
+	// InstanceID, if not empty, enables static membership (KIP-345): a member that restarts within
+	// SessionTimeout gets its partitions back immediately.
 	InstanceID string
-	// Cooperative lets a member keep, and read, the partitions that stay with it while
-	// members come and go (KIP-429). Without it all partitions are taken away and given
-	// out again. Members that differ in this cannot be in one group.
+	// Cooperative enables incremental rebalancing (KIP-429), in which a member continues to read
+	// the partitions that it keeps. Otherwise every rebalance revokes all partitions. All members
+	// of a group must use the same value.
 	Cooperative bool
-	// AwaitTransactions has Committed wait for the end of transactions that commit positions.
+	// AwaitTransactions makes Committed wait for pending transactional offset commits.
 	AwaitTransactions bool
 }
 
@@ -52,34 +52,36 @@ type GroupConfig struct {
 type Group struct {
 	cfg      Config
 	c        *kafka.Consumer
-	settings kafka.ConfigMap // of c
+	settings kafka.ConfigMap // the settings of c
 	group    GroupConfig
 	listener Listener
 	owned    []kafka.TopicPartition
-	// revoked are partitions that went away, for the Poll that is under way.
+	// revoked lists the partitions revoked during the current Poll.
 	revoked []record.TopicPartition
 	closing bool
-	polled  []record.Record // what the last Poll returned; the next one reuses it
-	// resumed: partitions were resumed, and the library may not have noticed.
+	polled  []record.Record // the result of the last Poll; the next call reuses it
+	// resumed is set by Resume, so that the next Poll wakes the library's fetchers.
 	resumed atomic.Bool
-	// refused is since when the group does not take this member, which assigns
-	// otherwise than the others.
+	// mismatchSince is the time when the group first rejected this member's assignment strategy, or
+	// zero.
 	refused time.Time
-	// membership is what the group knew the member as when it got its
-	// partitions; nil while it has none.
+	// membership is the group metadata at the last assignment, or nil while the member has no
+	// partitions.
 	membership atomic.Pointer[kafka.ConsumerGroupMetadata]
 
-	// left says that the library's consumer is about to go, calls counts those that
-	// are in it.
-	mu    sync.Mutex
-	left  bool
+	// mu guards closed and calls.
+	mu sync.Mutex
+	// closed is set once the consumer is about to be closed.
+	left bool
+	// calls is the number of library calls in progress.
 	calls int
 }
 
-// errLeft is of a member that was closed.
+// errLeft is returned by calls on a closed Group.
 var errLeft = errors.New("this member has left its group")
 
-// enter begins a call of the library, which must not meet the end of the consumer. exit ends it.
+// enter registers a library call that must not overlap with closing the consumer. Call exit when it
+// returns.
 func (g *Group) enter() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -96,8 +98,9 @@ func (g *Group) exit() {
 	g.calls--
 }
 
-// endCalls refuses new calls and waits for the others, but not for long: one that waits for
-// brokers that are away ends with the consumer only.
+// endCalls rejects new calls and waits up to a second for calls in progress. It cannot wait
+// indefinitely, because a call blocked on unreachable brokers returns only when the consumer
+// closes.
 func (g *Group) endCalls() {
 	for end := time.Now().Add(time.Second); ; time.Sleep(time.Millisecond) {
 		g.mu.Lock()
@@ -110,7 +113,7 @@ func (g *Group) endCalls() {
 	}
 }
 
-// NewGroup joins a consumer group. It does not fail while the brokers are away.
+// NewGroup joins a consumer group. It succeeds even if no broker is reachable.
 func NewGroup(cfg Config, g GroupConfig, listener Listener) (*Group, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -152,11 +155,10 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 	switch e := event.(type) {
 	case kafka.AssignedPartitions:
 		if g.closing {
-			return nil // the library accepts them itself, and gives them back
+			return nil // the library accepts and then revokes the assignment itself
 		}
-		// With an offset of their own, which Start replaces, the library does
-		// not look for committed ones: that search could end after Start and
-		// undo it.
+		// Set a placeholder offset, which Start replaces. Otherwise the library would fetch the
+		// committed offsets, and that fetch could finish after Start and override it.
 		for i := range e.Partitions {
 			e.Partitions[i].Offset = 0
 		}
@@ -226,29 +228,31 @@ func theirPartitions(in []record.TopicPartition) []kafka.TopicPartition {
 	return out
 }
 
-// pollBytes is how much Poll takes before it returns.
+// pollBytes is the amount of data after which Poll returns.
 const pollBytes = 16 << 20
 
-// Poll waits up to wait for the first record, then takes what is there at
-// once, up to maximum records or 16 MiB, or a few more, as those that share one of the
-// log come together. If partitions are revoked meanwhile,
-// none of their records is returned after the Listener was told. Errors are
-// those from which the member cannot recover. The next call overwrites the slice, but not what its records refer to.
+// Poll waits up to wait for a record, and returns it with any others that are immediately
+// available. It stops at maximum records or 16 MiB, but may exceed both because it never divides an
+// aggregated record. It returns no records from a partition after Listener.Revoked was called for
+// it.
+//
+// Any error is fatal for the member. The next call overwrites the returned slice, but not the keys
+// and values of its records.
 func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]record.Record, error) {
 	clear(g.polled)
 	records := g.polled[:0]
 	defer func() { g.polled = records }()
 	size := 0
 	g.revoked = nil
-	// The client waits in pieces, so that the end of ctx is noticed.
+	// Poll in short intervals, to notice when ctx is done.
 	deadline := time.Now().Add(wait)
 	for len(records) < maximum && size < pollBytes {
 		timeout := 0
 		if len(records) == 0 {
 			if ctx.Err() != nil {
-				return nil, nil //nolint:nilerr // the caller looks at ctx itself
+				return nil, nil //nolint:nilerr // the caller checks ctx
 			}
-			// Rounded up: with 0 this would be a busy loop.
+			// Round up, since a timeout of 0 would cause a busy loop.
 			timeout = int((min(time.Until(deadline), 100*time.Millisecond) + time.Millisecond - 1).Milliseconds())
 			if timeout < 0 {
 				return nil, nil
@@ -277,7 +281,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 				return records, fmt.Errorf("kafka: group member: %w", denied(e))
 			}
 			if e.Code() == kafka.ErrInvalidSessionTimeout {
-				return records, txn.Errorf(errcode.InvalidArgument, "kafka: the brokers do not allow a session time-out of %v; what they do is between their group.min.session.timeout.ms and group.max.session.timeout.ms, 6 s and 30 min by default", g.group.SessionTimeout)
+				return records, txn.Errorf(errcode.InvalidArgument, "kafka: the brokers rejected a session timeout of %v; it must be between their group.min.session.timeout.ms and group.max.session.timeout.ms (6 s and 30 min by default)", g.group.SessionTimeout)
 			}
 			if e.Code() == kafka.ErrInconsistentGroupProtocol {
 				if err := g.differs(); err != nil {
@@ -290,13 +294,13 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 	return records, nil
 }
 
-// Position is where a group is in a partition, and what was noted with it.
+// Position is a group's committed offset in a partition, with its metadata.
 type Position struct {
-	Offset   int64 // of the next record; -1: there is none
+	Offset   int64 // offset of the next record, or -1 if none was committed
 	Metadata string
 }
 
-// Committed returns the committed positions. It tries until ctx ends.
+// Committed returns the committed positions. It retries until ctx is done.
 func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
 		if err := g.enter(); err != nil {
@@ -310,7 +314,7 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 		if err == nil {
 			return positions(tps, got), nil
 		}
-		g.cfg.Logger.Debug("committed offsets are not known yet", "error", err)
+		g.cfg.Logger.Debug("fetching committed offsets failed; retrying", "error", err)
 		select {
 		case <-ctx.Done():
 			return nil, fmt.Errorf("kafka: committed offsets at %s: %w", g.cfg.Bootstrap, errors.Join(ctx.Err(), err))
@@ -319,7 +323,7 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 	}
 }
 
-// Start begins to read a partition at an offset.
+// Start seeks an assigned partition to offset and resumes it.
 func (g *Group) Start(tp record.TopicPartition, offset int64) error {
 	at := theirPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(offset)
@@ -331,7 +335,7 @@ func (g *Group) Start(tp record.TopicPartition, offset int64) error {
 		if err == nil {
 			return g.Resume(tp)
 		}
-		// A partition that was just assigned is not there at once.
+		// Seeking fails briefly after a partition is assigned.
 		e, ok := errors.AsType[kafka.Error](err)
 		young := ok && (e.Code() == kafka.ErrState || e.Code() == kafka.ErrPrevInProgress)
 		if !young || time.Now().After(deadline) {
@@ -341,7 +345,7 @@ func (g *Group) Start(tp record.TopicPartition, offset int64) error {
 	}
 }
 
-// Pause stops reading partitions, if there are any; what was fetched is dropped.
+// Pause stops reading the given partitions and discards their prefetched records.
 func (g *Group) Pause(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
@@ -352,7 +356,7 @@ func (g *Group) Pause(tps ...record.TopicPartition) error {
 	return nil
 }
 
-// Resume goes on reading partitions, if there are any.
+// Resume continues reading the given partitions.
 func (g *Group) Resume(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
@@ -364,12 +368,13 @@ func (g *Group) Resume(tps ...record.TopicPartition) error {
 	return nil
 }
 
-// wake makes the library fetch resumed partitions now; by itself it sleeps for up to a second. It has no call
-// for that, but it wakes its threads when it is given credentials, also the same ones or empty ones.
+// wake makes the library fetch from resumed partitions immediately, instead of after up to a
+// second. There is no API for this, but setting the SASL credentials wakes the broker threads, even
+// if the credentials are unchanged or empty.
 func (g *Group) wake() {
 	user, _ := g.settings["sasl.username"].(string)
 	password, _ := g.settings["sasl.password"].(string)
-	_ = g.c.SetSaslCredentials(user, password) // at worst it sleeps on
+	_ = g.c.SetSaslCredentials(user, password) // a failure only delays the fetch
 }
 
 func positions(asked []record.TopicPartition, got []kafka.TopicPartition) map[record.TopicPartition]Position {
@@ -390,8 +395,9 @@ func positions(asked []record.TopicPartition, got []kafka.TopicPartition) map[re
 	return out
 }
 
-// Commit notes positions. The group refuses it from a member that others have replaced. Without
-// an answer within the session time-out it is an error, too; it may still take effect then.
+// Commit commits positions. It fails if the member has been removed from the group. It also fails
+// if the coordinator does not respond within the session timeout, in which case the commit may
+// still take effect.
 func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 	if len(at) == 0 {
 		return nil
@@ -402,7 +408,7 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 		return fmt.Errorf("kafka: commit offsets: %w", err)
 	}
 	done := make(chan error, 1)
-	go func() { // while the brokers are away, the library does not come back from this
+	go func() { // the library call blocks while the brokers are unreachable
 		defer g.exit()
 		done <- g.commit(tps)
 	}()
@@ -411,7 +417,7 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 	select {
 	case err = <-done:
 	case <-patience.C:
-		err = errors.New("the coordinator does not answer")
+		err = errors.New("the group coordinator did not respond")
 	}
 	if err != nil {
 		return fmt.Errorf("kafka: commit offsets: %w", err)
@@ -438,7 +444,7 @@ func (g *Group) commit(tps []kafka.TopicPartition) error {
 	return err
 }
 
-// CommitOffsets is Commit without notes.
+// CommitOffsets is like Commit, with empty metadata.
 func (g *Group) CommitOffsets(offsets map[record.TopicPartition]int64) error {
 	at := map[record.TopicPartition]Position{}
 	for tp, offset := range offsets {
@@ -447,8 +453,8 @@ func (g *Group) CommitOffsets(offsets map[record.TopicPartition]int64) error {
 	return g.Commit(at)
 }
 
-// Close leaves the group; the listener is told of what that revokes. To close
-// again does nothing.
+// Close calls Listener.Revoked for the member's partitions and leaves the group. Further calls do
+// nothing.
 func (g *Group) Close() error {
 	if g.closing {
 		return nil
@@ -467,21 +473,20 @@ func (g *Group) Close() error {
 	return nil
 }
 
-// errNoReturn says that the library did not come back from a call.
-var errNoReturn = errors.New("the client library did not come back from the call")
+// errCloseTimeout means that closing the consumer took longer than leaveGrace.
+var errNoReturn = errors.New("timed out waiting for the client library")
 
-// leaveGrace is how long the library may take to leave a group; it needs well
-// below a second, and some seconds while the brokers are away.
+// leaveGrace limits the time for leaving a group. Leaving normally takes well under a second, or a
+// few seconds if the brokers are unreachable.
 const leaveGrace = 15 * time.Second
 
-// leave closes the consumer, and does not wait for ever for the library: when an
-// assignment arrives while it closes, the call that answers it can fail to come
-// back. The consumer is given up then as it is; the coordinator notices by the
-// session.
+// leave closes the consumer, waiting at most leaveGrace. The library can hang if an assignment
+// arrives while it is closing. In that case the consumer is abandoned, and the coordinator removes
+// it when its session expires.
 func (g *Group) leave() error {
 	done := make(chan error, 1)
 	go func() {
-		g.c.Poll(0) // answers an assignment that has arrived already
+		g.c.Poll(0) // handle a pending assignment first
 		done <- g.c.Close()
 	}()
 	grace := time.NewTimer(leaveGrace)
@@ -490,7 +495,7 @@ func (g *Group) leave() error {
 	case err := <-done:
 		return err
 	case <-grace.C:
-		g.cfg.Logger.Error("the client library did not come back from closing a consumer; it is given up")
+		g.cfg.Logger.Error("closing a consumer timed out; abandoning it")
 		return errNoReturn
 	}
 }

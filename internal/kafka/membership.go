@@ -13,14 +13,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// errNotMember says that the partitions of a member may belong to others.
+// errNotMember means that the member's partitions may have been assigned to other members.
 var errNotMember = errors.New("this member was removed from its group; its partitions may belong to others")
 
-// isMember returns an error unless the member is still the one that was given its
-// partitions. One that was silent for too long is no member any more, while the callback that
-// revokes its partitions waits for the next Poll. Brokers refuse offsets from the member id
-// that it had. But once the library has forgotten that id, it sends offsets without one, which
-// brokers accept if the group has no member at the time.
+// isMember returns an error if the member has been removed from the group since it received its
+// partitions.
+//
+// A member whose session expires is removed immediately, but its revocation callback runs only in
+// the next Poll. Brokers reject commits with the old member id. However, once the library has
+// cleared that id it commits without one, and brokers accept such a commit if the group is empty.
 func (g *Group) isMember() error {
 	at := g.membership.Load()
 	if at == nil {
@@ -36,22 +37,21 @@ func (g *Group) isMember() error {
 	return nil
 }
 
-// isSame reports whether the group knows the member as it did. While partitions are
-// given out cooperatively, a member that keeps some goes from one generation to the next,
-// and only what it is called must stay: it gets another name before it can lose a
-// partition without having been told.
+// isSame reports whether two snapshots of the group metadata describe the same membership. With
+// cooperative rebalancing, a member keeps partitions across generations, so only the member id is
+// compared. That suffices, because the id changes before the member can lose a partition without a
+// callback.
 func (g *Group) isSame(at, now *kafka.ConsumerGroupMetadata) bool {
 	if !g.group.Cooperative {
-		return reflect.DeepEqual(at, now) // the library offers no other look at it
+		return reflect.DeepEqual(at, now) // the type has no exported fields or methods
 	}
 	was, is := memberName(at), memberName(now)
 	return was != "" && was == is
 }
 
-// memberName returns what a group calls a member, with the name of the group, "" if it is
-// none now. The library has it in the form that it gives to other languages: a mark, the
-// generation in four bytes, -1 for none, and names that end with a 0
-// (rd_kafka_consumer_group_metadata_write).
+// memberName returns the group and member ids in m, or "" if the consumer is not a member. It
+// parses the library's serialized form (rd_kafka_consumer_group_metadata_write): a magic string, a
+// four-byte generation that is -1 for a non-member, and NUL-terminated ids.
 func memberName(m *kafka.ConsumerGroupMetadata) string {
 	const mark = "CGMDv2:"
 	field := reflect.ValueOf(m).Elem().FieldByName("serialized")
@@ -59,14 +59,15 @@ func memberName(m *kafka.ConsumerGroupMetadata) string {
 		return ""
 	}
 	raw, ok := bytes.CutPrefix(field.Bytes(), []byte(mark))
-	if !ok || len(raw) < 4 || int32(binary.NativeEndian.Uint32(raw)) < 0 { //nolint:gosec // it is an int32
+	if !ok || len(raw) < 4 || int32(binary.NativeEndian.Uint32(raw)) < 0 { //nolint:gosec // the generation is signed
 		return ""
 	}
 	return string(raw[4:])
 }
 
-// differs is called when the group does not take the member since the others give out
-// partitions in another way. Those may be gone, and known until their session ends.
+// protocolMismatch handles a join that was rejected because the other members use a different
+// assignment strategy. They may be dead members whose sessions have not expired yet, so it returns
+// an error only after two session timeouts.
 func (g *Group) differs() error {
 	if g.refused.IsZero() {
 		g.refused = time.Now()
@@ -74,5 +75,5 @@ func (g *Group) differs() error {
 	if time.Since(g.refused) < 2*g.group.SessionTimeout {
 		return nil
 	}
-	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: its members give out partitions in another way, eagerly or cooperatively; all of them must be started with the same setting", g.group.Group)
+	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: other members use a different rebalance protocol (eager or cooperative); start all members with the same setting", g.group.Group)
 }

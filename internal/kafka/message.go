@@ -11,11 +11,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// headerNumber is the header that has Record.Number, a varint, and Record.Writer, eight
-// bytes, if there is one.
+// headerSequence is the header that holds Record.Sequence as a varint, followed by Record.Writer as
+// eight bytes unless that is 0.
 const headerNumber = "n"
 
-// message returns a record as the library has it, which shares the topic.
+// message converts r to the library's type. The result points to r.Topic.
 func message(r *record.Record) *kafka.Message {
 	m := &kafka.Message{TopicPartition: kafka.TopicPartition{Topic: &r.Topic, Partition: r.Partition}, Key: r.Key, Value: r.Value}
 	if r.CreateTimeMs != 0 {

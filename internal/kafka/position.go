@@ -7,7 +7,7 @@ import (
 )
 
 // IsGenuine reports whether a member of the group committed the position. Members of groups whose
-// positions others rely on always add a note; the tools that reset offsets do not.
+// positions others rely on always add metadata; the tools that reset offsets do not.
 func (at Position) IsGenuine() bool { return at.Offset >= 0 && at.Metadata != "" }
 
 // Done returns the offset before which the group is known to have handled all records: 0 unless the

@@ -14,22 +14,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Producer appends records with idempotence and acks=all. Safe for concurrent
-// use.
+// Producer appends records with idempotence and acks=all. It is safe for concurrent use.
 //
-// When the library reports a fatal error (a broker that lost what it knew of
-// the producer, say), its producer refuses everything from then on; it is
-// replaced by a new one.
+// After a fatal error, for example when a broker loses the producer's state, a librdkafka producer
+// rejects all further records. Producer then replaces it with a new one.
 type Producer struct {
 	cfg Config
 
 	mu     sync.Mutex
 	cur    *idempotent
 	closed bool
-	given  sync.WaitGroup // producers that were given up
+	given  sync.WaitGroup // replaced producers that are still closing
 }
 
-// idempotent is one producer of the library.
+// idempotent wraps one librdkafka producer.
 type idempotent struct {
 	cfg  Config
 	p    *kafka.Producer
@@ -37,13 +35,13 @@ type idempotent struct {
 	wg   sync.WaitGroup
 
 	mu   sync.RWMutex
-	gone bool // nothing may be produced any more
+	gone bool // set by close; enqueue then fails
 
 	firstMu sync.Mutex
 	first   map[record.TopicPartition]*firstRecord // in flight or acknowledged
 }
 
-// NewProducer returns a producer. It does not fail while the brokers are away.
+// NewProducer returns a Producer. It succeeds even if no broker is reachable.
 func NewProducer(cfg Config) (*Producer, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -61,7 +59,7 @@ func NewProducer(cfg Config) (*Producer, error) {
 func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	settings := kafka.ConfigMap{
 		"delivery.timeout.ms":       int(cfg.SendTimeout.Milliseconds()),
-		"go.delivery.report.fields": "none", // else each record is copied back
+		"go.delivery.report.fields": "none", // otherwise each record is copied into its report
 	}
 	maps.Copy(settings, more)
 	p, err := kafka.NewProducer(cfg.producer(settings))
@@ -74,11 +72,12 @@ func newIdempotent(cfg Config, more kafka.ConfigMap) (*idempotent, error) {
 	return i, nil
 }
 
-// connect saves a new producer half a second. The library asks for a producer id after that time, or when metadata
-// arrive while it has a connection. The first answer does not count: it ends the bootstrap connection.
+// connect speeds up the start of a producer by half a second. The library requests a producer id
+// only after that delay, or when metadata arrives on an open connection. Two requests are needed,
+// because the first response closes the bootstrap connection.
 func connect(p *kafka.Producer) {
 	for range 2 {
-		_, _ = p.GetMetadata(nil, false, 200) // at worst the timer does it
+		_, _ = p.GetMetadata(nil, false, 200) // after a failure, the timer requests the id
 	}
 }
 
@@ -87,12 +86,12 @@ type reporter interface {
 	report(tp record.TopicPartition, offset int64, err error)
 }
 
-// sendReport is for a single record.
+// sendReport receives the outcome of a single record.
 type sendReport chan error
 
 func (r sendReport) report(_ record.TopicPartition, _ int64, err error) { r <- err }
 
-// events hands each delivery report to whoever waits for it.
+// events passes each delivery report to the record's reporter.
 func (i *idempotent) events() {
 	var acks ackChecker
 	for {
@@ -125,13 +124,13 @@ func (i *idempotent) enqueue(m *kafka.Message, sender reporter) error {
 	return i.p.Produce(m, nil)
 }
 
-// refuses reports whether an error of produce says that the producer takes nothing any more.
+// isBroken reports whether an error from produce means that the producer accepts no more records.
 func refuses(err error) bool {
 	e, ok := errors.AsType[kafka.Error](err)
 	return errors.Is(err, errClosed) || ok && (e.IsFatal() || e.Code() == kafka.ErrFatal)
 }
 
-// close waits up to 5 s for what is under way, and gives up the rest.
+// close waits up to 5 s for records in flight, and then closes the producer.
 func (i *idempotent) close() {
 	i.mu.Lock()
 	i.gone = true
@@ -157,7 +156,8 @@ func (p *Producer) current() (*idempotent, error) {
 	return p.cur, nil
 }
 
-// replace puts a new producer in the place of one that refuses everything.
+// replace replaces a broken producer, unless another goroutine has already done so. It returns the
+// current producer.
 func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -167,7 +167,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 	if p.cur != broken {
 		return p.cur, nil
 	}
-	p.cfg.Logger.Warn("the producer had a fatal error and is replaced", "error", broken.p.GetFatalError())
+	p.cfg.Logger.Warn("the producer had a fatal error; replacing it", "error", broken.p.GetFatalError())
 	fresh, err := newIdempotent(p.cfg, nil)
 	if err != nil {
 		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
@@ -177,10 +177,9 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 	return fresh, nil
 }
 
-// Send appends one record and waits until every in-sync replica has it, ctx
-// ends, SendTimeout has passed, or the producer is closed. It implements
-// txnclient.Sender: an error without errdetail.OutcomeUnknown means that the record was not
-// written.
+// Send appends one record and waits until every in-sync replica has it, ctx is done, SendTimeout
+// expires, or the producer is closed. It implements txnclient.Sender: an error without
+// errdetail.OutcomeUnknown means that the record was not written.
 func (p *Producer) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
 	return p.send(ctx, record.Record{Topic: topic, Partition: partition, Key: key, Value: value, Headers: traceHeaders(ctx)})
 }
@@ -194,7 +193,7 @@ func (p *Producer) send(ctx context.Context, r record.Record) error {
 	m, topic := message(&r), r.Topic
 	err = cur.produce(ctx, m, report)
 	if refuses(err) {
-		// Refused at once, so it was not written.
+		// The record was never queued, so it is safe to send again.
 		if cur, err = p.replace(cur); err != nil {
 			return err
 		}
@@ -216,7 +215,7 @@ func (p *Producer) send(ctx context.Context, r record.Record) error {
 		return sendError(ctx, topic, ctx.Err())
 	case <-cur.done:
 		select {
-		case err := <-report: // both were there
+		case err := <-report: // prefer a report that has already arrived
 			if err == nil {
 				return nil
 			}
@@ -229,7 +228,7 @@ func (p *Producer) send(ctx context.Context, r record.Record) error {
 
 var errClosed = errors.New("the producer was closed before the brokers acknowledged")
 
-// Close waits up to 5 s for what is under way, and gives up the rest.
+// Close waits up to 5 s for records in flight, and then closes the producer.
 func (p *Producer) Close() {
 	p.mu.Lock()
 	cur, was := p.cur, p.closed

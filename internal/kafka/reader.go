@@ -12,23 +12,23 @@ import (
 
 // Special offsets to read from.
 const (
-	// OffsetBeginning is the first record that the log still has.
+	// OffsetBeginning is the oldest retained record.
 	OffsetBeginning = int64(kafka.OffsetBeginning)
-	// OffsetEnd is where the next record will be.
+	// OffsetEnd is the next record to be appended.
 	OffsetEnd = int64(kafka.OffsetEnd)
 )
 
-// Reader reads partitions outside of any group. It is used by one goroutine.
+// Reader reads partitions without joining a consumer group. It is not safe for concurrent use.
 type Reader struct {
 	cfg Config
-	// c is for reads with an end; admin shares its connections.
+	// c serves bounded reads. admin shares its connections.
 	c     *kafka.Consumer
 	admin *Admin
-	// follower is for reads without one, made when it is needed.
+	// follower serves unbounded reads. It is created on first use.
 	follower *kafka.Consumer
 }
 
-// NewReader returns a reader. It does not fail while the brokers are away.
+// NewReader returns a Reader. It succeeds even if no broker is reachable.
 func NewReader(cfg Config) (*Reader, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -37,13 +37,14 @@ func NewReader(cfg Config) (*Reader, error) {
 	return &Reader{cfg: cfg}, nil
 }
 
-// open makes the client for ReadTo. It has several threads, and many readers never need it.
+// open creates the client for bounded reads on first use. A client has several threads, and many
+// readers never need this one.
 func (r *Reader) open() error {
 	if r.c != nil {
 		return nil
 	}
-	// Where the last records were deleted, the end shows only when a fetch comes back
-	// empty: let it wait briefly.
+	// If the last records were deleted, only an empty fetch reveals the end of the partition, so
+	// keep the fetch wait short.
 	c, err := r.consumer(kafka.ConfigMap{
 		"enable.partition.eof": true, "fetch.wait.max.ms": 10,
 	})
@@ -58,10 +59,10 @@ func (r *Reader) open() error {
 	return nil
 }
 
-// openFollower returns the client for reads without an end.
+// openFollower returns the client for unbounded reads.
 func (r *Reader) openFollower() (_ *kafka.Consumer, err error) {
 	if r.follower == nil {
-		r.closeBounded() // it would be idle from now on
+		r.closeBounded() // it would stay idle
 		r.follower, err = r.consumer(kafka.ConfigMap{})
 	}
 	return r.follower, err
@@ -77,7 +78,7 @@ func (r *Reader) end(ctx context.Context, tp record.TopicPartition) (int64, erro
 }
 
 func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
-	more["group.id"] = "rocketcycle.reader" // the library wants one; nothing is committed
+	more["group.id"] = "rocketcycle.reader" // required by the library; nothing is committed
 	c, err := kafka.NewConsumer(r.cfg.consumer(more))
 	if err != nil {
 		return nil, fmt.Errorf("kafka: reader: %w", err)
@@ -85,18 +86,18 @@ func (r *Reader) consumer(more kafka.ConfigMap) (*kafka.Consumer, error) {
 	return c, nil
 }
 
-// ReadTo takes the high watermark of a partition, and then gives fn every record
-// from offset from on until the position has reached it. It returns that position.
-// An offset that the log no longer has counts as OffsetBeginning.
+// ReadTo calls fn for each record from offset from up to the partition's current high watermark,
+// and returns the offset that it reached. If from has been deleted, reading starts at the oldest
+// retained record.
 //
-// A former leader that has not heard of the next one yet can tell a high watermark that is
-// past. Who must not miss anything writes a record first, which only a leader acknowledges, or
-// knows from the writer where the partition ends, and uses ReadPast.
+// A deposed leader can report a stale high watermark. A caller that must not miss a record should
+// first write one, which only the current leader can acknowledge, or get the end offset from the
+// writer. It can then use ReadPast.
 func (r *Reader) ReadTo(ctx context.Context, tp record.TopicPartition, from int64, fn func(record.Record) error) (int64, error) {
 	return r.ReadPast(ctx, tp, from, 0, fn)
 }
 
-// ReadPast is ReadTo, but the end is not below an offset that is known.
+// ReadPast is like ReadTo, but reads at least up to the offset least.
 func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, least int64, fn func(record.Record) error) (int64, error) {
 	end, err := r.end(ctx, tp)
 	if err != nil {
@@ -105,7 +106,7 @@ func (r *Reader) ReadPast(ctx context.Context, tp record.TopicPartition, from, l
 	return r.ReadUntil(ctx, tp, from, max(end, least), fn)
 }
 
-// ReadUntil is ReadTo with an end that is known.
+// ReadUntil is like ReadTo, but reads up to the offset end, exclusive.
 func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, end int64, fn func(record.Record) error) (int64, error) {
 	if end == 0 || from >= end {
 		return end, nil
@@ -122,8 +123,8 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 		return 0, err
 	}
 	defer func() { _ = r.c.Unassign() }()
-	var records []record.Record // of one message, mostly a single one
-	var trouble error           // the last, which tells more than a context that ended
+	var records []record.Record // the inner records of one message; usually just one
+	var trouble error           // more informative than the context's error
 	for {
 		if err := ctx.Err(); err != nil {
 			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, trouble))
@@ -157,8 +158,9 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 	}
 }
 
-// firstOffset returns where a new client starts. Until it knows the leader of a partition, it waits half a
-// second before it looks for the beginning. Offset 0 leads to the same record.
+// firstOffset returns the start offset for a new client. With OffsetBeginning, a client that does
+// not know the leader yet backs off for half a second. Offset 0 leads to the same record without
+// the delay.
 func firstOffset(from int64) int64 {
 	if from == OffsetBeginning {
 		return 0
@@ -175,9 +177,9 @@ func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
 	return nil
 }
 
-// Follow gives fn every record of a partition from offset from on
-// until ctx ends. started, if not nil, is called once the position is known:
-// whatever is written after that will be seen.
+// Follow calls fn for each record of a partition, starting at offset from, until ctx is done. If
+// started is not nil, it is called once the start position is fixed; every record written after
+// that is delivered.
 func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int64, started func(), fn func(record.Record)) error {
 	if from == OffsetEnd {
 		end, err := r.end(ctx, tp)
@@ -215,13 +217,13 @@ func (r *Reader) Follow(ctx context.Context, tp record.TopicPartition, from int6
 	return nil
 }
 
-// Close ends the reader.
+// Close closes the reader's clients.
 func (r *Reader) Close() {
 	r.closeBounded()
 	r.closeClient(r.follower)
 }
 
-// closeBounded closes the client for reads with an end.
+// closeBounded closes the client for bounded reads.
 func (r *Reader) closeBounded() {
 	if r.admin != nil {
 		r.admin.a.Close()

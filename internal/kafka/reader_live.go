@@ -12,17 +12,18 @@ import (
 )
 
 const (
-	// liveRecords is how many records are given on at once.
+	// liveRecords is the number of records at which a batch is passed to the callback.
 	liveRecords = 5000
-	// manyWait is how long FollowMany gathers them.
+	// manyWait is the time for which FollowMany collects a batch.
 	manyWait = 100 * time.Millisecond
 )
 
-// Live gives fn the records of several partitions as they come, from the
-// given offsets on: in order within a partition, and not otherwise. It returns when
-// ctx has ended or, with until, when every partition in it has come that far.
-// An offset that the log no longer has counts as OffsetBeginning. It has one
-// connection to each broker, for as long as it runs.
+// Live calls fn with batches of records from several partitions as they arrive, starting at the
+// offsets in from. Records are ordered only within a partition. If an offset has been deleted,
+// reading starts at the oldest retained record.
+//
+// Live returns when ctx is done or, if until is not nil, when every partition in until has reached
+// its offset. It keeps one connection to each broker while it runs.
 func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	r, err := NewReader(c)
 	if err != nil {
@@ -32,7 +33,8 @@ func (c Config) Live(ctx context.Context, from, until map[record.TopicPartition]
 	return r.readMany(ctx, from, until, 0, fn)
 }
 
-// FollowMany is Live with the clients of r. Without until, it gathers records for a moment before it gives them on.
+// FollowMany is like Config.Live but uses the clients of r. If until is nil, it collects records
+// for up to 100 ms before it calls fn.
 func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPartition]int64, fn func([]record.Record) error) error {
 	if until != nil {
 		return r.readMany(ctx, from, until, 0, fn)
@@ -40,11 +42,11 @@ func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPar
 	return r.readMany(ctx, from, nil, manyWait, fn)
 }
 
-// reading is a read of several partitions by one consumer.
+// multiRead is the state of a read of several partitions with one consumer.
 type reading struct {
 	r *Reader
 	c *kafka.Consumer
-	// left are the ends that are not reached yet, nil where there is none to reach.
+	// left holds the end offsets not yet reached. It is nil for an unbounded read.
 	left map[record.TopicPartition]int64
 }
 
@@ -69,7 +71,7 @@ func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicParti
 	defer func() { _ = g.c.Unassign() }()
 	var tps []kafka.TopicPartition
 	for tp, offset := range from {
-		if _, open := g.left[tp]; open || until == nil { // else what is there was read already
+		if _, open := g.left[tp]; open || until == nil { // skip partitions that are already at their end
 			tps = append(tps, kafka.TopicPartition{Topic: &tp.Topic, Partition: tp.Partition, Offset: kafka.Offset(firstOffset(offset))})
 		}
 	}
@@ -98,7 +100,7 @@ func (g *reading) reached(tp record.TopicPartition, position int64) {
 
 func (g *reading) done() bool { return g.left != nil && len(g.left) == 0 }
 
-// batch waits for a record, and takes what else is there, or comes within a time.
+// batch waits for a record, and returns it with all others that arrive within gather.
 func (g *reading) batch(gather time.Duration) (batch []record.Record, err error) {
 	wait, deadline := 100*time.Millisecond, time.Time{}
 	for len(batch) < liveRecords && !g.done() {

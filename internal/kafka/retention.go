@@ -8,22 +8,23 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Retention deletes old records of a topic that consumer groups read. The brokers'
-// own retention would not ask whether they are still needed.
+// Retention deletes the old records of a topic once consumer groups have processed them.
+// Broker-side retention would delete records that are still needed.
 type Retention struct {
 	Topic      string
 	Partitions int32
-	// Groups are those of the writers of every target, or that of the processors:
-	// what one of them has not applied is not deleted; an offset that was reset counts as 0. Without groups nothing is, unless
-	// Unread says that nobody has to read the records.
-	Groups    []string
+	// Groups lists the consumer groups that need the records: the storage workers of every target,
+	// or the processors. Records that any group has not processed are kept. An offset that was
+	// reset counts as 0.
+	Groups []string
+	// NoReaders allows deletion when Groups is empty. Otherwise an empty list keeps all records.
 	NoReaders bool
-	// Margin is how many records before the slowest group are kept besides, for
-	// those who take over a partition.
+	// Margin is the number of records to keep before the slowest group's offset, for the next owner
+	// of a partition.
 	Margin int64
 }
 
-// Apply deletes the records from before a time that nobody needs.
+// Apply deletes the records older than before that no group needs.
 func (r Retention) Apply(ctx context.Context, admin *Admin, before time.Time) error {
 	if len(r.Groups) == 0 && !r.NoReaders {
 		return nil

@@ -13,51 +13,51 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Security says how connections to the brokers are encrypted, and who this
-// program is there. The zero value does neither.
+// Security configures TLS and client authentication for broker connections. The zero value disables
+// both.
 type Security struct {
-	// CAFile has the authorities of the brokers' certificates, PEM; systemCA stands
-	// for those that the machine trusts.
+	// CAFile is a PEM file with the CAs of the brokers' certificates, or "system" for the system's
+	// trust store.
 	CAFile string
-	// CertFile and KeyFile are shown to the brokers, PEM.
+	// CertFile and KeyFile are the client certificate and its private key, in PEM format.
 	CertFile, KeyFile string
-	// Username and Password are of SASL. PasswordFile has the password where
-	// Password is empty; it is read whenever a client is made.
+	// Username and Password are the SASL credentials. If Password is empty, it is read from
+	// PasswordFile each time a client is created.
 	Username, Password, PasswordFile string
-	// Mechanism is one of mechanisms. Default: SCRAM-SHA-512 with a Username.
+	// Mechanism is the SASL mechanism: SCRAM-SHA-512 (the default), SCRAM-SHA-256 or PLAIN.
 	Mechanism string
 }
 
-// systemCA is a value of CAFile.
+// systemCA is the value of CAFile that selects the system's trust store.
 const systemCA = "system"
 
-// mechanisms returns the values of Security.Mechanism. PLAIN gives the brokers
-// the password itself, and is for services that know nothing else.
+// mechanisms returns the valid values of Security.Mechanism, the default first. PLAIN sends the
+// password itself to the brokers, and is for services that support nothing else.
 func mechanisms() []string { return []string{"SCRAM-SHA-512", "SCRAM-SHA-256", "PLAIN"} }
 
-// Enabled reports whether there is any.
+// Enabled reports whether any field is set.
 func (s Security) Enabled() bool { return s != Security{} }
 
 func (s Security) encrypts() bool { return s.CAFile != "" || s.CertFile != "" }
 
-// Validate reports every fault. It does not repeat secrets.
+// Validate returns an error that lists every invalid field. The error contains no secrets.
 func (s Security) Validate() error {
 	var faults []error
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf("security: "+format, args...)) }
 	if (s.CertFile == "") != (s.KeyFile == "") {
-		fault("a certificate and its private key belong together, and one is missing")
+		fault("a client certificate and its private key must be set together")
 	}
 	switch {
 	case s.Username == "" && s.Password+s.PasswordFile+s.Mechanism != "":
-		fault("there is no user name, but a password or a mechanism")
+		fault("a password or mechanism is set without a user name")
 	case s.Username == "":
 	case !s.encrypts():
-		fault("the name and what is read and written would go over the network in the clear; name the authorities of the brokers, or %q", systemCA)
+		fault("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q", systemCA)
 	case s.Password == "" && s.PasswordFile == "":
 		fault("user %q has no password", s.Username)
 	}
 	if s.Mechanism != "" && !slices.Contains(mechanisms(), s.Mechanism) {
-		fault("%q is not a mechanism; there are %s", s.Mechanism, strings.Join(mechanisms(), ", "))
+		fault("unknown SASL mechanism %q; use one of %s", s.Mechanism, strings.Join(mechanisms(), ", "))
 	}
 	files := []string{s.CertFile, s.KeyFile}
 	if s.CAFile != systemCA {
@@ -87,12 +87,12 @@ func (s Security) password() (string, error) {
 	}
 	text := strings.TrimRight(string(raw), "\r\n")
 	if text == "" {
-		return "", fmt.Errorf("%s is empty; it has the password", s.PasswordFile)
+		return "", fmt.Errorf("password file %s is empty", s.PasswordFile)
 	}
 	return text, nil
 }
 
-// settings are those of librdkafka.
+// settings returns the librdkafka settings for s.
 func (s Security) settings() kafka.ConfigMap {
 	m := kafka.ConfigMap{}
 	if !s.Enabled() {
@@ -111,14 +111,13 @@ func (s Security) settings() kafka.ConfigMap {
 		if s.Mechanism == "" {
 			m["sasl.mechanism"] = mechanisms()[0]
 		}
-		m["sasl.password"], _ = s.password() // Validate has told a fault
+		m["sasl.password"], _ = s.password() // Validate reports the error
 	}
 	m["security.protocol"] = protocol
 	return m
 }
 
-// IsDenied reports whether brokers have refused something since this program may
-// not do it.
+// IsDenied reports whether err is an authorization error from a broker.
 func IsDenied(err error) bool {
 	e, ok := errors.AsType[kafka.Error](err)
 	return ok && deniedCode(e.Code())
@@ -133,29 +132,27 @@ func deniedCode(c kafka.ErrorCode) bool {
 	}
 }
 
-// denied says what to do about an error of IsDenied, and returns others as they
-// are.
+// denied adds a remedy to an authorization error. It returns other errors unchanged.
 func denied(err error) error {
 	if !IsDenied(err) {
 		return err
 	}
-	return txn.Errorf(errcode.PermissionDenied, "%w; the brokers do not allow that to the principal of this process: \"platform acls\" tells what its role needs", err)
+	return txn.Errorf(errcode.PermissionDenied, "%w; the principal of this process is not authorized; run \"platform acls\" to list the permissions that its role needs", err)
 }
 
-// refused reports whether brokers do not let this program in at all: they do not
-// know it, or it does not trust them.
+// isAuthCode reports whether c means that authentication or the TLS handshake failed.
 func refused(c kafka.ErrorCode) bool {
 	return c == kafka.ErrAuthentication || c == kafka.ErrSsl || c == kafka.ErrSaslAuthenticationFailed || c == kafka.ErrUnsupportedSaslMechanism
 }
 
-// notice remembers that the brokers do not let this program in, which would
-// otherwise look as if they were away.
+// recordAuthError saves an authentication error from the event stream. Without it, requests would
+// only report that the brokers are unreachable.
 func (a *Admin) notice(event kafka.Event) {
 	e, ok := event.(kafka.Error)
 	if !ok || !refused(e.Code()) {
 		return
 	}
-	// The library says the same of a connection that breaks meanwhile.
+	// The library uses the same codes for a connection that drops during the handshake.
 	if text := e.String(); strings.Contains(text, "Local: ") || strings.Contains(text, "isconnected") {
 		return
 	}
@@ -163,5 +160,5 @@ func (a *Admin) notice(event kafka.Event) {
 }
 
 func (a *Admin) notLetIn(e kafka.Error) error {
-	return txn.Errorf(errcode.Unauthenticated, "the brokers at %s do not let this process in, or are not who they should be: %w; see kafka.security", a.cfg.Bootstrap, e)
+	return txn.Errorf(errcode.Unauthenticated, "authentication or TLS verification failed for the brokers at %s: %w; see kafka.security", a.cfg.Bootstrap, e)
 }

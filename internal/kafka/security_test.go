@@ -29,13 +29,13 @@ func TestSecurityRefused(t *testing.T) {
 		"system":            {func(s *kafka.Security) { *s = kafka.Security{CAFile: "system"} }, ""},
 		"none":              {func(s *kafka.Security) { *s = kafka.Security{} }, ""},
 		"in the clear":      {func(s *kafka.Security) { s.CAFile, s.CertFile, s.KeyFile = "", "", "" }, "in the clear"},
-		"no key":            {func(s *kafka.Security) { s.KeyFile = "" }, "belong together"},
+		"no key":            {func(s *kafka.Security) { s.KeyFile = "" }, "must be set together"},
 		"no password":       {func(s *kafka.Security) { s.PasswordFile = "" }, "has no password"},
 		"empty password":    {func(s *kafka.Security) { s.PasswordFile = empty }, "is empty"},
 		"no password file":  {func(s *kafka.Security) { s.PasswordFile = "/no/such" }, "no such file"},
 		"no authority":      {func(s *kafka.Security) { s.CAFile = "/no/such" }, "no such file"},
-		"no user":           {func(s *kafka.Security) { s.Username = "" }, "no user name"},
-		"another mechanism": {func(s *kafka.Security) { s.Mechanism = "MD5" }, "not a mechanism"},
+		"no user":           {func(s *kafka.Security) { s.Username = "" }, "without a user name"},
+		"another mechanism": {func(s *kafka.Security) { s.Mechanism = "MD5" }, "unknown SASL mechanism"},
 	} {
 		s := good
 		c.change(&s)
@@ -57,7 +57,7 @@ func TestACLsRefused(t *testing.T) {
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: "127.0.0.1:1"}))
 	defer admin.Close()
 	for _, acl := range []kafka.ACL{{Resource: "topics", Operation: "Read"}, {Resource: "topic", Operation: "All"}} {
-		if err := admin.CreateACLs(t.Context(), []kafka.ACL{acl}); err == nil || !strings.Contains(err.Error(), "is no ACL") {
+		if err := admin.CreateACLs(t.Context(), []kafka.ACL{acl}); err == nil || !strings.Contains(err.Error(), "invalid ACL") {
 			t.Errorf("%+v: %v", acl, err)
 		}
 	}

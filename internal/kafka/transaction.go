@@ -12,19 +12,22 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Transactor appends records to topics of other programs, and commits the position up to which a group has
-// dealt with its own, in one Kafka transaction. Readers with isolation.level=read_committed see each
-// record once. It is used by one goroutine. After an error it can only be closed: the group, if
-// it has AwaitTransactions, then tells what has become of the last transaction.
+// Transactor writes records to the topics of other applications and commits a group's input
+// positions in the same Kafka transaction. Consumers with isolation.level=read_committed see each
+// record once.
+//
+// A Transactor is not safe for concurrent use, and must be closed after an error. The committed
+// positions of a group with AwaitTransactions then show whether the last transaction committed.
 type Transactor struct {
 	*idempotent
 }
 
-// transactionTimeout is after which time brokers abort the transaction of a process that has died, in ms.
-// Readers with read_committed wait for that.
+// transactionTimeout is the time in milliseconds after which brokers abort the transaction of a
+// dead process. Consumers with read_committed are blocked until then.
 const transactionTimeout = 15_000
 
-// NewTransactor returns a transactor once the brokers know it. Its transactional id begins with name.
+// NewTransactor returns a Transactor that is registered with the brokers. Its transactional id
+// starts with name.
 func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -45,7 +48,8 @@ func NewTransactor(ctx context.Context, cfg Config, name string) (*Transactor, e
 	return t, nil
 }
 
-// Commit appends records, to partitions by their keys, and commits positions of a member's partitions.
+// Commit atomically writes records, partitioned by key, and commits the positions at for the member
+// g.
 func (t *Transactor) Commit(ctx context.Context, records []record.Record, g *Group, at map[record.TopicPartition]Position) error {
 	if err := t.p.BeginTransaction(); err != nil {
 		return fmt.Errorf("kafka: transaction: %w", err)
@@ -85,5 +89,5 @@ func (t *Transactor) commit(ctx context.Context, records []record.Record, g *Gro
 	return t.p.CommitTransaction(ctx)
 }
 
-// Close gives up what is under way.
+// Close closes the producer without waiting for records in flight.
 func (t *Transactor) Close() { t.abandon() }

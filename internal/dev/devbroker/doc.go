@@ -1,4 +1,4 @@
-// Package devbroker starts brokers for development and tests: an embedded one
-// in the same process (franz-go's kfake with a data directory) and a real
-// Apache Kafka from its jars. Both listen on the loopback interface only.
+// Package devbroker starts brokers for development and tests: an embedded broker (franz-go's kfake
+// with a data directory), or Apache Kafka from its jars. By default, both listen only on the
+// loopback interface.
 package devbroker

@@ -20,25 +20,26 @@ import (
 
 // EmbeddedConfig configures an embedded broker.
 type EmbeddedConfig struct {
-	// DataDir keeps topics and groups over restarts. Empty: memory only.
+	// DataDir stores topics and groups across restarts. If it is empty, they are kept only in
+	// memory.
 	DataDir string
-	// Addr is where to listen, host:port; port 0 picks a free one. Default
+	// Addr is the listen address as host:port. Port 0 selects a free port. The default is
 	// 127.0.0.1:0.
 	Addr string
-	// Properties are settings of the broker that replace ours.
+	// Properties overrides broker settings.
 	Properties map[string]string
 	Logger     *slog.Logger
-	// Links, where set, can hold back what clients say.
+	// Links, if not nil, lets tests freeze client connections.
 	Links *Links
 }
 
-// properties are the settings of the broker.
+// properties returns the broker settings, with more overriding the defaults.
 func properties(more map[string]string) map[string]string {
 	p := map[string]string{
 		"message.max.bytes": strconv.Itoa(10<<20 + 64<<10),
-		// How often records are deleted that are older than their topic's retention.
+		// The interval at which retention is enforced.
 		"log.cleaner.backoff.ms": "60000",
-		// A platform that nobody has started for a while still knows where it was.
+		// Keep group offsets even if the platform is not started for a long time.
 		"offsets.retention.minutes": strconv.Itoa(math.MaxInt32),
 	}
 	maps.Copy(p, more)
@@ -55,12 +56,12 @@ type Embedded struct {
 	close     sync.Once
 }
 
-// openMark is there while a broker uses the folder, and after it was killed.
+// openMark is the name of a file that exists while a broker uses the directory. If it exists at
+// startup, the previous broker was killed.
 const openMark = "open"
 
-// StartEmbedded starts a broker. Every write reaches the operating system
-// before it is acknowledged, so data survives the end of the process, kill -9
-// included, but not that of the machine.
+// StartEmbedded starts a broker. Every write reaches the operating system before it is
+// acknowledged, so data survives a process crash, including kill -9, but not a machine crash.
 func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	if cfg.Addr == "" {
 		cfg.Addr = "127.0.0.1:0"
@@ -104,7 +105,7 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 		opts = append(opts, kfake.DataDir(cfg.DataDir))
 	}
 	if e.cluster, err = kfake.NewCluster(opts...); err != nil {
-		_ = e.lock.Close() // does no harm where there is none
+		_ = e.lock.Close() // Close is safe on a nil file
 		return nil, fmt.Errorf("embedded broker at %s: %w", cfg.Addr, err)
 	}
 	if e.sessions, err = watchSessions(e.cluster); err != nil {
@@ -115,7 +116,7 @@ func StartEmbedded(ctx context.Context, cfg EmbeddedConfig) (*Embedded, error) {
 	return e, nil
 }
 
-// openDir locks the folder and mends what a kill left behind.
+// openDir locks the data directory, and repairs it if the previous broker was killed.
 func (e *Embedded) openDir(ctx context.Context) error {
 	var err error
 	if e.lock, err = lockDir(ctx, e.dir); err != nil {
@@ -136,7 +137,7 @@ func (e *Embedded) openDir(ctx context.Context) error {
 // Bootstrap returns the broker's address as host:port.
 func (e *Embedded) Bootstrap() string { return e.bootstrap }
 
-// Close stops the broker and writes all that it has to disk.
+// Close stops the broker and saves its state to disk.
 func (e *Embedded) Close() {
 	e.close.Do(func() {
 		if e.sessions != nil {
@@ -144,14 +145,14 @@ func (e *Embedded) Close() {
 		}
 		e.cluster.Close()
 		if e.dir != "" {
-			_ = os.Remove(filepath.Join(e.dir, openMark)) // else it is recovered, in vain
+			_ = os.Remove(filepath.Join(e.dir, openMark)) // a failure only causes an unnecessary recovery
 			_ = e.lock.Close()
 		}
 	})
 }
 
-// logger passes kfake's log on, one level lower: its information is per
-// request.
+// logger forwards kfake's errors as warnings and its warnings as debug messages. It drops the lower
+// levels, which log every request.
 type logger struct{ l *slog.Logger }
 
 func (l logger) Logf(level kfake.LogLevel, format string, args ...any) {
@@ -164,14 +165,14 @@ func (l logger) Logf(level kfake.LogLevel, format string, args ...any) {
 	}
 }
 
-// lockDir makes this process, and those that inherit the file, the only users
-// of a data folder. The lock ends with the last of them, however that ends. It
-// waits a little for one that is just ending.
+// lockDir takes an exclusive lock on a data directory, waiting up to 2 s for a previous holder to
+// exit. The lock is released when this process and all children that inherit the file have closed
+// it or exited.
 func lockDir(ctx context.Context, dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // in our folder
+	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600) //nolint:gosec // in the data directory
 	if err != nil {
 		return nil, err
 	}
@@ -186,7 +187,7 @@ func lockDir(ctx context.Context, dir string) (*os.File, error) {
 		case <-ctx.Done():
 			_ = f.Close()
 			if errors.Is(err, syscall.EWOULDBLOCK) {
-				return nil, fmt.Errorf("data folder %s is in use by another broker: %w", dir, err)
+				return nil, fmt.Errorf("data directory %s is in use by another broker: %w", dir, err)
 			}
 			return nil, fmt.Errorf("lock %s: %w", dir, err)
 		case <-time.After(20 * time.Millisecond):

@@ -13,40 +13,39 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// kfake loses members of a consumer group while they wait for others:
+// kfake mishandles group members that are waiting for a rebalance:
 //
-//   - One that waits for the answer to a JoinGroup or SyncGroup request for longer than its
-//     session time-out is removed, and never answered.
-//   - One that leaves, or is removed, while it waits for the answer to a SyncGroup request is
-//     counted wrongly: the group then waits for a member that is not there, until the rebalance
-//     time-out.
-//   - One whose connection ends before its JoinGroup request is answered stays for ever, and its
-//     partitions with it.
+//   - A member that waits for a JoinGroup or SyncGroup response for longer than its session
+//     timeout is removed, and never gets a response.
+//   - A member that leaves or is removed while it waits for a SyncGroup response is still
+//     counted, so the group waits for it until the rebalance timeout.
+//   - A member that disconnects before its JoinGroup response keeps its membership and its
+//     partitions forever.
 //
-// So sessions are watched here, from heartbeat to heartbeat; kfake only ends those that say nothing
-// else for long. The rebalance time-out is short. And to kfake, a connection on which somebody
-// joins lasts until that is answered.
+// This file has three workarounds. It expires sessions itself, based on heartbeats, and gives kfake
+// a long session timeout as a fallback. It shortens the rebalance timeout. And it hides a
+// disconnect from kfake until the pending JoinGroup request has a response.
 //
 // A member can still be removed while it waits, for example if the whole process stalls. librdkafka
 // would wait five minutes for the response, so the connection is closed instead, and the member rejoins.
 const (
 	minSession = 500 * time.Millisecond
-	// rebalanceTimeout is how long members have to join again when others come or go.
+	// rebalanceTimeout is the time that members have to rejoin during a rebalance.
 	rebalanceTimeout = 5 * time.Second
 	// longSession is the shortest session timeout that kfake sees. kfake counts it from a member's last
 	// heartbeat even while the member waits for a rebalance, so it must be well above rebalanceTimeout.
 	longSession = 2 * rebalanceTimeout
-	// joinEnd is when the answer to a JoinGroup request is not expected any more.
+	// joinEnd limits the time for which a disconnect is hidden from kfake.
 	joinEnd = 5 * time.Minute
 )
 
-// sessions are those of the members of consumer groups.
+// sessions expires the sessions of consumer group members.
 type sessions struct {
 	client *kgo.Client
 
 	mu       sync.Mutex
 	timeouts map[string]time.Duration // by group
-	members  map[string]*time.Timer   // since their last heartbeat
+	members  map[string]*time.Timer   // session timers by member id, restarted by each heartbeat
 }
 
 func watchSessions(cluster *kfake.Cluster) (*sessions, error) {
@@ -64,14 +63,15 @@ func watchSessions(cluster *kfake.Cluster) (*sessions, error) {
 	return s, nil
 }
 
-// observe learns from a request, and changes it, before kfake sees it.
+// observe updates the session timers for a request, and adjusts its timeouts before kfake handles
+// it.
 func (s *sessions) observe(r kmsg.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch r := r.(type) {
 	case *kmsg.JoinGroupRequest:
 		s.timeouts[r.Group] = time.Duration(r.SessionTimeoutMillis) * time.Millisecond
-		if s.timeouts[r.Group] >= minSession { // else kfake refuses it
+		if s.timeouts[r.Group] >= minSession { // otherwise let kfake reject it
 			r.SessionTimeoutMillis = max(r.SessionTimeoutMillis, int32(longSession.Milliseconds()))
 		}
 		r.RebalanceTimeoutMillis = min(r.RebalanceTimeoutMillis, int32(rebalanceTimeout.Milliseconds()))
@@ -96,7 +96,7 @@ func (s *sessions) forget(member string) {
 	}
 }
 
-// end removes a member that was silent for too long.
+// end removes a member whose session has expired.
 func (s *sessions) end(group, member string) {
 	ctx, cancel := context.WithTimeout(context.Background(), longSession)
 	defer cancel()
@@ -105,7 +105,7 @@ func (s *sessions) end(group, member string) {
 	m := kmsg.NewLeaveGroupRequestMember()
 	m.MemberID = member
 	leave.Members = append(leave.Members, m)
-	_, _ = leave.RequestWith(ctx, s.client) // else kfake notices it later
+	_, _ = leave.RequestWith(ctx, s.client) // after a failure, kfake's own timeout removes it
 }
 
 func (s *sessions) close() {
@@ -117,7 +117,7 @@ func (s *sessions) close() {
 	s.client.Close()
 }
 
-// joinListener accepts connections that last until nobody joins on them.
+// joinListener wraps each accepted connection in a joinConn.
 type joinListener struct{ net.Listener }
 
 // Accept implements net.Listener.
@@ -129,23 +129,24 @@ func (l joinListener) Accept() (net.Conn, error) {
 	return &joinConn{Conn: c, in: bufio.NewReader(c), closed: make(chan struct{})}, nil
 }
 
-// joinConn is the broker's end of a connection. One goroutine reads, one writes.
+// joinConn is the broker's end of a connection. It delays read errors while a JoinGroup request is
+// pending. One goroutine reads, and one writes.
 type joinConn struct {
 	net.Conn
 	in   *bufio.Reader
-	left int // of the request that is being read, in bytes
+	left int // unread bytes of the current request
 
 	mu       sync.Mutex
-	number   uint32        // of the last JoinGroup request
-	answered chan struct{} // is closed when it is; nil: nobody joins
+	number   uint32        // correlation id of the last JoinGroup request
+	answered chan struct{} // closed when its response is written; nil if none is pending
 	overdue  *time.Timer   // disconnects the client if that request gets no response
 
 	once   sync.Once
 	closed chan struct{}
 }
 
-// Read implements net.Conn. A request begins with its size, key, version and number, in 4, 2, 2
-// and 4 bytes.
+// Read implements net.Conn. A request starts with its size, API key, version and correlation id, of
+// 4, 2, 2 and 4 bytes.
 func (c *joinConn) Read(p []byte) (int, error) {
 	if c.left == 0 {
 		head, err := c.in.Peek(12)
@@ -169,7 +170,7 @@ func (c *joinConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// ended returns the error that ended the connection, once nobody joins on it.
+// ended returns err once no JoinGroup request is pending.
 func (c *joinConn) ended(err error) error {
 	c.mu.Lock()
 	answered := c.answered
@@ -184,8 +185,8 @@ func (c *joinConn) ended(err error) error {
 	return err
 }
 
-// Write implements net.Conn. It is called with whole answers, which begin with their size and the
-// number of the request.
+// Write implements net.Conn. p is always a whole response, which starts with its size and
+// correlation id.
 func (c *joinConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	if c.answered != nil && binary.BigEndian.Uint32(p[4:]) == c.number {

@@ -18,12 +18,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// recoverEmbedded mends a data folder whose broker was killed, before kfake reads it.
-// kfake passes over the torn end of a log, but appends behind it, and finds nothing of
-// that again. So torn ends are cut off. It does that itself for the records of
-// partitions, whose indexes have entries of one size.
+// recoverEmbedded repairs the data directory of a killed broker before kfake loads it. kfake
+// ignores a torn tail in its group and producer logs, but appends after it, so later entries would
+// be lost on the next start. This function truncates such tails, and partial entries in the
+// partition indexes. kfake truncates the partition segments itself.
 //
-// It knows the files of the version of kfake that go.mod pins.
+// It depends on the file formats of the kfake version pinned in go.mod.
 func recoverEmbedded(dir string) error {
 	for _, name := range []string{"groups.log", "pids.log"} {
 		if err := cut(filepath.Join(dir, name), validLog); err != nil {
@@ -42,7 +42,7 @@ func recoverEmbedded(dir string) error {
 	return recoverSequences(dir)
 }
 
-// sequences are the last five batches of a producer in a partition, as kfake saves them.
+// sequences describes a producer's last five batches in a partition, in kfake's file format.
 type sequences struct {
 	Producer  int64       `json:"pid"`
 	Topic     string      `json:"topic"`
@@ -61,14 +61,14 @@ type sequence struct {
 	Offset int64 `json:"offset"`
 }
 
-// recoverSequences reads from the partitions what each idempotent producer wrote last. kfake saves that only when it
-// closes, so after a kill it would append a repeated batch again.
+// recoverSequences rebuilds the state of each idempotent producer from the partitions. kfake saves
+// that state only on a clean shutdown, so after a kill it would append a retried batch twice.
 func recoverSequences(dir string) error {
 	segments, err := filepath.Glob(filepath.Join(dir, "partitions", "*-*", "*.dat"))
 	if err != nil {
 		return err
 	}
-	// Their names are offsets without leading zeros.
+	// Segment names are offsets without leading zeros, so shorter names come first.
 	slices.SortStableFunc(segments, func(a, b string) int { return len(a) - len(b) })
 	type key struct {
 		folder   string
@@ -80,14 +80,14 @@ func recoverSequences(dir string) error {
 		dash := strings.LastIndexByte(folder, '-')
 		partition, err := strconv.Atoi(folder[dash+1:])
 		if err != nil {
-			return fmt.Errorf("%s is in no partition: %w", path, err)
+			return fmt.Errorf("%s is not in a partition directory: %w", path, err)
 		}
-		raw, err := os.ReadFile(path) //nolint:gosec // in our folder
+		raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
 		if err != nil {
 			return err
 		}
 		for b := range batches(raw) {
-			const transactional = 0x10 // kfake aborts those, and their producers start anew
+			const transactional = 0x10 // kfake aborts open transactions, and their producers restart
 			if b.ProducerID < 0 || b.Attributes&transactional != 0 {
 				continue
 			}
@@ -108,9 +108,9 @@ func recoverSequences(dir string) error {
 	return os.WriteFile(filepath.Join(dir, "seq_windows.json"), raw, 0o600)
 }
 
-// batches returns the record batches of a segment, up to its end or to a torn one.
+// batches iterates over the record batches of a segment, stopping at the first torn one.
 func batches(raw []byte) iter.Seq[*kmsg.RecordBatch] {
-	const lengthEnd, crcEnd = 12, 21 // each counts what follows it
+	const lengthEnd, crcEnd = 12, 21 // end offsets of the length and CRC fields, which cover the bytes after them
 	table := crc32.MakeTable(crc32.Castagnoli)
 	return func(yield func(*kmsg.RecordBatch) bool) {
 		for b := new(kmsg.RecordBatch); b.ReadFrom(raw) == nil; raw = raw[lengthEnd+b.Length:] {
@@ -121,12 +121,12 @@ func batches(raw []byte) iter.Seq[*kmsg.RecordBatch] {
 	}
 }
 
-// indexEntry is the size of an entry of an index.
+// indexEntry is the size of an index entry in bytes.
 const indexEntry = 15
 
-// cut leaves of a file what is valid, if it exists.
+// truncateInvalid truncates a file to the length returned by valid. It ignores a missing file.
 func cut(path string, valid func([]byte) int) error {
-	raw, err := os.ReadFile(path) //nolint:gosec // in our folder
+	raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -139,7 +139,8 @@ func cut(path string, valid func([]byte) int) error {
 	return nil
 }
 
-// validLog returns how much of a log is whole entries: length, CRC, version, content.
+// validLog returns the length of the prefix of raw that consists of complete entries. An entry has
+// a length, a CRC, a version and the content.
 func validLog(raw []byte) int {
 	table := crc32.MakeTable(crc32.Castagnoli)
 	valid := 0

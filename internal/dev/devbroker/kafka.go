@@ -22,37 +22,36 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// EnvKafka names a running Kafka, as host:port, that tests use instead of an
-// embedded broker of their own.
+// EnvKafka is the environment variable with the host:port of a running Kafka. If it is set, tests
+// use it instead of an embedded broker.
 const EnvKafka = "RKCY_TEST_KAFKA"
 
-// KafkaConfig configures an Apache Kafka.
+// KafkaConfig configures an Apache Kafka cluster.
 type KafkaConfig struct {
-	// DataDir keeps everything, and the logs of the brokers. Empty: a
-	// temporary folder that Close removes.
+	// DataDir holds the brokers' data and log files. If it is empty, a temporary directory is used,
+	// which Close removes.
 	DataDir string
-	// Addr is where the first broker listens, host:port; port 0 picks a free
-	// one. The other brokers and the controllers take free ports. Default
-	// 127.0.0.1:0.
+	// Addr is the listen address of the first broker as host:port. Port 0 selects a free port. The
+	// other brokers and the controllers always use free ports. The default is 127.0.0.1:0.
 	Addr string
-	// Brokers is how many there are, each broker and controller in a process
-	// of its own. Default 1.
+	// Brokers is the number of processes, each of which is both a broker and a controller. The
+	// default is 1.
 	Brokers int
-	// HeapMB is the heap of each, in MiB. Default 512.
+	// HeapMB is the heap size of each broker in MiB. The default is 512.
 	HeapMB int
-	// Optimize lets the JVM use its optimizing compiler, as in production. That takes a core for the first minutes, so
-	// it pays for benchmarks only.
+	// Optimize enables the JVM's optimizing compiler, as in production. It occupies a core for the
+	// first few minutes, so it is worthwhile only for benchmarks.
 	Optimize bool
-	// Properties are settings of the brokers that replace ours.
+	// Properties overrides broker settings.
 	Properties map[string]string
-	// Secure, where set, adds addresses with TLS, authentication and ACLs.
+	// Secure, if not nil, adds listeners with TLS, authentication and ACLs.
 	Secure *Secure
 	Logger *slog.Logger
 
 	detached bool
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns c with zero values replaced by their defaults.
 func (c KafkaConfig) WithDefaults() KafkaConfig {
 	if c.Addr == "" {
 		c.Addr = "127.0.0.1:0"
@@ -69,17 +68,17 @@ func (c KafkaConfig) WithDefaults() KafkaConfig {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every invalid field.
 func (c KafkaConfig) Validate() error {
 	var faults []error
 	if err := loopback(c.Addr); err != nil {
 		faults = append(faults, err)
 	}
 	if c.Brokers < 1 {
-		faults = append(faults, fmt.Errorf("%d brokers", c.Brokers))
+		faults = append(faults, fmt.Errorf("%d brokers; at least 1 is required", c.Brokers))
 	}
 	if c.HeapMB < 128 {
-		faults = append(faults, fmt.Errorf("a heap of %d MiB; a broker needs 128", c.HeapMB))
+		faults = append(faults, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))
 	}
 	if err := errors.Join(faults...); err != nil {
 		return fmt.Errorf("kafka: %w", err)
@@ -87,7 +86,7 @@ func (c KafkaConfig) Validate() error {
 	return nil
 }
 
-// loopback checks that an address is one of this machine only.
+// loopback returns an error unless addr is a valid loopback address.
 func loopback(addr string) error {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
@@ -97,12 +96,12 @@ func loopback(addr string) error {
 		return fmt.Errorf("address %q: port %q is not a number up to 65535", addr, port)
 	}
 	if ip := net.ParseIP(host); host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-		return fmt.Errorf("address %q: brokers for development listen on the loopback interface only", addr)
+		return fmt.Errorf("address %q: development brokers must listen on the loopback interface", addr)
 	}
 	return nil
 }
 
-// Kafka is a running Apache Kafka. Its methods may be called concurrently.
+// Kafka is a running Apache Kafka cluster. It is safe for concurrent use.
 type Kafka struct {
 	cfg       KafkaConfig
 	temporary bool
@@ -113,8 +112,8 @@ type Kafka struct {
 	nodes []*node
 }
 
-// StartKafka starts an Apache Kafka from its jars and returns when it serves
-// groups. On Linux the brokers die with this process, however it ends.
+// StartKafka starts Apache Kafka from its jars, and returns once it serves consumer groups. On
+// Linux, the brokers are killed when this process exits for any reason.
 func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
@@ -140,7 +139,7 @@ func StartKafka(ctx context.Context, cfg KafkaConfig) (*Kafka, error) {
 	if k.lock, err = lockDir(ctx, k.cfg.DataDir); err != nil {
 		return nil, fmt.Errorf("kafka: %w", err)
 	}
-	// A free port may be taken by others before the broker has it.
+	// Retry, because another process can take a free port before the broker binds it.
 	for attempt := 1; ; attempt++ {
 		err = k.start(ctx, java, strings.Join(jars, string(os.PathListSeparator)))
 		if err == nil {
@@ -161,7 +160,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 	if err != nil {
 		return err
 	}
-	free, err := freePorts(4 * k.cfg.Brokers) // two may be for Secure
+	free, err := freePorts(4 * k.cfg.Brokers) // two per broker are reserved for Secure
 	if err != nil {
 		return err
 	}
@@ -181,7 +180,7 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 		k.nodes = append(k.nodes, n)
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, n.controller))
 	}
-	// Formatting takes two seconds, nearly all of it the start of Java.
+	// Format in parallel. It takes two seconds, mostly for starting the JVM.
 	group, gctx := errgroup.WithContext(ctx)
 	for _, n := range k.nodes {
 		group.Go(func() error {
@@ -209,17 +208,17 @@ func (k *Kafka) start(ctx context.Context, java, classpath string) error {
 	return k.ready(ctx, k.nodes, len(k.nodes))
 }
 
-// ready waits until brokers brokers are there and serve groups, or one of nodes has
-// ended.
+// ready waits until the cluster has the given number of brokers and serves consumer groups. It
+// fails if any of nodes exits.
 func (k *Kafka) ready(ctx context.Context, nodes []*node, brokers int) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	for _, n := range nodes {
-		exited := n.exited // of this run; the goroutine may begin when the next is under way
+		exited := n.exited // capture it now, since a restart replaces the channel
 		go func() {
 			select {
 			case <-exited:
-				cancel(fmt.Errorf("broker %d ended: %w", n.index, n.err))
+				cancel(fmt.Errorf("broker %d exited: %w", n.index, n.err))
 			case <-ctx.Done():
 			}
 		}()
@@ -235,9 +234,9 @@ func (k *Kafka) ready(ctx context.Context, nodes []*node, brokers int) error {
 	return nil
 }
 
-// probe makes one round trip of each kind: metadata, group coordinator.
+// probe retries until a metadata request and a group coordinator request both succeed.
 func probe(ctx context.Context, bootstrap string, brokers int) error {
-	cfg := kafka.Config{Bootstrap: bootstrap, ClientID: "devbroker"} // silent: the broker is away at first
+	cfg := kafka.Config{Bootstrap: bootstrap, ClientID: "devbroker"} // no logger, since early failures are expected
 	admin, err := kafka.NewAdmin(cfg)
 	if err != nil {
 		return err
@@ -277,7 +276,7 @@ func addresses(nodes []*node) string {
 	return strings.Join(out, ",")
 }
 
-// clusterID returns the id of the cluster, made when the folder is new.
+// clusterID returns the cluster id stored in the data directory, creating it if necessary.
 func (k *Kafka) clusterID() (string, error) {
 	if err := os.MkdirAll(k.cfg.DataDir, 0o750); err != nil {
 		return "", err
@@ -295,11 +294,11 @@ func (k *Kafka) clusterID() (string, error) {
 	return id, os.WriteFile(file, []byte(id), 0o600)
 }
 
-// freePorts returns addresses that nobody listens on, all different.
+// freePorts returns n distinct loopback addresses that are currently unused.
 func freePorts(n int) ([]string, error) {
 	var out []string
 	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // at once
+		l, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // does not block
 		if err != nil {
 			return nil, err
 		}
@@ -309,7 +308,7 @@ func freePorts(n int) ([]string, error) {
 	return out, nil
 }
 
-// portIsFree says clearly what is wrong when a port is in use.
+// portIsFree returns a descriptive error if addr cannot be bound.
 func portIsFree(ctx context.Context, addr string) error {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
 	if errors.Is(err, syscall.EADDRINUSE) {
@@ -328,15 +327,15 @@ func (k *Kafka) Bootstrap() string {
 	return addresses(k.nodes)
 }
 
-// DataDir returns the folder that keeps everything.
+// DataDir returns the directory that holds the brokers' data and log files.
 func (k *Kafka) DataDir() string { return k.cfg.DataDir }
 
-// Close stops the brokers cleanly, and removes a temporary folder.
+// Close shuts down the brokers, and removes the data directory if it is temporary.
 func (k *Kafka) Close() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	err := k.stopAll()
-	_ = k.lock.Close() // again does no harm
+	_ = k.lock.Close() // closing twice is harmless
 	if k.temporary {
 		err = errors.Join(err, os.RemoveAll(k.cfg.DataDir))
 	}
@@ -346,8 +345,8 @@ func (k *Kafka) Close() error {
 	return nil
 }
 
-// stopGrace is how long a broker may take to stop. The last brokers of
-// several cannot hand over to anybody and would wait for it.
+// stopGrace limits the time for a broker's clean shutdown. The last brokers of a cluster have no
+// peer to hand over to, and would otherwise keep waiting.
 const stopGrace = 20 * time.Second
 
 func (k *Kafka) stopAll() error {
@@ -357,7 +356,7 @@ func (k *Kafka) stopAll() error {
 			if len(k.nodes) == 1 {
 				return n.stop(stopGrace)
 			}
-			// Without a majority of controllers a clean stop may not come to an end.
+			// A clean shutdown can hang once the controller quorum is lost.
 			if err := n.stop(stopGrace / 4); err != nil {
 				k.cfg.Logger.Info("kafka", "stop", err)
 			}
@@ -367,7 +366,7 @@ func (k *Kafka) stopAll() error {
 	return group.Wait()
 }
 
-// PID returns the process of broker i.
+// PID returns the process id of broker i.
 func (k *Kafka) PID(i int) int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -381,8 +380,7 @@ func (k *Kafka) KillBroker(i int) error {
 	return k.nodes[i].kill()
 }
 
-// StartBroker starts broker i again, at the same address, and waits until it
-// is one of the cluster.
+// StartBroker restarts broker i at the same address, and waits until it has joined the cluster.
 func (k *Kafka) StartBroker(ctx context.Context, i int) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -411,7 +409,7 @@ func (k *Kafka) StartBroker(ctx context.Context, i int) error {
 // PauseBroker freezes broker i (SIGSTOP) until ResumeBroker.
 func (k *Kafka) PauseBroker(i int) error { return k.freeze(i, true) }
 
-// ResumeBroker lets a paused broker go on (SIGCONT).
+// ResumeBroker resumes a paused broker (SIGCONT).
 func (k *Kafka) ResumeBroker(i int) error { return k.freeze(i, false) }
 
 func (k *Kafka) freeze(i int, on bool) error {

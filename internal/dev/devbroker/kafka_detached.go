@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// DetachedKafka is an Apache Kafka that outlives the process that started it.
+// DetachedKafka is an Apache Kafka cluster that outlives the process that started it.
 type DetachedKafka struct {
 	Version   string `json:"version"`
 	Bootstrap string `json:"bootstrap"`
@@ -21,11 +21,11 @@ type DetachedKafka struct {
 
 func stateFile(dataDir string) string { return filepath.Join(dataDir, "kafka.json") }
 
-// StartDetachedKafka starts an Apache Kafka that outlives this process, unless
-// one runs on the folder already; fresh tells which. DataDir must be set.
+// StartDetachedKafka starts a cluster that outlives this process. If one is already running in
+// cfg.DataDir, it returns that cluster and fresh is false. cfg.DataDir must be set.
 func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedKafka, fresh bool, err error) {
 	if cfg.DataDir == "" {
-		return DetachedKafka{}, false, errors.New("kafka: a detached one needs a data folder")
+		return DetachedKafka{}, false, errors.New("kafka: a detached cluster needs a data directory")
 	}
 	if there, ok := FindDetachedKafka(cfg.DataDir); ok {
 		return there, false, nil
@@ -49,11 +49,10 @@ func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedK
 	return d, true, nil
 }
 
-// FindDetachedKafka returns the Apache Kafka that runs on a folder. It counts
-// as running while any of its brokers does.
+// FindDetachedKafka returns the cluster in dataDir if at least one of its brokers is running.
 func FindDetachedKafka(dataDir string) (DetachedKafka, bool) {
 	var d DetachedKafka
-	text, err := os.ReadFile(stateFile(dataDir)) //nolint:gosec // the folder is the caller's
+	text, err := os.ReadFile(stateFile(dataDir)) //nolint:gosec // the caller chooses the directory
 	if err != nil || json.Unmarshal(text, &d) != nil {
 		return DetachedKafka{}, false
 	}
@@ -65,8 +64,8 @@ func FindDetachedKafka(dataDir string) (DetachedKafka, bool) {
 	return DetachedKafka{}, false
 }
 
-// isBroker tells whether a process is a broker on a folder: the number may
-// belong to another one by now.
+// isBroker reports whether pid is a broker that uses dataDir. It checks the command line, because
+// the pid may have been reused.
 func isBroker(pid int, dataDir string) bool {
 	if syscall.Kill(pid, 0) != nil {
 		return false
@@ -83,8 +82,8 @@ func isBroker(pid int, dataDir string) bool {
 	return bytes.Contains(line, []byte(abs+string(filepath.Separator)))
 }
 
-// StopDetachedKafka ends the Apache Kafka that runs on a folder, cleanly if
-// that takes less than 20 s; stopped tells whether there was one.
+// StopDetachedKafka shuts down the cluster in dataDir, and kills it if that takes more than 20 s.
+// stopped reports whether a cluster was running.
 func StopDetachedKafka(ctx context.Context, dataDir string) (stopped bool, err error) {
 	d, ok := FindDetachedKafka(dataDir)
 	if !ok {

@@ -25,7 +25,7 @@ import (
 // sha256sum into kafkajars/SHA256SUMS.
 const KafkaVersion = "4.4.0"
 
-// mavenCopy is pinned as the jars are.
+// mavenCopy is the Maven goal that downloads the jars. Its version is pinned too.
 const mavenCopy = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
 
 //go:embed kafkajars/pom.xml
@@ -37,7 +37,7 @@ var kafkaSums []byte
 // sums maps file names to their SHA-256 in hex.
 type sums map[string]string
 
-// parseSums reads what sha256sum writes.
+// parseSums parses the output of sha256sum.
 func parseSums(text []byte) (sums, error) {
 	out := sums{}
 	lines := bufio.NewScanner(bytes.NewReader(text))
@@ -51,8 +51,7 @@ func parseSums(text []byte) (sums, error) {
 	return out, lines.Err()
 }
 
-// verify compares a folder with the sums: nothing may be missing, different
-// or in excess.
+// verify returns an error unless dir contains exactly the listed files, with matching checksums.
 func (s sums) verify(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -95,17 +94,17 @@ func fileSum(path string) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// kafkaJars returns the verified jars in the user's cache, which Maven fills
-// when they are not there. Several processes may do this at once: each
-// downloads into a folder of its own, and the first to rename it wins.
+// kafkaJars returns the paths of the verified jars in the user's cache directory, downloading them
+// with Maven if necessary. Several processes may call it at once: each downloads into a separate
+// temporary directory, and the first rename wins.
 func kafkaJars(ctx context.Context, logger *slog.Logger) ([]string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
-		return nil, fmt.Errorf("kafka: where to keep the jars: %w", err)
+		return nil, fmt.Errorf("kafka: find the cache directory: %w", err)
 	}
 	want, err := parseSums(kafkaSums)
 	if err != nil {
-		return nil, fmt.Errorf("kafka: list of sums: %w", err)
+		return nil, fmt.Errorf("kafka: parse checksums: %w", err)
 	}
 	dir := filepath.Join(cache, "rocketcycle", "kafka-"+KafkaVersion)
 	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
@@ -115,7 +114,7 @@ func kafkaJars(ctx context.Context, logger *slog.Logger) ([]string, error) {
 		}
 	}
 	if err := want.verify(dir); err != nil {
-		return nil, fmt.Errorf("kafka: the jars in %s are not the expected ones; delete that folder to download them again: %w", dir, err)
+		return nil, fmt.Errorf("kafka: the jars in %s are not the expected ones; delete that directory to download them again: %w", dir, err)
 	}
 	jars := make([]string, 0, len(want))
 	for name := range want {
@@ -157,12 +156,12 @@ func downloadJars(ctx context.Context, dir string, want sums) error {
 	return nil
 }
 
-// minJava is the oldest Java that runs the broker.
+// minJava is the oldest Java version that can run the broker.
 const minJava = 17
 
-// findJava returns the java command: that of JAVA_HOME, else of PATH.
+// findJava returns the path of the java command in JAVA_HOME or, if that is unset, in PATH.
 func findJava(ctx context.Context) (string, error) {
-	const help = "Apache Kafka needs a Java of version 17 or later (Debian: apt-get install openjdk-17-jre-headless)"
+	const help = "Apache Kafka needs Java 17 or later (Debian: apt-get install openjdk-17-jre-headless)"
 	java := "java"
 	if home := os.Getenv("JAVA_HOME"); home != "" {
 		java = filepath.Join(home, "bin", "java")
@@ -187,7 +186,7 @@ func findJava(ctx context.Context) (string, error) {
 
 var javaVersion = regexp.MustCompile(`version "(?:1\.)?(\d+)`)
 
-// javaMajor reads the output of java -version.
+// javaMajor returns the major version in the output of java -version.
 func javaMajor(out string) (int, error) {
 	m := javaVersion.FindStringSubmatch(out)
 	if m == nil {

@@ -18,25 +18,25 @@ import (
 	"time"
 )
 
-// node is one broker, which is also a controller, in a process of its own.
+// node is one Kafka process, which is both a broker and a controller.
 type node struct {
 	index      int
 	dir        string
-	addr       string // of clients and other brokers
+	addr       string // listener for clients and other brokers
 	controller string
-	secure     []string // with SASL, and with certificates
+	secure     []string // the SASL listener and the client certificate listener
 	formatArgs []string
 	java       string
 	classpath  string
 	heapMB     int
 	optimize   bool
-	// detached: outlives this process.
+	// detached makes the broker outlive this process.
 	detached bool
 	lock     *os.File
 
 	pid    int
 	exited chan struct{} // closed when the process has ended
-	err    error         // why, once exited is closed
+	err    error         // the exit error; valid once exited is closed
 	paused bool
 }
 
@@ -45,7 +45,7 @@ func (n *node) logConfig() string      { return filepath.Join(n.dir, "log4j2.pro
 func (n *node) serverLog() string      { return filepath.Join(n.dir, "server.log") }
 func (n *node) consoleLog() string     { return filepath.Join(n.dir, "console.log") }
 
-// logSettings makes log4j write to a file, of which the last three are kept.
+// logSettings configures log4j to write to a rotating file with three backups.
 const logSettings = `status = error
 appender.file.type = RollingFile
 appender.file.name = file
@@ -62,11 +62,11 @@ rootLogger.level = info
 rootLogger.appenderRef.file.ref = file
 `
 
-// properties returns the settings of a node of a cluster.
+// properties returns the node's server.properties, with more overriding the defaults.
 func (n *node) properties(voters string, brokers int, more map[string]string) map[string]string {
 	replicas := strconv.Itoa(min(brokers, 3))
 	inSync := strconv.Itoa(min(brokers, 3)/2 + 1)
-	const maxMessage = 10<<20 + 64<<10 // a record of 10 MiB and what is around it
+	const maxMessage = 10<<20 + 64<<10 // a 10 MiB record plus batch overhead
 	p := map[string]string{
 		"node.id":                          strconv.Itoa(n.index + 1),
 		"process.roles":                    "broker,controller",
@@ -84,7 +84,7 @@ func (n *node) properties(voters string, brokers int, more map[string]string) ma
 		"replica.fetch.max.bytes":          strconv.Itoa(maxMessage),
 		"group.initial.rebalance.delay.ms": "0",
 		"group.min.session.timeout.ms":     "500",
-		// Few partitions of the inner topics: a faster start.
+		// Fewer partitions in the internal topics speed up the start.
 		"offsets.topic.num.partitions":                     "4",
 		"offsets.topic.replication.factor":                 replicas,
 		"transaction.state.log.replication.factor":         replicas,
@@ -93,9 +93,9 @@ func (n *node) properties(voters string, brokers int, more map[string]string) ma
 		"share.coordinator.state.topic.num.partitions":     "1",
 		"share.coordinator.state.topic.replication.factor": replicas,
 		"share.coordinator.state.topic.min.isr":            inSync,
-		// Indexes are allocated in advance, one pair per partition.
+		// Each partition preallocates two index files of this size.
 		"log.index.size.max.bytes": strconv.Itoa(1 << 20),
-		// Others take over from a dead broker sooner than in production.
+		// Fail over from a dead broker sooner than in production.
 		"broker.heartbeat.interval.ms": "500",
 		"broker.session.timeout.ms":    "4000",
 	}
@@ -103,7 +103,7 @@ func (n *node) properties(voters string, brokers int, more map[string]string) ma
 	return p
 }
 
-// write puts the node's files in place.
+// write writes the node's configuration files.
 func (n *node) write(properties map[string]string) error {
 	if err := os.MkdirAll(n.dir, 0o750); err != nil {
 		return err
@@ -118,7 +118,7 @@ func (n *node) write(properties map[string]string) error {
 	return os.WriteFile(n.logConfig(), fmt.Appendf(nil, logSettings, n.serverLog()), 0o600)
 }
 
-// format prepares the data folder, once.
+// format initializes the data directory, unless it is already formatted.
 func (n *node) format(ctx context.Context, clusterID string) error {
 	if _, err := os.Stat(filepath.Join(n.dir, "data", "meta.properties")); err == nil {
 		return nil
@@ -156,8 +156,7 @@ func (n *node) start() error {
 	started := make(chan error)
 	exited := make(chan struct{})
 	go func() {
-		// The death of the thread that forked is what the kernel takes for
-		// the death of the parent, so the thread must stay.
+		// Pdeathsig fires when the forking thread exits, so keep that thread alive.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -196,7 +195,7 @@ func (n *node) signal(s syscall.Signal) error {
 	return nil
 }
 
-// stop ends the process, cleanly if that takes less than grace.
+// stop shuts the process down, and kills it if that takes longer than grace.
 func (n *node) stop(grace time.Duration) error {
 	if !n.running() {
 		return nil
@@ -232,7 +231,7 @@ func (n *node) kill() error {
 	return nil
 }
 
-// report returns the last lines that the node wrote.
+// report returns the last lines of the node's log files.
 func (n *node) report() string {
 	var out []string
 	for _, name := range []string{n.consoleLog(), n.serverLog()} {
@@ -256,14 +255,14 @@ func lastBytes(path string, most int64) []byte {
 	return text
 }
 
-// Running reports whether the process of broker i lives.
+// Running reports whether the process of broker i is alive.
 func (k *Kafka) Running(i int) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return i < len(k.nodes) && k.nodes[i].running()
 }
 
-// BrokerDir returns the folder of broker i below a DataDir.
+// BrokerDir returns the directory of broker i within dataDir.
 func BrokerDir(dataDir string, i int) string {
 	return filepath.Join(dataDir, "broker-"+strconv.Itoa(i))
 }

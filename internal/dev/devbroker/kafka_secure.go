@@ -10,23 +10,23 @@ import (
 	"strings"
 )
 
-// Secure makes the brokers listen at two more addresses each, encrypted, where
-// clients have to say who they are, and may do only what ACLs allow. Who comes to
-// the usual addresses, on this machine, may do all.
+// Secure adds two TLS listeners to each broker, one for SASL and one for client certificates. Their
+// clients must authenticate and are subject to ACLs. Clients of the plaintext loopback listener
+// remain superusers.
 type Secure struct {
-	// Cert and Key are what brokers show, CA the authority of clients' certificates;
-	// PEM files, the key in PKCS #8.
+	// Cert and Key are the PEM files of the brokers' certificate and PKCS #8 key. CA is the PEM
+	// file of the CA that signs client certificates.
 	Cert, Key, CA string
-	// Users are the names of SCRAM-SHA-512, with their passwords.
+	// Users maps SCRAM-SHA-512 user names to passwords.
 	Users map[string]string
 }
 
-// SASLBootstrap returns the addresses where clients show a name and a password.
+// SASLBootstrap returns the addresses of the listeners that authenticate by user name and password.
 func (k *Kafka) SASLBootstrap() string {
 	return k.addressesOf(func(n *node) string { return n.secure[0] })
 }
 
-// TLSBootstrap returns the addresses where clients show a certificate.
+// TLSBootstrap returns the addresses of the listeners that authenticate by client certificate.
 func (k *Kafka) TLSBootstrap() string {
 	return k.addressesOf(func(n *node) string { return n.secure[1] })
 }
@@ -41,8 +41,7 @@ func (k *Kafka) addressesOf(of func(*node) string) string {
 	return strings.Join(out, ",")
 }
 
-// addTo gives a node its secure addresses. It returns the settings for them,
-// besides others.
+// addTo assigns the secure listeners to n, and returns their settings merged with more.
 func (s *Secure) addTo(n *node, addrs []string, more map[string]string) (map[string]string, error) {
 	var store bytes.Buffer
 	for _, file := range []string{s.Key, s.Cert} {

@@ -8,23 +8,22 @@ import (
 	"sync"
 )
 
-// Links are the connections of an embedded broker, to hold back what goes over
-// them: nothing of a client whose link is held reaches the broker, and no answer
-// reaches the client, as if one of them were frozen. Safe for concurrent use.
+// Links lets a test freeze the connections of an embedded broker. While a client's link is held, no
+// requests reach the broker and no responses reach the client. It is safe for concurrent use.
 type Links struct {
 	mu      sync.Mutex
 	held    map[string]bool
 	changed chan struct{}
 }
 
-// NewLinks returns links of which none is held.
+// NewLinks returns a Links that holds no connections.
 func NewLinks() *Links { return &Links{held: map[string]bool{}, changed: make(chan struct{})} }
 
-// Hold holds back the links of the clients whose id begins with a text, those
-// that are there and new ones: of all if it is empty.
+// Hold freezes all current and future connections of clients whose id starts with client. An empty
+// prefix matches every client.
 func (l *Links) Hold(client string) { l.set(client, true) }
 
-// Release lets go what was held back.
+// Release undoes a call of Hold with the same prefix.
 func (l *Links) Release(client string) { l.set(client, false) }
 
 func (l *Links) set(client string, held bool) {
@@ -39,8 +38,7 @@ func (l *Links) set(client string, held bool) {
 	l.changed = make(chan struct{})
 }
 
-// state reports whether the link of a client is held, and what tells that it may
-// have changed.
+// state reports whether a client's link is held. The channel is closed when that may have changed.
 func (l *Links) state(client string) (bool, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +79,8 @@ type linkConn struct {
 	once  sync.Once
 
 	closed chan struct{}
-	// client is set once known is closed, which is before the first write.
+	// client is the client id. It is valid once known is closed, which happens before the first
+	// write.
 	client string
 	known  chan struct{}
 	named  bool
@@ -122,7 +121,7 @@ func (c *linkConn) Close() error {
 	return c.Conn.Close()
 }
 
-// pass returns when the link is not held; false if it is gone.
+// pass blocks while the link is held. It returns false if the connection is closed first.
 func (c *linkConn) pass() bool {
 	for {
 		held, changed := c.links.state(c.client)
@@ -137,15 +136,15 @@ func (c *linkConn) pass() bool {
 	}
 }
 
-// clientOf reads ahead what id the first request of a connection has: behind size,
-// kind, version and number there is its length and its text.
+// clientOf peeks at the client id in a connection's first request. The id is a length-prefixed
+// string after the size, API key, version and correlation id.
 func clientOf(in *bufio.Reader) (string, error) {
 	const before = 4 + 2 + 2 + 4
 	head, err := in.Peek(before + 2)
 	if err != nil {
 		return "", err
 	}
-	n := int(int16(binary.BigEndian.Uint16(head[before:]))) //nolint:gosec // -1: there is none
+	n := int(int16(binary.BigEndian.Uint16(head[before:]))) //nolint:gosec // -1 means null
 	if n <= 0 || before+2+n > in.Size() {
 		return "", nil
 	}

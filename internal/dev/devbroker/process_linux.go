@@ -2,8 +2,8 @@ package devbroker
 
 import "syscall"
 
-// processAttributes puts a process out of reach of the terminal's Ctrl-C, and
-// lets it die with the parent unless it is detached.
+// processAttributes shields a child process from the terminal's Ctrl-C. Unless it is detached, the
+// child is killed when its parent dies.
 func processAttributes(detached bool) *syscall.SysProcAttr {
 	if detached {
 		return &syscall.SysProcAttr{Setsid: true}

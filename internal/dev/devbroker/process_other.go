@@ -4,8 +4,8 @@ package devbroker
 
 import "syscall"
 
-// processAttributes puts a process out of reach of the terminal's Ctrl-C. Only
-// Linux can tie its life to that of the parent.
+// processAttributes shields a child process from the terminal's Ctrl-C. Only Linux can kill the
+// child when its parent dies.
 func processAttributes(detached bool) *syscall.SysProcAttr {
 	if detached {
 		return &syscall.SysProcAttr{Setsid: true}

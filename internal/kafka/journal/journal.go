@@ -1,5 +1,5 @@
-// Package journal lets one writer at a time commit to a partition; see "One writer" in docs/design.md. Its
-// tests share a broker with those of package kafka, and are there.
+// Package journal implements single-writer commits to a partition; see "One writer" in
+// docs/design.md. Its tests are in package kafka, where they share a broker with other tests.
 package journal
 
 import (
@@ -17,16 +17,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Journal is a partition with one writer at a time, who knows of each record whether it
-// counts: whether nobody has taken the partition over before it. There is no lock and no
-// lease, only the order of the log:
+// Journal is a partition with one writer at a time. The writer learns for each record whether it is
+// committed, that is, whether it precedes any takeover. Fencing relies only on the order of the
+// log, not on a lock or a lease:
 //
-//   - A writer begins with a claim, which has a number that nobody else has.
-//   - A record counts unless a claim of another writer, or a seal of its own, lies before it.
-//   - So one that is acknowledged right behind the one before it counts. What lies in
-//     between has to be looked at.
+//   - A writer starts by appending an acquisition record with a unique writer id.
+//   - A record is committed unless another writer's acquisition, or a seal for its own
+//     writer, precedes it.
+//   - A record that directly follows the writer's previous one is therefore committed.
+//     If there is a gap, the writer must read the records in the gap.
 //
-// Whoever wants to know what a writer has left seals it, and reads up to the seal.
+// To recover a writer's commits, seal it and read up to the seal (see Read).
 type Journal struct {
 	cfg    kafka.Config
 	p      *kafka.Producer
@@ -35,11 +36,11 @@ type Journal struct {
 	next   atomic.Int64
 }
 
-// ErrLost says that a journal has another writer now, or that it is not known whether a record
-// is in it. Its former writer drops all that it has in memory, and begins anew.
+// ErrLost means that another writer has taken over the journal, or that the outcome of an append is
+// unknown. The writer must discard its in-memory state and restore from the log.
 var ErrLost = errors.New("kafka: the journal belongs to another writer, or a record may be missing")
 
-// Kinds of journal records: the first byte of their key, which the writer follows.
+// Kinds of journal records. A record's key consists of its kind followed by the writer id.
 const (
 	journalClaim  = 'c'
 	journalSeal   = 's'
@@ -57,17 +58,17 @@ func parseJournalKey(key []byte) (kind byte, writer uint64) {
 	return key[0], binary.BigEndian.Uint64(key[1:])
 }
 
-// ends reports whether no later record of a writer counts.
+// ends reports whether a record with the given kind and writer id (by) fences writer.
 func ends(writer uint64, kind byte, by uint64) bool {
 	return kind == journalClaim && by != writer || kind == journalSeal && by == writer
 }
 
-// Acquire makes the caller the only writer of a partition.
+// Acquire makes the caller the only writer of a partition, fencing all earlier writers.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
 	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
 	if err != nil {
-		return nil, fmt.Errorf("kafka: claim journal %s[%d]: %w", tp.Topic, tp.Partition, err)
+		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	j.next.Store(at + 1)
 	return j, nil
@@ -79,17 +80,18 @@ func appendOne(ctx context.Context, p *kafka.Producer, tp record.TopicPartition,
 	return last[tp], err
 }
 
-// Partition returns where the journal is.
+// Partition returns the journal's partition.
 func (j *Journal) Partition() record.TopicPartition { return j.tp }
 
-// Writer returns the number of the writer; it is not 0.
+// Writer returns the writer id, which is never 0.
 func (j *Journal) Writer() uint64 { return j.writer }
 
-// Next returns the offset of the next record. Safe for concurrent use.
+// Next returns the expected offset of the next record. It is safe for concurrent use.
 func (j *Journal) Next() int64 { return j.next.Load() }
 
-// Append writes a record and returns its offset once it is certain that it counts. After an
-// error, ErrLost, it may count or not. One goroutine appends.
+// Append writes a record and returns its offset once the record is known to be committed. Every
+// error wraps ErrLost, and means that the record may or may not be committed. Append must not be
+// called concurrently.
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 	at, err := appendOne(ctx, j.p, j.tp, journalKey(journalRecord, j.writer), value)
 	if err == nil && at != j.next.Load() && !failpoint.Off(failpoint.JournalOrder) {
@@ -102,13 +104,14 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 	return at, nil
 }
 
-// undisturbed looks at what lies before an offset: seals of former writers, and what those have
-// written too late, change nothing. If some of it is deleted already, this writer has been frozen
-// for long: nobody deletes what the partitions of the present writer may need.
+// checkGap returns an error if the records between the writer's last record and the offset before
+// fence the writer. Seals for earlier writers and their late records are harmless. A deleted record
+// is an error: retention keeps everything that the current writer's partitions need, so this writer
+// must have been frozen and replaced.
 func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 	next := j.next.Load()
 	if before < next {
-		return fmt.Errorf("%s[%d] has lost records: it ended at %d, and goes on at %d", j.tp.Topic, j.tp.Partition, next, before)
+		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d", j.tp.Topic, j.tp.Partition, next, before)
 	}
 	r, err := kafka.NewReader(j.cfg)
 	if err != nil {
@@ -116,9 +119,9 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 	}
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
-		// One of its own is from an append whose answer was lost.
+		// A record with this writer's id comes from an append whose response was lost.
 		if kind, by := parseJournalKey(r.Key); ends(j.writer, kind, by) || by == j.writer {
-			return fmt.Errorf("%s[%d] has a record at %d that ends this writer", r.Topic, r.Partition, r.Offset)
+			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next {
 			next++
@@ -126,13 +129,14 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 		return nil
 	})
 	if err == nil && next != before {
-		err = fmt.Errorf("%s[%d] has lost the record at %d, which may have ended this writer", j.tp.Topic, j.tp.Partition, next)
+		err = fmt.Errorf("%s[%d] has lost the record at %d, which may have fenced this writer", j.tp.Topic, j.tp.Partition, next)
 	}
 	return err
 }
 
-// Read gives fn every record of a writer that counts, from an offset behind its claim on,
-// and ends the writer: no later record counts. If a record that it needs was deleted, it returns a DATA_LOSS error.
+// Read fences writer and calls fn for each of its committed records, starting at offset from, which
+// must be after the writer's acquisition. If a required record was deleted, Read returns a
+// DATA_LOSS error.
 func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition, writer uint64, from int64, fn func(value []byte) error) error {
 	r, err := kafka.NewReader(cfg)
 	if err != nil {
@@ -167,8 +171,8 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 	if want < next {
 		return missing()
 	}
-	// Nobody has taken it over yet. A seal also proves where the log ends, since a broker that
-	// does not lead any more gets none acknowledged.
+	// The writer is not fenced yet, so seal it. The seal also proves where the log ends, since a
+	// deposed leader cannot acknowledge it.
 	sealed, err := appendOne(ctx, p, tp, journalKey(journalSeal, writer), nil)
 	if err != nil {
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)

@@ -11,11 +11,11 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// EnvKafka names a running broker, as host:port, that tests use instead of
-// one of their own.
+// EnvKafka is the environment variable with the host:port of a running broker. If it is set, tests
+// use that broker instead of starting an embedded one.
 const EnvKafka = devbroker.EnvKafka
 
-// Broker returns the address of a broker that lives as long as the test.
+// Broker returns the address of a broker that runs until the test ends.
 func Broker(t testing.TB) string {
 	t.Helper()
 	if at := os.Getenv(EnvKafka); at != "" {
@@ -29,7 +29,7 @@ func Broker(t testing.TB) string {
 	return b.Bootstrap()
 }
 
-// Config returns the configuration of clients of Broker.
+// Config returns a client configuration for Broker(t).
 func Config(t testing.TB) kafka.Config {
 	t.Helper()
 	level := slog.LevelWarn
@@ -41,13 +41,13 @@ func Config(t testing.TB) kafka.Config {
 	}
 }
 
-// Name returns a name that no other test uses, on a broker that tests share.
+// Name returns prefix with a random suffix, so that tests can share a broker.
 func Name(prefix string) string { return prefix + "-" + strings.ToLower(rand.Text()[:10]) }
 
 type testWriter struct{ t testing.TB }
 
 func (w testWriter) Write(p []byte) (int, error) {
-	// A goroutine that the test waits for in a cleanup may still log.
+	// t.Log panics after the test has ended, and a goroutine may still log during cleanup.
 	defer func() { _ = recover() }()
 	w.t.Log(strings.TrimSuffix(string(p), "\n"))
 	return len(p), nil

@@ -1,5 +1,5 @@
-// Package kafkatest gives tests a broker: one in the process, or the one that
-// RKCY_TEST_KAFKA names, so that the same tests run on both.
+// Package kafkatest provides a broker for tests. It is embedded unless RKCY_TEST_KAFKA names a
+// running broker, so the same tests run against both.
 //
 //	cfg := kafkatest.Config(t)
 //	topic := kafkatest.Name("orders") // no other test uses it

@@ -112,7 +112,7 @@ func TestExplainRunsWhatReads(t *testing.T) {
 			}
 			continue
 		}
-		if txn.AsError(err).Details[errdetail.Plan] == "" || !strings.Contains(err.Error(), "step 0 look") || (ended != nil) != strings.Contains(err.Error(), `refused: "there is no\nb"`) {
+		if txn.AsError(err).Details[errdetail.Plan] == "" || !strings.Contains(err.Error(), "step 0 look") || (ended != nil) != strings.Contains(err.Error(), `rejected: "there is no\nb"`) {
 			t.Errorf("a request that ended with %v: %v", ended, err)
 		}
 	}

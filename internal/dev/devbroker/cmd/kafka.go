@@ -24,7 +24,7 @@ func start(logger *slog.Logger) *cobra.Command {
 	var foreground bool
 	var within time.Duration
 	cmd := &cobra.Command{
-		Use: "start", Short: "start it in the background and print its address; does nothing if it runs", Args: cobra.NoArgs,
+		Use: "start", Short: "Start Kafka in the background, unless it is running, and print its address", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := context.WithTimeout(cmd.Context(), within)
 			defer cancel()
@@ -42,7 +42,7 @@ func start(logger *slog.Logger) *cobra.Command {
 				return err
 			}
 			if !fresh {
-				logger.Info("kafka runs already", "data_dir", cfg.DataDir)
+				logger.Info("kafka is already running", "data_dir", cfg.DataDir)
 			}
 			cmd.Println(k.Bootstrap)
 			return nil
@@ -50,46 +50,46 @@ func start(logger *slog.Logger) *cobra.Command {
 	}
 	cmd.SetOut(os.Stdout)
 	f := cmd.Flags()
-	f.StringVar(&cfg.Addr, "addr", "127.0.0.1:9092", "where the first broker listens; port 0 picks a free one")
-	f.StringVar(&cfg.DataDir, "data-dir", defaultDir, "folder of the data and the logs")
+	f.StringVar(&cfg.Addr, "addr", "127.0.0.1:9092", "listen address of the first broker; port 0 picks a free one")
+	f.StringVar(&cfg.DataDir, "data-dir", defaultDir, "directory for data and log files")
 	f.IntVar(&cfg.Brokers, "brokers", 1, "number of brokers")
-	f.IntVar(&cfg.HeapMB, "heap", 512, "heap of each broker, MiB")
-	f.BoolVar(&foreground, "foreground", false, "stay until interrupted, then stop it")
-	f.DurationVar(&within, "within", 2*time.Minute, "give up after this time")
+	f.IntVar(&cfg.HeapMB, "heap", 512, "heap size of each broker in MiB")
+	f.BoolVar(&foreground, "foreground", false, "run in the foreground until interrupted")
+	f.DurationVar(&within, "within", 2*time.Minute, "time limit for the start")
 	return cmd
 }
 
 func stop() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
-		Use: "stop", Short: "stop it; does nothing if it does not run", Args: cobra.NoArgs,
+		Use: "stop", Short: "Stop Kafka if it is running", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			stopped, err := devbroker.StopDetachedKafka(cmd.Context(), dir)
 			if err == nil && !stopped {
-				cmd.PrintErrln("kafka does not run on", dir)
+				cmd.PrintErrln("kafka is not running in", dir)
 			}
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&dir, "data-dir", defaultDir, "folder of the data and the logs")
+	cmd.Flags().StringVar(&dir, "data-dir", defaultDir, "directory for data and log files")
 	return cmd
 }
 
 func status() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
-		Use: "status", Short: "print its address; fails if it does not run", Args: cobra.NoArgs,
+		Use: "status", Short: "Print the address of Kafka, or fail if it is not running", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			k, ok := devbroker.FindDetachedKafka(dir)
 			if !ok {
-				return fmt.Errorf("kafka does not run on %s", dir)
+				return fmt.Errorf("kafka is not running in %s", dir)
 			}
 			cmd.Printf("%s (version %s, processes %v)\n", k.Bootstrap, k.Version, k.PIDs)
 			return nil
 		},
 	}
 	cmd.SetOut(os.Stdout)
-	cmd.Flags().StringVar(&dir, "data-dir", defaultDir, "folder of the data and the logs")
+	cmd.Flags().StringVar(&dir, "data-dir", defaultDir, "directory for data and log files")
 	return cmd
 }
 
@@ -97,7 +97,7 @@ func run(logger *slog.Logger) *cobra.Command {
 	cfg := devbroker.KafkaConfig{Logger: logger}
 	cmd := &cobra.Command{
 		Use:   "run -- COMMAND [ARGUMENTS]",
-		Short: "run a command beside a fresh Kafka, whose address is in " + devbroker.EnvKafka,
+		Short: "Run a command against a temporary Kafka, whose address is in " + devbroker.EnvKafka,
 		Args:  cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			ctx, cancel := context.WithTimeout(cmd.Context(), 2*time.Minute)
@@ -115,13 +115,13 @@ func run(logger *slog.Logger) *cobra.Command {
 		},
 	}
 	cmd.Flags().IntVar(&cfg.Brokers, "brokers", 1, "number of brokers")
-	cmd.Flags().IntVar(&cfg.HeapMB, "heap", 512, "heap of each broker, MiB")
+	cmd.Flags().IntVar(&cfg.HeapMB, "heap", 512, "heap size of each broker in MiB")
 	return cmd
 }
 
-// runBeside runs a command to its end. A signal goes to the command, and a
-// command that does not end within 10 s of it is killed. A Ctrl-C of a
-// terminal reaches the command without our help.
+// runBeside runs a command with the broker address in its environment, and waits for it. It
+// forwards signals, and kills the command if it is still running 10 s after the first one. Ctrl-C
+// is not forwarded, because the terminal sends it to the command too.
 func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
@@ -130,7 +130,7 @@ func runBeside(ctx context.Context, bootstrap string, args []string) error {
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
 
-	c := exec.Command(args[0], args[1:]...) //nolint:gosec,noctx // what the user asked for; see below for its end
+	c := exec.Command(args[0], args[1:]...) //nolint:gosec,noctx // the user's command; the loop below stops it
 	c.Env = append(os.Environ(), devbroker.EnvKafka+"="+bootstrap)
 	c.Stdin, c.Stdout, c.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := c.Start(); err != nil {

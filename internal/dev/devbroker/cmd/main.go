@@ -1,4 +1,4 @@
-// Command cmd starts and stops an Apache Kafka for development and tests.
+// Command cmd starts and stops Apache Kafka for development and tests.
 //
 //	go run ./internal/dev/devbroker/cmd kafka start
 //	go run ./internal/dev/devbroker/cmd kafka run -- go test ./...
@@ -31,7 +31,7 @@ func main() {
 	}
 }
 
-// exitCode is what a shell would say.
+// exitCode returns the exit status that a shell would report.
 func exitCode(exit *exec.ExitError) int {
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		return 128 + int(status.Signal())
@@ -41,9 +41,9 @@ func exitCode(exit *exec.ExitError) int {
 
 func root(logger *slog.Logger) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "devbroker", Short: "brokers for development and tests", SilenceErrors: true, SilenceUsage: true,
+		Use: "devbroker", Short: "Manage brokers for development and tests", SilenceErrors: true, SilenceUsage: true,
 	}
-	kafka := &cobra.Command{Use: "kafka", Short: "an Apache Kafka from its jars"}
+	kafka := &cobra.Command{Use: "kafka", Short: "Run Apache Kafka from its jars"}
 	kafka.AddCommand(start(logger), stop(), status(), run(logger))
 	cmd.AddCommand(kafka)
 	return cmd
