@@ -16,8 +16,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Who asks when the time is nearly up gets an answer or the end of the context. The
-// library once freed such a request while it worked on it, and the process was gone.
+// A request whose deadline is about to expire returns either a result or the context's error. The
+// library used to free such a request while still using it, which crashed the process.
 func TestOffsetsAtTheLastMoment(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
@@ -60,7 +60,7 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	}
 }
 
-// The same of groups, whose coordinators have to be found first.
+// This is the same scenario for group requests, which must first find the coordinator.
 func TestGroupsAtTheLastMoment(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
@@ -86,8 +86,7 @@ func TestGroupsAtTheLastMoment(t *testing.T) {
 	must[map[string]kafka.GroupInfo](t)(b.admin.DescribeGroups(ctx, []string{kafkatest.Name("g")}))
 }
 
-// Offsets of what does not exist are refused, also if it did when somebody asked
-// before.
+// Requesting the offsets of a missing topic fails, even if the topic existed at an earlier request.
 func TestOffsetsOfWhatDoesNotExist(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
@@ -96,7 +95,7 @@ func TestOffsetsOfWhatDoesNotExist(t *testing.T) {
 	mustNot(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
 	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name("nowhere")}} {
 		var err error
-		await(ctx, t, "an error", func() bool { // a broker hears of a deletion a moment later
+		await(ctx, t, "an error", func() bool { // the deletion takes a moment to reach the broker
 			_, err = b.admin.EndOffsets(ctx, []record.TopicPartition{tp})
 			return err != nil
 		})

@@ -17,8 +17,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// What many send at once shares records of the log, and everybody who reads gets each
-// record once, whole packs at a time.
+// Concurrent sends share aggregated records, and every kind of reader gets each inner record once.
 func TestPacker(t *testing.T) {
 	t.Parallel()
 	const senders = 200
@@ -40,7 +39,7 @@ func TestPacker(t *testing.T) {
 
 	ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)}))
 	if in := ends[b.tp(0)] + ends[b.tp(1)]; in >= senders {
-		t.Errorf("%d records take %d in the log", senders, in)
+		t.Errorf("%d sends were not aggregated: the log has %d records", senders, in)
 	}
 	seen := map[string]int{}
 	reader := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
@@ -50,7 +49,7 @@ func TestPacker(t *testing.T) {
 		var number uint64
 		must[int64](t)(reader.ReadTo(ctx, b.tp(p), 0, func(r record.Record) error {
 			if r.Offset != next {
-				t.Errorf("offset %d after one that goes on at %d", r.Offset, next)
+				t.Errorf("got offset %d, want %d", r.Offset, next)
 			}
 			if number++; !writerid.IsEdge(r.Writer) || r.Sequence != number {
 				t.Errorf("request %d has writer %x and number %d", number, r.Writer, r.Sequence)
@@ -78,11 +77,11 @@ func TestPacker(t *testing.T) {
 	}
 }
 
-// A caller that stops waiting hears so at once; one whose producer is gone hears that.
+// Send fails if its context is cancelled, the topic is missing or the aggregator is closed.
 func TestPackerErrors(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 1)
-	b.cfg.SendTimeout = time.Second // it waits that long for a topic
+	b.cfg.SendTimeout = time.Second // limits the wait for a missing topic
 	packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -25,7 +25,7 @@ func (b *bed) fill(tb testing.TB, n int) {
 	}
 }
 
-// BenchmarkPoll is the cost of taking one record from a group.
+// BenchmarkPoll measures the cost per record of polling a group.
 func BenchmarkPoll(b *testing.B) {
 	bed := newBed(b, 1)
 	bed.fill(b, b.N)
@@ -45,7 +45,7 @@ func BenchmarkPoll(b *testing.B) {
 	}
 }
 
-// BenchmarkAppend is the time of one record of a journal: of a commit.
+// BenchmarkAppend measures the latency of a journal append, which is one commit.
 func BenchmarkAppend(b *testing.B) {
 	for _, size := range []int{200, 200_000} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
@@ -61,8 +61,8 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkReadTo is what a restore costs besides the records: a reader, and
-// the end of a partition.
+// BenchmarkReadTo measures the fixed cost of a restore: creating a reader and finding the end of a
+// partition.
 func BenchmarkReadTo(b *testing.B) {
 	bed := newBed(b, 1)
 	bed.fill(b, 1)
@@ -71,7 +71,7 @@ func BenchmarkReadTo(b *testing.B) {
 	}
 }
 
-// BenchmarkSend is the time of one record of the idempotent producer.
+// BenchmarkSend measures the latency of sending one record.
 func BenchmarkSend(b *testing.B) {
 	bed := newBed(b, 1)
 	value := make([]byte, 200)

@@ -27,7 +27,7 @@ func TestDeliver(t *testing.T) {
 		t.Errorf("last offsets %v", last)
 	}
 	if last = must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, nil).Wait(ctx)); len(last) != 0 {
-		t.Errorf("last offsets %v of nothing", last)
+		t.Errorf("an empty delivery returned offsets %v", last)
 	}
 	var got []record.Record
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
@@ -45,8 +45,7 @@ func TestDeliver(t *testing.T) {
 	}
 }
 
-// Whoever delivers hears of a record that cannot be written, and the next delivery is as good as
-// ever.
+// A record that cannot be written fails its delivery, but not the next one.
 func TestDeliveryFails(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -65,7 +64,7 @@ func TestDeliveryFails(t *testing.T) {
 	b.wantValues(ctx, t, "before", "after", "before", "after")
 }
 
-// More than the queue takes at once waits.
+// A delivery that exceeds the queue's capacity waits for space.
 func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -81,7 +80,7 @@ func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
 	b.wantValues(ctx, t, want...)
 }
 
-// A producer of the library that refuses everything is replaced before anything is lost.
+// After a fatal error, the library's producer is replaced without losing a record.
 func TestDeliveryAfterAFatalError(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -93,7 +92,7 @@ func TestDeliveryAfterAFatalError(t *testing.T) {
 	b.wantValues(ctx, t, "before", "after", "sent")
 }
 
-// Nobody waits for a producer that is closed.
+// Closing a producer ends the wait for its deliveries.
 func TestDeliveryOfAClosedProducer(t *testing.T) {
 	t.Parallel()
 	p := must[*kafka.Producer](t)(kafka.NewProducer(kafka.Config{Bootstrap: "127.0.0.1:1"}))

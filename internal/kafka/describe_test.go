@@ -12,7 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// What nobody is in has no members, and topics show replicas and settings.
+// An unknown group has no members, and a topic reports its replicas and configuration.
 func TestDescribe(t *testing.T) {
 	cfg := kafkatest.Config(t)
 	admin, err := kafka.NewAdmin(cfg)
@@ -38,7 +38,7 @@ func TestDescribe(t *testing.T) {
 	}
 }
 
-// Several partitions are read to their ends, each in order, and no further.
+// FollowMany reads each partition in order, and stops at the given end offsets.
 func TestFollowMany(t *testing.T) {
 	cfg := kafkatest.Config(t)
 	admin, err := kafka.NewAdmin(cfg)
@@ -88,7 +88,7 @@ func TestFollowMany(t *testing.T) {
 	if a, b := strings.Join(got[0], " "), len(got[1]); a != "a7 a8 a9" || b != 10 || len(got[2]) != 0 {
 		t.Errorf("got %v", got)
 	}
-	// Without ends it goes on until the context ends, and an error ends it.
+	// Without end offsets, it continues until the context is done or the callback fails.
 	ctx, cancel := context.WithCancel(t.Context())
 	send(2, "late")
 	if err := reader.FollowMany(ctx, map[record.TopicPartition]int64{tps[2]: 0}, nil, func(batch []record.Record) error {

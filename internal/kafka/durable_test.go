@@ -20,21 +20,20 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// careless are settings with which a producer is answered before the other
-// replicas have its record. The platform file cannot have them.
+// unsafeAcks returns producer settings with which the leader acknowledges a record before it is
+// replicated. A platform file cannot set them.
 func careless() map[string]string {
 	return map[string]string{"acks": "1", "enable.idempotence": "false"}
 }
 
-// Every record is acknowledged by all replicas in sync. The broker of this test
-// looks at what it is asked for.
+// Producers request acks=all. The test inspects the produce requests at the broker.
 func TestEmbeddedEveryReplicaIsAsked(t *testing.T) {
 	for name, c := range map[string]struct {
 		extra map[string]string
 		want  []int16
 	}{
-		"as it is":     {nil, []int16{-1}},
-		"switched off": {careless(), []int16{1}},
+		"default": {nil, []int16{-1}},
+		"acks=1":  {careless(), []int16{1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t")))
@@ -61,11 +60,10 @@ func TestEmbeddedEveryReplicaIsAsked(t *testing.T) {
 	}
 }
 
-// With one of two replicas gone, nobody is told that a record is safe which the
-// other has alone.
+// With one of two replicas down, the remaining one must not acknowledge any record.
 func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	if os.Getenv(kafkatest.EnvKafka) == "" || testing.Short() {
-		t.Skip("the embedded broker has no replicas; \"make test-all SLICE=kafka-core\" starts brokers that have")
+		t.Skip("the embedded broker has no replicas; \"make test-all SLICE=kafka-core\" runs this test on Apache Kafka")
 	}
 	k := must[*devbroker.Kafka](t)(devbroker.StartKafka(within(t, 2*time.Minute), devbroker.KafkaConfig{Brokers: 2, HeapMB: 256}))
 	defer func() { mustNot(t, k.Close()) }()
@@ -83,7 +81,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
 	journal := must[*journal.Journal](t)(journal.Acquire(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
-	// acknowledged returns how many partitions take a record.
+	// acknowledged returns the number of partitions that acknowledge a record.
 	acknowledged := func(p *kafka.Producer, patience time.Duration) (n int64) {
 		var g sync.WaitGroup
 		var ok atomic.Int64
@@ -117,7 +115,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 		t.Error("a journal was written with one replica of two")
 	}
 	if n := acknowledged(off, 30*time.Second); n == 0 {
-		t.Error("switched off, the replica that is left should have acknowledged")
+		t.Error("with acks=1, the remaining replica should have acknowledged")
 	}
-	mustNot(t, k.KillBroker(0)) // which would wait for the other one
+	mustNot(t, k.KillBroker(0)) // a clean shutdown would wait for the dead broker
 }

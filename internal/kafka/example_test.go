@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// All code finds the partition of a key by the same function.
+// Every component uses this function to find the partition of a key.
 func ExamplePartitionFor() {
 	for _, key := range []string{"alice", "bob", "carol"} {
 		fmt.Println(key, record.PartitionFor([]byte(key), 4))
@@ -20,7 +20,7 @@ func ExamplePartitionFor() {
 	// carol 2
 }
 
-// A record is written and read again, up to the end that the topic has now.
+// This example writes a record, and then reads the partition up to its current end.
 func ExampleReader() {
 	ctx := context.Background()
 	broker, err := devbroker.StartEmbedded(ctx, devbroker.EmbeddedConfig{})

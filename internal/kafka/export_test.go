@@ -2,13 +2,13 @@ package kafka
 
 import "github.com/confluentinc/confluent-kafka-go/v2/kafka"
 
-// For tests in package stream_test.
+// Exported for the tests in package kafka_test.
 var (
 	SendError   = sendError
 	ErrNoOffset = errNoOffset
 )
 
-// Break makes the library's producer refuse everything from now on.
+// Break injects a fatal error into the library's producer.
 func (p *Producer) Break() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -60,7 +60,7 @@ func TestGroupStartsPaused(t *testing.T) {
 	if got := take(3); !slices.Equal(got, want[2:]) {
 		t.Errorf("from offset 2: %q", got)
 	}
-	mustNot(t, m.Start(b.tp(0), 0)) // back again
+	mustNot(t, m.Start(b.tp(0), 0)) // seek backward
 	if got := take(5); !slices.Equal(got, want) {
 		t.Errorf("from offset 0: %q", got)
 	}
@@ -77,8 +77,7 @@ func TestGroupStartsPaused(t *testing.T) {
 	}
 }
 
-// inBothWays runs a test with members that get their partitions eagerly, and
-// cooperatively.
+// withBothProtocols runs a test with eager and with cooperative rebalancing.
 func inBothWays(t *testing.T, test func(t *testing.T, cooperative bool)) {
 	for name, cooperative := range map[string]bool{"eager": false, "cooperative": true} {
 		t.Run(name, func(t *testing.T) { test(t, cooperative) })
@@ -106,8 +105,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 		b.write(ctx, t, batch...)
 	}
 	await(ctx, t, "all is read", func() bool { return len(first.got())+len(second.got()) >= partitions*perPartition })
-	// The second goes on where nothing was committed: from the beginning, with what it
-	// is given.
+	// Nothing was committed, so the second member reads its new partitions from the beginning.
 	again := partitions
 	if cooperative {
 		again -= len(second.owns())
@@ -126,7 +124,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	}
 }
 
-// A member can leave before it has seen what it was assigned.
+// A member can be closed before it has polled its assignment.
 func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 	t.Parallel()
 	inBothWays(t, func(t *testing.T, cooperative bool) {
@@ -195,8 +193,8 @@ func (b *bed) evict(ctx context.Context, t *testing.T, group, clientID string) {
 	must[*kmsg.LeaveGroupResponse](t)(leave.RequestWith(ctx, client))
 }
 
-// A member that takes longer than the session time-out to give up its partitions holds up the
-// others, and they must not be forgotten while they wait.
+// A member whose revocation takes longer than the session timeout delays the rebalance. The members
+// that wait for it must not be evicted.
 func TestMembersWaitForOneThatIsBusy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 3)
@@ -213,7 +211,7 @@ func TestMembersWaitForOneThatIsBusy(t *testing.T) {
 	})
 }
 
-// A member that is killed before it has joined gets no partitions for good.
+// A member that is killed while it joins does not keep any partitions.
 func TestMemberThatEndsWhileItJoins(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 2)
@@ -222,7 +220,7 @@ func TestMemberThatEndsWhileItJoins(t *testing.T) {
 	first := b.join(t, group, true)
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == 2 })
 	first.mu.Lock()
-	first.busy = 3 * time.Second // so that the other one has to wait
+	first.busy = 3 * time.Second // makes the joining member wait
 	first.mu.Unlock()
 
 	client := must[*kgo.Client](t)(kgo.NewClient(kgo.SeedBrokers(b.cfg.Bootstrap)))
@@ -243,8 +241,8 @@ func TestMemberThatEndsWhileItJoins(t *testing.T) {
 	await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
 }
 
-// What stays with a member is not taken away for a moment when others come and go, and
-// what it does with it can be committed meanwhile.
+// With cooperative rebalancing, the partitions that a member keeps are never revoked, and it can
+// still commit their offsets.
 func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	t.Parallel()
 	const partitions = 4
@@ -269,7 +267,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	commit(kept[1], 3)
 	for _, tp := range kept {
 		if first.lostOnce(tp) {
-			t.Errorf("partition %d was taken away, and stayed", tp.Partition)
+			t.Errorf("partition %d was revoked although the member kept it", tp.Partition)
 		}
 	}
 	if got := must[map[record.TopicPartition]kafka.Position](t)(first.Committed(ctx, kept)); got[kept[0]].Offset != 2 || got[kept[1]].Offset != 3 {
@@ -301,7 +299,7 @@ func TestMembersThatDiffer(t *testing.T) {
 	}
 }
 
-// A group has a note with each position, which others can read, too.
+// The metadata of a position is visible to both the member and an Admin.
 func TestPositions(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, 3)
@@ -326,7 +324,7 @@ func TestPositions(t *testing.T) {
 	}
 }
 
-// A member that others have replaced changes no position, whether it has heard of that or not.
+// A replaced member cannot commit, even if it has not noticed that it was replaced.
 func TestPositionsOfAFormerOwnerAreRefused(t *testing.T) {
 	t.Parallel()
 	inBothWays(t, positionsOfAFormerOwnerAreRefused)
@@ -337,8 +335,7 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	b.cooperative = cooperative
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("group")
-	// A member that does not poll for this long is no member any more, as one
-	// whose heartbeats do not arrive.
+	// Exceeding the poll interval removes a member from the group, just as missed heartbeats do.
 	short := *b
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
 	first := short.join(t, group, true)
@@ -347,29 +344,29 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: note}}
 	}
 	mustNot(t, first.Commit(at(5, "first")))
-	first.stop() // polls no more, so it does not learn that it lost the partition
+	first.stop() // stops polling, so it does not learn that it lost the partition
 	second := b.join(t, group, true)
 	await(ctx, t, "the second member owns the partition", func() bool { return len(second.owns()) == 1 })
 	if err := first.Commit(at(6, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position")
 	}
 	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
-		t.Errorf("committed %v, want that of the owner", got)
+		t.Errorf("committed %v, want the owner's position", got)
 	}
 	mustNot(t, second.Commit(at(7, "second")))
-	// Also while the group has nobody else.
+	// The commit must also fail when the group is empty.
 	second.stop()
 	mustNot(t, second.Close())
 	if err := first.Commit(at(8, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position once the group was empty")
 	}
 	if got := must[map[record.TopicPartition]kafka.Position](t)(b.admin.GroupPositions(ctx, group, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(7, "second")) {
-		t.Errorf("committed %v, want that of the last owner", got)
+		t.Errorf("committed %v, want the last owner's position", got)
 	}
 }
 
-// While the brokers are away, a commit fails after a while. Later ones succeed once they are back,
-// and after the end nothing does.
+// A commit times out while the brokers are unreachable, succeeds once they are back, and fails
+// after Close.
 func TestCommitWithoutBrokers(t *testing.T) {
 	t.Parallel()
 	links := devbroker.NewLinks()
@@ -393,10 +390,10 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	m.stop()
 	mustNot(t, m.Close())
 	if err := commit(4); err == nil {
-		t.Error("committed after the end")
+		t.Error("committed after Close")
 	}
 	if _, err := m.Committed(ctx, []record.TopicPartition{b.tp(0)}); err == nil || ctx.Err() != nil {
-		t.Errorf("asked after the end: %v", err)
+		t.Errorf("Committed after Close: %v", err)
 	}
 }
 

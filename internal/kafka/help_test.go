@@ -40,13 +40,13 @@ func within(t testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-// bed is a broker with a topic of its own.
+// fixture is a broker connection with a topic for one test.
 type bed struct {
 	cfg   kafka.Config
 	admin *kafka.Admin
 	p     *kafka.Producer
 	topic string
-	// cooperative is how members that join get their partitions.
+	// cooperative selects the rebalance protocol for members created by join.
 	cooperative bool
 }
 
@@ -74,7 +74,7 @@ func (b *bed) record(partition int32, value string) record.Record {
 	return record.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
 }
 
-// write appends records, and returns when they are there.
+// write appends records and waits for their acknowledgement.
 func (b *bed) write(ctx context.Context, t testing.TB, records ...record.Record) {
 	t.Helper()
 	must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
@@ -101,19 +101,19 @@ func (b *bed) wantValues(ctx context.Context, t testing.TB, want ...string) {
 	}
 }
 
-// member is a member of a group with a goroutine that polls, and starts what
-// it is assigned at the committed offset, unless manual.
+// member is a group member with a polling goroutine. Unless manual is set, it starts each assigned
+// partition at the committed offset.
 type member struct {
 	*kafka.Group
 	manual bool
 
 	mu      sync.Mutex
 	owned   []record.TopicPartition
-	fresh   []record.TopicPartition // of owned, not started yet
-	taken   []record.TopicPartition // all that were ever revoked
+	fresh   []record.TopicPartition // owned partitions that have not been started
+	taken   []record.TopicPartition // every partition that was ever revoked
 	records []record.Record
 	lost    bool
-	busy    time.Duration // how long it takes to give partitions up, once
+	busy    time.Duration // delay of the next revocation
 
 	stop func()
 }
@@ -153,7 +153,7 @@ func (m *member) got() []record.Record {
 	return slices.Clone(m.records)
 }
 
-// join makes a member and polls it until stop or the end of the test.
+// join creates a member and polls it until stop is called or the test ends.
 func (b *bed) join(t testing.TB, group string, manual bool) *member {
 	t.Helper()
 	m := &member{manual: manual}
@@ -189,7 +189,7 @@ func (b *bed) join(t testing.TB, group string, manual bool) *member {
 			}
 		}
 	}()
-	m.stop = sync.OnceFunc(func() { // leaves nothing polling; the group is still open
+	m.stop = sync.OnceFunc(func() { // stops polling without closing the member
 		cancel()
 		<-done
 	})
@@ -202,7 +202,7 @@ func (b *bed) join(t testing.TB, group string, manual bool) *member {
 	return m
 }
 
-// await polls until something holds, or fails when ctx ends.
+// await polls until a condition holds, and fails the test if ctx is done first.
 func await(ctx context.Context, t testing.TB, what string, holds func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -210,7 +210,7 @@ func await(ctx context.Context, t testing.TB, what string, holds func() bool) {
 	for !holds() {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("waited in vain: %s", what)
+			t.Fatalf("timed out waiting until: %s", what)
 		case <-tick.C:
 		}
 	}

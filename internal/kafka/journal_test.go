@@ -18,7 +18,7 @@ func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
 	return must[*journal.Journal](t)(journal.Acquire(ctx, b.cfg, b.p, b.tp(0)))
 }
 
-// left returns what a writer has in the journal from an offset on, and ends it.
+// committed fences a writer and returns its committed values from an offset on.
 func (b *bed) left(ctx context.Context, t testing.TB, writer uint64, from int64) (values []string) {
 	t.Helper()
 	mustNot(t, journal.Read(ctx, b.cfg, b.p, b.tp(0), writer, from, func(value []byte) error {
@@ -35,8 +35,8 @@ func wantLost(t testing.TB, j *journal.Journal, value string) {
 	}
 }
 
-// Whoever claims a journal ends its former writer, and what that still writes counts nowhere
-// and disturbs nobody.
+// Acquiring a journal fences its previous writer. That writer's later records are not committed,
+// and do not affect the new writer.
 func TestJournalHasOneWriter(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -56,26 +56,26 @@ func TestJournalHasOneWriter(t *testing.T) {
 	wantLost(t, a, "late")
 	wantLost(t, a, "later")
 	must[int64](t)(c.Append(ctx, []byte("c2")))
-	for range 2 { // to read is to end, and can be repeated
+	for range 2 { // Read fences the writer, and is repeatable
 		if got := b.left(ctx, t, a.Writer(), began); !slices.Equal(got, []string{"a1", "a2"}) {
-			t.Errorf("the first writer has left %q", got)
+			t.Errorf("the first writer committed %q", got)
 		}
 	}
 	if got := b.left(ctx, t, a.Writer(), began+1); !slices.Equal(got, []string{"a2"}) {
-		t.Errorf("the first writer has left %q behind its first record", got)
+		t.Errorf("the first writer committed %q after its first record", got)
 	}
 	must[int64](t)(c.Append(ctx, []byte("c3")))
 	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
-		t.Errorf("the second writer has left %q", got)
+		t.Errorf("the second writer committed %q", got)
 	}
 	wantLost(t, c, "c4")
 	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
-		t.Errorf("the second writer has left %q after its end", got)
+		t.Errorf("the second writer committed %q after it was sealed", got)
 	}
 }
 
-// What ended a writer may have been deleted by the time that it writes again, since nobody needs
-// it any more: a process can be frozen for that long.
+// A process can be frozen for so long that the record that fenced it is deleted before it appends
+// again.
 func TestEndOfTheWriterIsDeleted(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -99,7 +99,7 @@ func TestEndOfTheWriterIsDeleted(t *testing.T) {
 	}
 }
 
-// A seal that comes when another writer is at work already changes nothing for that.
+// A seal for a previous writer does not affect the current writer.
 func TestForeignSeal(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -108,21 +108,21 @@ func TestForeignSeal(t *testing.T) {
 	c := b.claim(ctx, t)
 	second := c.Next()
 	must[int64](t)(c.Append(ctx, []byte("c1")))
-	// This does not see the claim, as who has read the end before it.
+	// Start after the acquisition, like a reader that fetched the end offset before it.
 	before := c.Next()
 	if got := b.left(ctx, t, a.Writer(), before); len(got) > 0 {
-		t.Errorf("the first writer has left %q behind its end", got)
+		t.Errorf("the first writer committed %q after it was fenced", got)
 	}
 	if at := must[int64](t)(c.Append(ctx, []byte("c2"))); at != before+1 {
 		t.Fatalf("the record is at %d; there should be one seal before it, at %d", at, before)
 	}
 	must[int64](t)(c.Append(ctx, []byte("c3")))
 	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
-		t.Errorf("the second writer has left %q", got)
+		t.Errorf("the second writer committed %q", got)
 	}
 }
 
-// An append whose answer is lost may count, so the writer is at its end.
+// An append whose response is lost may have been committed, so the writer must stop.
 func TestAppendWithoutAnswer(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, time.Minute)
@@ -135,7 +135,7 @@ func TestAppendWithoutAnswer(t *testing.T) {
 	wantLost(t, j, "next")
 }
 
-// What was acknowledged is all there, in order, and nothing else, whenever somebody takes over.
+// Whenever the takeover happens, Read returns exactly the acknowledged records, in order.
 func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
 	t.Parallel()
 	b, ctx := newBed(t, 1), within(t, 2*time.Minute)
@@ -163,7 +163,7 @@ func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
 			t.Fatalf("the writer ended with %v", err)
 		}
 		if !slices.Equal(left, acknowledged) {
-			t.Errorf("%d records were acknowledged, and %d are there: %q, %q", len(acknowledged), len(left), acknowledged, left)
+			t.Errorf("%d records were acknowledged, but %d were read: %q, %q", len(acknowledged), len(left), acknowledged, left)
 		}
 	}
 }

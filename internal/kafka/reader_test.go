@@ -31,7 +31,7 @@ func TestReadToEnds(t *testing.T) {
 	if next := must[int64](t)(r.ReadUntil(ctx, b.tp(0), 1, 2, take)); next != 2 || !slices.Equal(got, []string{"b"}) {
 		t.Errorf("from 1 until 2: %q to %d", got, next)
 	}
-	// An end that somebody knows of is waited for, whatever a broker says.
+	// ReadPast waits for the given offset, even if the broker reports a lower end.
 	got = nil
 	done := make(chan error, 1)
 	go func() {
@@ -42,7 +42,7 @@ func TestReadToEnds(t *testing.T) {
 	if mustNot(t, <-done); !slices.Equal(got, []string{"c", "d"}) {
 		t.Errorf("past 4: %q", got)
 	}
-	// The beginning of the log is deleted, up to the end.
+	// Delete all records.
 	mustNot(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 4}))
 	if got, next := b.values(ctx, t, 2); got != nil || next != 4 {
 		t.Errorf("all records deleted: %q to %d", got, next)
@@ -60,13 +60,13 @@ func TestReadToPassesOnErrors(t *testing.T) {
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
 	n := 0
-	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // itself
+	if _, err := r.ReadTo(ctx, b.tp(0), 0, func(record.Record) error { n++; return context.Canceled }); err != context.Canceled || n != 1 { //nolint:errorlint // must not be wrapped
 		t.Errorf("got %v after %d records", err, n)
 	}
 	if _, err := r.ReadTo(within(t, 5*time.Second), record.TopicPartition{Topic: kafkatest.Name("none")}, 0, nil); err == nil {
 		t.Error("a topic that does not exist was read")
 	}
-	// And it is as good as new.
+	// The reader is still usable.
 	if _, err := r.ReadTo(ctx, b.tp(0), 1, func(record.Record) error { n++; return nil }); err != nil || n != 3 {
 		t.Errorf("got %v and %d records", err, n)
 	}

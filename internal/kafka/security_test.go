@@ -11,8 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 )
 
-// A setting that would be weaker than it looks, or could not work, is refused
-// before anything is sent, without telling secrets.
+// Validate rejects insecure or unusable settings without revealing secrets.
 func TestSecurityRefused(t *testing.T) {
 	t.Parallel()
 	ca := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
@@ -44,10 +43,10 @@ func TestSecurityRefused(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 		if err != nil && strings.Contains(err.Error(), "swordfish") {
-			t.Errorf("%s tells the password: %v", name, err)
+			t.Errorf("%s reveals the password: %v", name, err)
 		}
 	}
-	// The library takes what is made of it.
+	// The library accepts the resulting settings.
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: "127.0.0.1:1", Security: good}))
 	admin.Close()
 }
@@ -64,7 +63,7 @@ func TestACLsRefused(t *testing.T) {
 	mustNot(t, admin.CreateACLs(t.Context(), nil))
 }
 
-// The library knows every kind of resource that has ACLs.
+// The library accepts ACLs for topics, groups and transactional ids.
 func TestACLsOfEveryKind(t *testing.T) {
 	t.Parallel()
 	broker := must[*devbroker.Embedded](t)(devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{}))

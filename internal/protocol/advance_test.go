@@ -27,12 +27,12 @@ func TestAdvance(t *testing.T) {
 		t.Error("the visit was changed")
 	}
 	if got := Advance(v, results, here, false); len(got.Next.GetParticipants()) != 0 {
-		t.Error("a partition that holds nothing takes part")
+		t.Error("a partition without a lock became a participant")
 	}
 	again := proto.CloneOf(v)
 	again.Participants = []*rkcyv1.Participant{here}
 	if got := Advance(again, results, proto.CloneOf(here), true); len(got.Next.GetParticipants()) != 1 {
-		t.Error("a partition takes part twice")
+		t.Error("a partition is listed as a participant twice")
 	}
 
 	last := Advance(first.Next, results, &rkcyv1.Participant{Topic: "b"}, true)
@@ -70,16 +70,16 @@ func TestDie(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if !proto.Equal(got.Restart, &rkcyv1.Visit{Txn: v.GetTxn(), Attempt: 2}) {
-		t.Errorf("starts again as %v", got.Restart)
+		t.Errorf("restarts as %v", got.Restart)
 	}
 	if AgeOf(got.Restart.GetTxn()) != AgeOf(v.GetTxn()) {
-		t.Error("its age has changed")
+		t.Error("the restart changed the transaction's age")
 	}
 }
 
 func TestIsParticipant(t *testing.T) {
 	v := &rkcyv1.Visit{Participants: []*rkcyv1.Participant{{Topic: "a", Partition: 1}}}
 	if !IsParticipant(v, "a", 1) || IsParticipant(v, "a", 0) || IsParticipant(v, "b", 1) {
-		t.Error("topic and partition count")
+		t.Error("IsParticipant must match both topic and partition")
 	}
 }

@@ -15,8 +15,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// parseSteps reads "a b a<1": steps on instances a, b, a; the third uses the
-// result of step 1. a! calls another service.
+// parseSteps parses a compact notation for steps. "a b a<1" means steps on the instances a, b and
+// a, where the third uses the result of step 1. "a!" is an external call.
 func parseSteps(text string) []*rkcyv1.Step {
 	var steps []*rkcyv1.Step
 	for f := range strings.FieldsSeq(text) {
@@ -47,15 +47,15 @@ func TestPlan(t *testing.T) {
 		{"a", "a[0]"},
 		{"b a", "a[1] b[0]"},
 		{"a b a b", "a[0 2] b[1 3]"},             // a trade
-		{"a b<0", "a[0] b[1]"},                   // data against the order of keys
-		{"b a<0", "b[0] a[1]"},                   //
-		{"a b<0 a<1", "a[0] b[1] a[2]"},          // out and back: two visits
-		{"a b a<1", "b[1] a[0 2]"},               // back only: one visit is enough
+		{"a b<0", "a[0] b[1]"},                   // a dependency in key order
+		{"b a<0", "b[0] a[1]"},                   // a dependency against key order
+		{"a b<0 a<1", "a[0] b[1] a[2]"},          // a round trip needs two visits to a
+		{"a b a<1", "b[1] a[0 2]"},               // a one-way dependency needs only one
 		{"a b<0 a", "a[0 2] b[1]"},               // a later step need not wait
-		{"a a<0 a<1", "a[0 1 2]"},                // data within an instance
-		{"a b a<1 b<0", "b[1] a[0 2] b[3]"},      // crossing: one of them has to be seen twice
+		{"a a<0 a<1", "a[0 1 2]"},                // dependencies within an instance
+		{"a b a<1 b<0", "b[1] a[0 2] b[3]"},      // mutual dependencies: one instance is visited twice
 		{"c b a c<2 b<3", "a[2] c[0 3] b[1 4]"},  // a chain
-		{"a b<0 c<1 a<2", "a[0] b[1] c[2] a[3]"}, // far and back
+		{"a b<0 c<1 a<2", "a[0] b[1] c[2] a[3]"}, // a longer round trip
 		{"a b<0 a<1 a", "a[0] b[1] a[2 3]"},      // order within an instance is kept
 		{"b a! b a", "b[0] a[1] a[3] b[2]"},      // reserve, pay, confirm
 		{"z a a! a! b", "a[1] z[0] a[2] a[3] b[4]"},
@@ -67,7 +67,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// The order that After states is kept, with as few visits as before.
+// Build honors After without adding unnecessary visits.
 func TestAfter(t *testing.T) {
 	for _, c := range []struct {
 		keys  string
@@ -77,7 +77,7 @@ func TestAfter(t *testing.T) {
 		{"b a", nil, "a[1] b[0]"},
 		{"b a", [][2]int{{1, 0}}, "b[0] a[1]"},
 		{"d c b a", [][2]int{{1, 0}, {2, 1}, {3, 2}}, "d[0] c[1] b[2] a[3]"},
-		{"d c b a", [][2]int{{2, 0}}, "a[3] c[1] d[0] b[2]"}, // the planner puts the others where it wants
+		{"d c b a", [][2]int{{2, 0}}, "a[3] c[1] d[0] b[2]"}, // unconstrained steps stay in key order
 		{"a b a", [][2]int{{2, 1}}, "b[1] a[0 2]"},
 		{"a b a", [][2]int{{1, 0}, {2, 1}}, "a[0] b[1] a[2]"},
 		{"a a", [][2]int{{1, 0}}, "a[0 1]"},
@@ -120,9 +120,8 @@ func randomSteps(rng *rand.Rand) []*rkcyv1.Step {
 	return steps
 }
 
-// A plan runs every step once, each visit on one instance, data before its
-// use, steps of one instance in their order; and no two visits to an instance
-// could be one.
+// In every plan, each step runs once, each visit covers one instance, results precede their uses,
+// steps on an instance keep their order, and no two visits to an instance could be merged.
 func TestPlanProperties(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 20_000 {
@@ -148,11 +147,11 @@ func TestPlanProperties(t *testing.T) {
 		for at, visits := range visitsTo {
 			for i := 1; i < len(visits); i++ {
 				if !tied(steps, plan, visits[i-1], visits[i]) {
-					t.Fatalf("%v: %s: two visits to %s, and nothing stands between them", steps, text, at)
+					t.Fatalf("%v: %s: two visits to %s, but they could be merged", steps, text, at)
 				}
 			}
 		}
-		for range 3 { // no iteration order of maps
+		for range 3 { // the plan must not depend on map iteration order
 			if again := txnplan.Visits(steps, nil, nil); describePlan(steps, again) != text {
 				t.Fatalf("%v: planned as %s and as %s", steps, text, describePlan(steps, again))
 			}
@@ -160,8 +159,8 @@ func TestPlanProperties(t *testing.T) {
 	}
 }
 
-// tied reports whether data flows from visit a through others into the first
-// step of visit b, which is why that one cannot be part of a.
+// tied reports whether the first step of visit b depends on visit a through other visits, which
+// prevents merging the two.
 func tied(steps []*rkcyv1.Step, plan []*rkcyv1.VisitPlan, a, b int) bool {
 	at := make([]int, len(steps))
 	for i, v := range plan {
@@ -177,7 +176,7 @@ func tied(steps []*rkcyv1.Step, plan []*rkcyv1.VisitPlan, a, b int) bool {
 				tainted[v] = tainted[v] || from == a || tainted[from]
 			}
 		}
-		for w := a + 1; w < v; w++ { // visits to one instance come in order
+		for w := a + 1; w < v; w++ { // visits to the same instance are ordered
 			i, j := steps[plan[v].GetSteps()[0]], steps[plan[w].GetSteps()[0]]
 			if i.GetConcern() == j.GetConcern() && i.GetKey() == j.GetKey() {
 				tainted[v] = tainted[v] || tainted[w]
@@ -187,7 +186,7 @@ func tied(steps []*rkcyv1.Step, plan []*rkcyv1.VisitPlan, a, b int) bool {
 	return slices.ContainsFunc(steps[plan[b].GetSteps()[0]].GetInputs(), func(in *rkcyv1.Input) bool { return tainted[at[in.GetFromStep()]] })
 }
 
-// goodVisit is the second visit of a transaction of three steps.
+// goodVisit returns the second visit of a valid transaction with three steps.
 func goodVisit() *rkcyv1.Visit {
 	return &rkcyv1.Visit{
 		Attempt: 1, Visit: 1,
@@ -230,9 +229,9 @@ func TestCheckVisit(t *testing.T) {
 		"input of later step":  func(v *rkcyv1.Visit) { v.Txn.Steps[2].Inputs[0].FromStep = 1 },
 		"input of itself":      func(v *rkcyv1.Visit) { v.Txn.Steps[2].Inputs[0].FromStep = 2 },
 		"input out of range":   func(v *rkcyv1.Visit) { v.Txn.Steps[2].Inputs[0].FromStep = 1 << 31 },
-		"answer to nowhere":    func(v *rkcyv1.Visit) { v.Txn.ReplyTo.Partition = -1 },
+		"bad reply partition":  func(v *rkcyv1.Visit) { v.Txn.ReplyTo.Partition = -1 },
 		"participant no topic": func(v *rkcyv1.Visit) { v.Participants[0].Topic = "" },
-		"participant nowhere":  func(v *rkcyv1.Visit) { v.Participants[0].Partition = -1 },
+		"bad participant":      func(v *rkcyv1.Visit) { v.Participants[0].Partition = -1 },
 	} {
 		v := goodVisit()
 		spoil(v)
@@ -255,7 +254,7 @@ func FuzzCheckVisit(f *testing.F) {
 		if proto.Unmarshal(raw, r) != nil || r.GetVisit() == nil || CheckVisit(r.GetVisit()) != nil {
 			return
 		}
-		// What passes can be walked to its end.
+		// A visit that passes the check can be advanced to the end without a panic.
 		v := r.GetVisit()
 		for v != nil {
 			Instance(v)

@@ -41,7 +41,7 @@ func TestSagaRefusesWhatItCannotUndo(t *testing.T) {
 		!strings.Contains(err.Error(), "step 1 (thing update)") || strings.Contains(err.Error(), "step 2") || strings.Contains(err.Error(), "step 3") {
 		t.Fatalf("got %v", err)
 	}
-	// The same steps are fine when they are isolated.
+	// An isolated transaction needs no compensation.
 	b = txn.New()
 	txn.Add(b, txntest.Thing("take", "a"))
 	if _, err := b.Build(txn.NewID(), time.UnixMilli(1), time.UnixMilli(2), nil); err != nil {
@@ -49,7 +49,7 @@ func TestSagaRefusesWhatItCannotUndo(t *testing.T) {
 	}
 }
 
-// Who calls another service has more time, and no lock.
+// An external call extends the deadline, and is allowed only in a saga.
 func TestSagaCallsExternal(t *testing.T) {
 	build := func(b *txn.Builder, timeout time.Duration) (*rkcyv1.Transaction, error) {
 		txn.Add(b, txntest.Thing("pay", "a").CompensatedBy("refund").External(time.Minute))
@@ -73,13 +73,13 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 	failure := txn.Errorf(errcode.FailedPrecondition, "no")
 	next := Reject(v, failure)
 	if next.Response != nil || next.Next == nil {
-		t.Fatalf("a saga with something to undo was answered: %v", next)
+		t.Fatalf("the saga ended before its compensations ran: %v", next)
 	}
 	u := next.Next
 	if err := CheckVisit(u); err != nil {
 		t.Fatal(err)
 	}
-	// b needs no compensation, so a is next: its two steps, the later first.
+	// b needs no compensation, so the two steps on a are undone next, in reverse order.
 	if c, key := Instance(u); c != "thing" || key != "a" || u.GetVisit() != 5 || !slices.Equal(StepsOf(u), []uint32{1, 0}) {
 		t.Fatalf("undo visit %d of %s with steps %v", u.GetVisit(), key, StepsOf(u))
 	}
@@ -91,7 +91,7 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 		t.Errorf("undo of take is %v", give)
 	}
 	if IsLast(u) {
-		t.Error("an undo visit passes for the commit point")
+		t.Error("IsLast is true for an undo visit")
 	}
 	end := AdvanceUndo(u)
 	if end.Next != nil || end.Commit || end.Response.GetError().GetCode() != errcode.FailedPrecondition ||
@@ -111,7 +111,7 @@ func TestSagaWithNothingToUndoIsAnswered(t *testing.T) {
 	}
 	skipped := []*rkcyv1.StepResult{{Skipped: true}, {Skipped: true}, {}, {}}
 	if after := Reject(&rkcyv1.Visit{Txn: saga, Attempt: 1, Visit: 2, Results: skipped}, txn.Errorf(errcode.NotFound, "x")); after.Next != nil {
-		t.Fatalf("what was skipped is undone: %v", after)
+		t.Fatalf("skipped steps are compensated: %v", after)
 	}
 }
 
@@ -125,15 +125,15 @@ func TestCheckVisitOfSagas(t *testing.T) {
 	isolated := proto.CloneOf(saga)
 	isolated.Mode = rkcyv1.Mode_MODE_ISOLATED
 	for name, v := range map[string]*rkcyv1.Visit{
-		"undo below the plan":        {Txn: saga, Attempt: 1, Visit: 2, Undo: undo, Results: results},
-		"undo above the plan":        {Txn: saga, Attempt: 1, Visit: 6, Undo: undo, Results: results},
-		"undo without results":       {Txn: saga, Attempt: 1, Visit: 4, Undo: undo},
-		"undo of an isolated one":    {Txn: isolated, Attempt: 1, Visit: 4, Undo: undo, Results: results},
-		"forward above the plan":     {Txn: saga, Attempt: 1, Visit: 3, Results: results},
-		"claim without a key":        {Txn: saga, Attempt: 1, CheckIdempotency: true},
-		"a mode that is not known":   {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Mode: 9, Steps: saga.GetSteps(), Visits: saga.GetVisits()}, Attempt: 1},
-		"more visits than steps":     {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Steps: saga.GetSteps()[:1], Visits: saga.GetVisits()}, Attempt: 1},
-		"a visit number that is odd": {Txn: saga, Attempt: 1, Visit: 1 << 31, Undo: undo, Results: results},
+		"undo below the plan":       {Txn: saga, Attempt: 1, Visit: 2, Undo: undo, Results: results},
+		"undo above the plan":       {Txn: saga, Attempt: 1, Visit: 6, Undo: undo, Results: results},
+		"undo without results":      {Txn: saga, Attempt: 1, Visit: 4, Undo: undo},
+		"undo of an isolated one":   {Txn: isolated, Attempt: 1, Visit: 4, Undo: undo, Results: results},
+		"forward above the plan":    {Txn: saga, Attempt: 1, Visit: 3, Results: results},
+		"idempotency without a key": {Txn: saga, Attempt: 1, CheckIdempotency: true},
+		"unknown mode":              {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Mode: 9, Steps: saga.GetSteps(), Visits: saga.GetVisits()}, Attempt: 1},
+		"more visits than steps":    {Txn: &rkcyv1.Transaction{Id: saga.GetId(), Steps: saga.GetSteps()[:1], Visits: saga.GetVisits()}, Attempt: 1},
+		"huge visit number":         {Txn: saga, Attempt: 1, Visit: 1 << 31, Undo: undo, Results: results},
 	} {
 		if err := CheckVisit(v); err == nil {
 			t.Errorf("%s: accepted", name)

@@ -34,7 +34,7 @@ func TestErrorTravels(t *testing.T) {
 	}
 }
 
-// Whatever a handler puts into an error, it can be written and stays small.
+// An error with invalid UTF-8 or huge contents is still serializable and small.
 func TestErrorTravelsWhateverIsInIt(t *testing.T) {
 	e := txn.Errorf(errcode.Internal, "%s", "\xff"+strings.Repeat("é", 1<<20))
 	for i := range 1000 {
@@ -49,10 +49,10 @@ func TestErrorTravelsWhateverIsInIt(t *testing.T) {
 	}
 	short := txn.Errorf(errcode.Internal, "é€").With("k", "v").ToProto()
 	if short.GetMessage() != "é€" || short.GetDetails()["k"] != "v" {
-		t.Errorf("what is short was changed: %v", short)
+		t.Errorf("a short error was modified: %v", short)
 	}
 	if got := txn.Errorf(errcode.Internal, "a%s", strings.Repeat("é", 1<<16)).ToProto().GetMessage(); !strings.HasSuffix(got, "é…") {
-		t.Errorf("cut within a character: %q", got)
+		t.Errorf("truncated inside a character: %q", got)
 	}
 }
 
@@ -90,6 +90,6 @@ func TestIDs(t *testing.T) {
 		}
 	}
 	if one, other := txn.NewKey(), txn.NewKey(); txnplan.CheckKey(one) != nil || one == other {
-		t.Error("keys")
+		t.Error("NewKey returned an invalid or duplicate key")
 	}
 }

@@ -34,7 +34,7 @@ func TestSequence(t *testing.T) {
 	}
 	var s record.Sequence
 	for i, r := range []record.Record{
-		{Sequence: 3, Writer: 1}, {Sequence: 3, Writer: 1}, // of one pack
+		{Sequence: 3, Writer: 1}, {Sequence: 3, Writer: 1}, // in one aggregated record
 		{Sequence: 4, Writer: 1, Offset: 2},
 	} {
 		if !s.Take(&r) {

@@ -28,7 +28,7 @@ func TestSkipWhenIsCheckedWhenBuilt(t *testing.T) {
 	_, err := b.Build(txn.NewID(), time.UnixMilli(1), time.UnixMilli(2), nil)
 	for _, want := range []string{`no field "no_such"`, `compares with "many"`, "only use the results of earlier steps", "another builder", "path is empty"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%v does not say %q", err, want)
+			t.Errorf("%v does not contain %q", err, want)
 		}
 	}
 	b = txn.New()
@@ -38,13 +38,13 @@ func TestSkipWhenIsCheckedWhenBuilt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// a comes before z by name; the condition makes it wait.
+	// Key a sorts before z, but its condition depends on the result from z.
 	if got := built.GetVisits()[0].GetSteps()[0]; got != 0 {
-		t.Errorf("step %d runs before what its condition looks at", got)
+		t.Errorf("step %d runs before the step that its condition depends on", got)
 	}
 }
 
-// An enum is compared by its number, which is what outlives its names.
+// An enum is compared by number, which is stable across renames.
 func TestSkipWhenOnAnEnum(t *testing.T) {
 	b := txn.New()
 	first := txn.Add(b, txn.NewStep("thing", "a", "look", rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{}, func() *rkcyv1.Error { return &rkcyv1.Error{} }))
@@ -74,7 +74,7 @@ func TestNotBefore(t *testing.T) {
 		t.Fatalf("got %v, %v", built, err)
 	}
 	if built.GetDeadlineMs() != 2500 || built.GetEffectiveTimeMs() != 1500 || built.GetSubmitTimeMs() != 1000 {
-		t.Fatalf("the time does not count from the start: %v", built)
+		t.Fatalf("the deadline and effective time are not relative to the delayed start: %v", built)
 	}
 }
 

@@ -42,34 +42,34 @@ func TestErrorChain(t *testing.T) {
 		t.Error("the Error in the chain is not found")
 	}
 	if txn.CodeOf(io.EOF) != errcode.Internal || txn.AsError(io.EOF).Code != errcode.Internal || !errors.Is(txn.AsError(io.EOF), io.EOF) {
-		t.Error("a foreign error is internal, and kept")
+		t.Error("a plain error must be wrapped as INTERNAL")
 	}
 	if txn.CodeOf(nil) != 0 || txn.AsError(nil) != nil || protocol.ErrorFromProto(nil) != nil {
-		t.Error("nil is no error")
+		t.Error("a nil error must stay nil")
 	}
-	// As a handler returns it that has a *Error and means that there is none.
+	// A handler may return a nil *Error by mistake, intending success.
 	var none *txn.Error
 	if err := txn.AsError(none); txn.CodeOf(none) != errcode.Internal || err == nil || !strings.Contains(err.Error(), "return a literal nil") {
 		t.Errorf("a nil *Error is %v", err)
 	}
 }
 
-// What a dependency said is for the log; the sentence before it is for callers.
+// Clients see the message up to the cause. The cause itself is only logged.
 func TestWithhold(t *testing.T) {
 	secret := errors.New("failed to connect to `user=app`: 10.0.0.1:5432")
 	for name, c := range map[string]struct {
 		err  error
-		want string // "": nothing is withheld
+		want string // "" if nothing is redacted
 	}{
-		"a sentence and its cause": {txn.Errorf(errcode.Unavailable, "the database is away; try again later: %w", secret), "the database is away; try again later"},
+		"a sentence and its cause": {txn.Errorf(errcode.Unavailable, "the database is unavailable; try again later: %w", secret), "the database is unavailable; try again later"},
 		"the cause in the middle":  {txn.Errorf(errcode.Internal, "instances cannot be read (%w); migrate", secret), "instances cannot be read"},
 		"two causes":               {txn.Errorf(errcode.Unavailable, "the log: %w, %w", secret, secret), "the log"},
 		"only the cause":           {txn.Errorf(errcode.Unavailable, "%w", secret), "a part of the platform is unavailable; try again later"},
-		"within another":           {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w", txn.Errorf(errcode.Unavailable, "no broker answers: %w", secret))), "no broker answers"},
+		"nested Error":             {txn.Errorf(errcode.Unavailable, "%w", fmt.Errorf("x: %w", txn.Errorf(errcode.Unavailable, "no broker is reachable: %w", secret))), "no broker is reachable"},
 		"wrapped":                  {fmt.Errorf("handler: %w", txn.Errorf(errcode.DataLoss, "a gap: %w", secret)), "a gap"},
-		"not ours":                 {secret, "internal error"},
-		"the caller's fault":       {txn.Errorf(errcode.InvalidArgument, "key: %w", errors.New("is empty")), ""},
-		"no cause":                 {txn.Errorf(errcode.Unavailable, "the edge stops"), ""},
+		"plain error":              {secret, "internal error"},
+		"client error":             {txn.Errorf(errcode.InvalidArgument, "key: %w", errors.New("is empty")), ""},
+		"no cause":                 {txn.Errorf(errcode.Unavailable, "the edge is shutting down"), ""},
 		"from a record":            {protocol.ErrorFromProto(txn.Errorf(errcode.Unavailable, "away").ToProto()), ""},
 	} {
 		told, id := txn.Redact(c.err)
@@ -83,7 +83,7 @@ func TestWithhold(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, told, c.want)
 		}
 		if again, other := txn.Redact(told); other != "" || again != told {
-			t.Errorf("%s: withheld twice: %v", name, again)
+			t.Errorf("%s: redacted twice: %v", name, again)
 		}
 	}
 	if told, id := txn.Redact(nil); told != nil || id != "" {

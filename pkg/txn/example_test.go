@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// read and update stand in for what the generator writes for a Concern.
+// read and move imitate the step constructors that the generator writes for a Concern.
 func read(key string) txn.TypedStep[*rkcyv1.Participant] {
 	return txn.NewStep("place", key, txn.CommandRead, rkcyv1.Access_ACCESS_READ, &rkcyv1.Empty{},
 		func() *rkcyv1.Participant { return &rkcyv1.Participant{} })
@@ -23,7 +23,7 @@ func move(key string) txn.TypedStep[*rkcyv1.Participant] {
 		func() *rkcyv1.Participant { return &rkcyv1.Participant{} })
 }
 
-// echo is a Runner that answers every step with nothing.
+// failingRunner is a Runner for which no instance exists.
 type echo struct{}
 
 func (echo) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
@@ -51,7 +51,7 @@ func ExampleBuilder() {
 	// b [0 2]
 }
 
-// The capital, which everybody visits, comes last and is held for a short time only.
+// Many transactions visit the capital, so this one visits it last to keep its lock short.
 func ExampleAfter() {
 	b := txn.New()
 	village := txn.Add(b, move("village"))
@@ -69,7 +69,8 @@ func ExampleAfter() {
 	// capital
 }
 
-// The partition of one place becomes that of another.
+// This example copies the partition field from one place to another. Build rejects the second
+// binding, whose types differ.
 func ExampleBind() {
 	b := txn.New()
 	from := txn.Add(b, read("north"))
@@ -101,7 +102,7 @@ func ExampleErrorf() {
 	// FAILED_PRECONDITION: the purse holds 3, not 5 (field=amount)
 }
 
-// A saga must know how to undo each step that writes.
+// Every step of a saga that writes needs a compensation.
 func ExampleSaga() {
 	b := txn.Saga()
 	txn.Add(b, move("north").CompensatedBy("MoveBack"))

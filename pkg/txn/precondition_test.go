@@ -18,30 +18,30 @@ func TestSubject(t *testing.T) {
 	b := txn.New()
 	one := txn.Add(b, txntest.VisitStep("a"))
 	if first, last, ok := b.Subject(); first != 0 || last != 0 || !ok {
-		t.Error("of a single step", first, last, ok)
+		t.Error("Subject with one step:", first, last, ok)
 	}
 	txn.Add(b, txntest.VisitStep("a"))
 	if first, last, ok := b.Subject(); first != 0 || last != 1 || !ok {
-		t.Error("of a single instance", first, last, ok)
+		t.Error("Subject with one instance:", first, last, ok)
 	}
 	other := txn.Add(b, txntest.VisitStep("b"))
 	if _, _, ok := b.Subject(); ok {
-		t.Error("of several instances, and none was named")
+		t.Error("Subject succeeded with several instances and no About")
 	}
 	txn.About(b, other)
 	if first, last, ok := b.Subject(); first != 2 || last != 2 || !ok {
-		t.Error("named", first, last, ok)
+		t.Error("Subject after About:", first, last, ok)
 	}
 	r := b.NewResult(txn.NewID(), []*rkcyv1.StepResult{{Version: 1}, {Version: 2}, {Version: 7}})
 	if r.SubjectVersion(b) != 7 || txn.New().NewResult(r.ID, r.Steps).SubjectVersion(b) != 0 {
-		t.Error("version")
+		t.Error("wrong SubjectVersion")
 	}
 	txn.About(b, one)
 	if r.SubjectVersion(b) != 2 {
-		t.Error("the version is that of the last step on the instance")
+		t.Error("SubjectVersion must come from the last step on the instance")
 	}
 	if _, _, ok := txn.New().Subject(); ok || txn.New().ReadOnly() != true || b.ReadOnly() {
-		t.Error("an empty transaction")
+		t.Error("wrong Subject or ReadOnly for an empty or writing transaction")
 	}
 }
 

@@ -26,7 +26,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// TestHelperEmbedded is no test: it is the broker that others kill.
+// TestHelperEmbedded is not a real test. It runs the broker in a child process that other tests
+// kill.
 func TestHelperEmbedded(t *testing.T) {
 	dir := os.Getenv("RKCY_DEVBROKER_EMBEDDED")
 	if dir == "" {
@@ -44,7 +45,7 @@ type embedded struct {
 	cmd   *exec.Cmd
 	stdin io.Closer
 	addr  string
-	ended sync.Once // several may want to wait for it
+	ended sync.Once // allows several callers of wait
 }
 
 func startEmbedded(ctx context.Context, t *testing.T, dir, addr string) *embedded {
@@ -97,8 +98,8 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	acknowledged := map[string]bool{}
 	highest, n := int64(0), 0
 	input := record.TopicPartition{Topic: "input"}
-	// A commit waits for the broker, so it is left alone when the broker is gone. The next one waits
-	// for it.
+	// A commit blocks while the broker is down, so it runs in a goroutine. The next commit waits
+	// for that goroutine.
 	last := make(chan error, 1)
 	last <- nil
 	commit := func(ctx context.Context, offset int64) error {
@@ -137,7 +138,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 				if err = commit(attempt, int64(n)); err == nil {
 					highest = int64(n)
 				}
-				if len(acknowledged) == enough { // in the middle of what follows
+				if len(acknowledged) == enough { // kill the broker during the following writes
 					time.AfterFunc(time.Duration(100+50*round)*time.Millisecond, func() {
 						killed.Store(true)
 						victim.kill()
@@ -145,10 +146,10 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 				}
 			}
 			cancel()
-			failed = err != nil && killed.Load() // before that it may fail, too: the broker has just been started
+			failed = err != nil && killed.Load() // earlier failures are expected while the broker starts
 		}
 		b.kill()
-		if round == 2 { // a torn tail of each log
+		if round == 2 { // simulate a torn write at the end of each log
 			for _, pattern := range []string{"partitions/kept-0/*.dat", "partitions/kept-0/*.idx", "groups.log", "pids.log"} {
 				files, err := filepath.Glob(filepath.Join(dir, pattern))
 				if err != nil || len(files) == 0 {
@@ -176,7 +177,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 		}
 		for v, n := range seen {
 			if n > 1 {
-				t.Errorf("record %s is there %d times", v, n)
+				t.Errorf("record %s appears %d times", v, n)
 			}
 		}
 		admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: b.addr})
@@ -194,7 +195,8 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	check()
 }
 
-// A producer whose acknowledgement was lost with the broker sends its batch again.
+// A producer resends a batch whose acknowledgement was lost in the crash. The restarted broker must
+// deduplicate it.
 func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	dir := t.TempDir()
@@ -231,7 +233,7 @@ func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
 	b.kill()
 	b = startEmbedded(ctx, t, dir, b.addr)
 	send(2, 6, 7, 3)
-	b.stop() // what it saves now is out of date after the next kill
+	b.stop() // the state saved here is stale after the next kill
 	b = startEmbedded(ctx, t, dir, b.addr)
 	send(8, 9)
 	b.kill()
@@ -253,6 +255,6 @@ func TestEmbeddedSaysWhatIsInUse(t *testing.T) {
 		t.Errorf("port: %v", err)
 	}
 	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir}); err == nil || !strings.Contains(err.Error(), "in use by another broker") {
-		t.Errorf("folder: %v", err)
+		t.Errorf("directory: %v", err)
 	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// needKafka skips, loudly, where Apache Kafka cannot be started.
+// needKafka skips the test, with a prominent message, if Apache Kafka cannot be started.
 func needKafka(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -42,7 +42,7 @@ func mustNot(t *testing.T, err error) {
 	}
 }
 
-// create makes a topic of one partition.
+// create creates a topic with one partition.
 func create(ctx context.Context, t *testing.T, bootstrap, topic string, replication int) {
 	t.Helper()
 	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: bootstrap})
@@ -52,7 +52,7 @@ func create(ctx context.Context, t *testing.T, bootstrap, topic string, replicat
 	mustNot(t, err)
 }
 
-// write appends one record, if need be not at once, and returns its offset.
+// write appends one record, retrying if necessary, and returns its offset.
 func write(ctx context.Context, t *testing.T, bootstrap, topic, value string) int64 {
 	t.Helper()
 	p, err := kafka.NewProducer(kafka.Config{Bootstrap: bootstrap})
@@ -63,18 +63,18 @@ func write(ctx context.Context, t *testing.T, bootstrap, topic, value string) in
 		if err == nil {
 			return last[record.TopicPartition{Topic: topic}]
 		}
-		t.Logf("once more: %v", err)
+		t.Logf("retrying: %v", err)
 		if ctx.Err() != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// proof is the value of a record that only proves where a topic ends.
+// proof is the value of a record that is written only to find the end of a topic.
 const proof = "proof"
 
-// read returns the values of a topic of one partition, up to its true end: a broker that was
-// frozen may not know yet that it leads no more, but gets nothing acknowledged.
+// read returns all values in a topic with one partition. It writes a record first, because a
+// deposed leader can report a stale end offset but cannot acknowledge a write.
 func read(ctx context.Context, t *testing.T, bootstrap, topic string) []string {
 	t.Helper()
 	cfg, tp := kafka.Config{Bootstrap: bootstrap}, record.TopicPartition{Topic: topic}
@@ -107,27 +107,27 @@ func TestKafkaKeepsDataOverKillAndRestart(t *testing.T) {
 	mustNot(t, k.StartBroker(ctx, 0))
 	write(ctx, t, k.Bootstrap(), "kept", "two")
 
-	// The port is in use: a clear error, and soon.
+	// Starting on a port that is in use fails with a clear error.
 	_, err = devbroker.StartKafka(ctx, devbroker.KafkaConfig{Addr: k.Bootstrap()})
 	if err == nil || !strings.Contains(err.Error(), "in use") {
 		t.Errorf("start on a port in use: %v", err)
 	}
-	// The folder is in use: two brokers on it would ruin it.
+	// So does starting in a directory that is in use, which two brokers would corrupt.
 	_, err = devbroker.StartKafka(ctx, cfg)
 	if err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("start on a folder in use: %v", err)
+		t.Errorf("start in a directory in use: %v", err)
 	}
 
 	mustNot(t, k.Close())
-	mustNot(t, k.Close())                        // again does no harm
-	again, err := devbroker.StartKafka(ctx, cfg) // other ports
+	mustNot(t, k.Close())                        // closing twice is harmless
+	again, err := devbroker.StartKafka(ctx, cfg) // restarts on different ports
 	mustNot(t, err)
 	k = again
 	defer func() { mustNot(t, k.Close()) }()
 	if got := strings.Join(read(ctx, t, k.Bootstrap(), "kept"), " "); got != "one two" {
 		t.Errorf("read %q", got)
 	}
-	// A paused broker is stopped by Close all the same.
+	// Close must also stop a paused broker.
 	mustNot(t, k.PauseBroker(0))
 }
 
@@ -140,7 +140,7 @@ func TestKafkaClusterSurvivesABroker(t *testing.T) {
 	defer func() {
 		mustNot(t, k.Close())
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("the temporary folder is still there: %v", err)
+			t.Errorf("the temporary directory still exists: %v", err)
 		}
 	}()
 	create(ctx, t, k.Bootstrap(), "kept", 3)
@@ -151,7 +151,7 @@ func TestKafkaClusterSurvivesABroker(t *testing.T) {
 	mustNot(t, k.PauseBroker(2))
 	write(ctx, t, k.Bootstrap(), "kept", "three")
 	mustNot(t, k.ResumeBroker(2))
-	// A write whose outcome was not known may be there twice.
+	// A write with an unknown outcome was retried, so it may appear twice.
 	if got := strings.Join(slices.Compact(read(ctx, t, k.Bootstrap(), "kept")), " "); got != "one two three" {
 		t.Errorf("read %q", got)
 	}
@@ -185,7 +185,7 @@ func TestKafkaConfigFaults(t *testing.T) {
 	}
 }
 
-// TestHelperParent is no test: it is the parent that TestKafkaDiesWithItsParent
+// TestHelperParent is not a real test. It is the parent process that TestKafkaDiesWithItsParent
 // kills.
 func TestHelperParent(t *testing.T) {
 	dir := os.Getenv("RKCY_DEVBROKER_PARENT")
@@ -223,7 +223,7 @@ func TestKafkaDiesWithItsParent(t *testing.T) {
 	})
 }
 
-// await polls until something holds, or fails when ctx ends.
+// await polls until a condition holds, and fails the test if ctx is done first.
 func await(ctx context.Context, t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -231,7 +231,7 @@ func await(ctx context.Context, t *testing.T, what string, holds func() bool) {
 	for !holds() {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("waited in vain: %s", what)
+			t.Fatalf("timed out waiting until: %s", what)
 		case <-tick.C:
 		}
 	}

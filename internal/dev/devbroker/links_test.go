@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// request is the beginning of one, of a client.
+// request returns the start of a Kafka request with the given client id.
 func request(client string) []byte {
 	out := []byte{0, 0, 0, 0, 0, 18, 0, 3, 0, 0, 0, 1, 0, byte(len(client))}
 	return append(append(out, client...), "rest"...)
@@ -21,7 +21,7 @@ func TestLinks(t *testing.T) {
 	links := NewLinks()
 	l = links.listener(l)
 	defer func() { _ = l.Close() }()
-	// echo answers each request with what it has read of it.
+	// Echo everything that each connection sends.
 	go func() {
 		for {
 			c, err := l.Accept()
@@ -66,7 +66,7 @@ func TestLinks(t *testing.T) {
 	a, b := dial(), dial()
 	say(a, request("a-1"))
 	if !answered(a, time.Minute) {
-		t.Fatal("no answer")
+		t.Fatal("no response")
 	}
 	links.Hold("a")
 	say(a, []byte("more"))
@@ -77,7 +77,7 @@ func TestLinks(t *testing.T) {
 	if !answered(b, time.Minute) {
 		t.Error("the link of another client is held")
 	}
-	late := dial() // a new link of the same client
+	late := dial() // a new connection from the same client
 	say(late, request("a-2"))
 	if answered(late, 50*time.Millisecond) {
 		t.Error("a new link let something through")
@@ -89,10 +89,10 @@ func TestLinks(t *testing.T) {
 	}
 	links.Release("")
 	if !answered(b, time.Minute) {
-		t.Error("what was held back is lost")
+		t.Error("data sent while the link was held is lost")
 	}
 	links.Release("a")
 	if !answered(a, time.Minute) || !answered(late, time.Minute) {
-		t.Error("what was held back is lost")
+		t.Error("data sent while the link was held is lost")
 	}
 }

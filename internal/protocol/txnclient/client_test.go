@@ -21,7 +21,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// fakeLog is a Sender that hands what is sent to answer.
+// fakeLog is a Sender that records each visit and passes it to respond.
 type fakeLog struct {
 	mu     sync.Mutex
 	sent   []*rkcyv1.Visit
@@ -88,7 +88,7 @@ func TestClientConfigIsChecked(t *testing.T) {
 		}
 	}
 	if _, err := New(Config{}); err == nil {
-		t.Error("a client with nothing to work with")
+		t.Error("New accepted an empty Config")
 	}
 }
 
@@ -100,11 +100,11 @@ func TestClientRun(t *testing.T) {
 	}
 	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
 		id := v.GetTxn().GetId()
-		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 8, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // of another edge
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 8, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // for another edge
 		other := txn.NewID()
-		deliver(t, c, &rkcyv1.Response{TxnId: other[:], Edge: 7}) // nobody waits for it
+		deliver(t, c, &rkcyv1.Response{TxnId: other[:], Edge: 7}) // no caller is waiting
 		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Attempts: 2, Results: []*rkcyv1.StepResult{{Value: raw, Version: 4}}})
-		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // again
+		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 7, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // duplicate
 		return nil
 	}
 	b, h := oneStep()
@@ -126,11 +126,11 @@ func TestClientRun(t *testing.T) {
 		t.Error(err)
 	}
 	if c.InFlight() != 0 {
-		t.Error("it still waits")
+		t.Error("the transaction is still in flight")
 	}
 }
 
-// One instance that everybody wants leaves room for the others.
+// A hot instance cannot use up the client's in-flight limit.
 func TestWantedInstance(t *testing.T) {
 	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 80 })
 	sent := make(chan struct{}, 1)
@@ -155,7 +155,7 @@ func TestWantedInstance(t *testing.T) {
 	if err := run(rkcyv1.Access_ACCESS_WRITE); txn.CodeOf(err) != errcode.ResourceExhausted || !strings.Contains(err.Error(), `20 transactions in flight that write thing "k"`) {
 		t.Errorf("one more: %v", err)
 	}
-	waiting.Go(func() { // reads do not wait for each other
+	waiting.Go(func() { // the limit does not apply to reads
 		if err := run(rkcyv1.Access_ACCESS_READ); !isUnknown(err) {
 			t.Error(err)
 		}
@@ -183,7 +183,7 @@ func TestClientRefusals(t *testing.T) {
 		t.Errorf("unknown Concern: %v", err)
 	}
 	if err := run(txn.Step{Concern: "thing\xff", Key: "k", Command: "Do"}); txn.CodeOf(err) != errcode.InvalidArgument {
-		t.Errorf("Concern that is no text: %v", err)
+		t.Errorf("Concern name with invalid UTF-8: %v", err)
 	}
 	if len(log.sent) != 0 || c.InFlight() != 0 {
 		t.Errorf("%d were sent, %d wait", len(log.sent), c.InFlight())
@@ -213,7 +213,7 @@ func TestClientAnswersWithErrors(t *testing.T) {
 	}
 	b, _ = oneStep()
 	if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.Internal {
-		t.Errorf("an answer without results: %v", err)
+		t.Errorf("response without results: %v", err)
 	}
 }
 
@@ -236,12 +236,12 @@ func TestClientDeadlines(t *testing.T) {
 		if _, err := c.Run(gone, b); txn.CodeOf(err) != errcode.Cancelled || isUnknown(err) || len(log.sent) != 0 {
 			t.Errorf("cancelled before: %v, %d sent", err, len(log.sent))
 		}
-		// After it was sent, nobody knows.
+		// Once the transaction has been sent, its outcome is unknown.
 		soon, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		b, _ = oneStep()
 		if _, err := c.Run(soon, b); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
-			t.Errorf("no answer: %v", err)
+			t.Errorf("no response: %v", err)
 		}
 		if d := sentDeadline(); d != 5*time.Second {
 			t.Errorf("the deadline of the context became %v", d)
@@ -259,18 +259,18 @@ func TestClientDeadlines(t *testing.T) {
 		if _, err := c.Run(soon, b); txn.CodeOf(err) != errcode.DeadlineExceeded || !isUnknown(err) {
 			t.Errorf("deadline during send: %v", err)
 		}
-		// Without a deadline the default counts, and the client waits a
-		// little longer than the processors work.
+		// Without a deadline, the default timeout applies, and the client waits slightly longer
+		// than the processors.
 		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
 			go func() {
-				time.Sleep(31 * time.Second) // of the synctest clock
+				time.Sleep(31 * time.Second) // synctest's fake clock
 				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: &rkcyv1.Error{Code: errcode.DeadlineExceeded}})
 			}()
 			return nil
 		}
 		b, _ = oneStep()
 		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.DeadlineExceeded || isUnknown(err) {
-			t.Errorf("answer of a processor: %v", err)
+			t.Errorf("response from a processor: %v", err)
 		}
 		if d := sentDeadline(); d != 30*time.Second {
 			t.Errorf("the default deadline is %v", d)
@@ -293,12 +293,12 @@ func TestClientDeadlines(t *testing.T) {
 			t.Errorf("a deadline past the limit: %v, %d sent", err, len(log.sent)-before)
 		}
 		if c.InFlight() != 0 {
-			t.Errorf("%d still wait", c.InFlight())
+			t.Errorf("%d still in flight", c.InFlight())
 		}
 	})
 }
 
-// A delayed transaction has its time from its start on, however far that is.
+// The timeout of a delayed transaction counts from its start, however distant that is.
 func TestClientDelays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := newTestClient(t, nil)
@@ -324,18 +324,18 @@ func TestClientDelays(t *testing.T) {
 				}
 			}
 		}
-		// Whoever waits is told the end, or at once that it will not be.
+		// Run fails immediately if the context would expire before the start.
 		before := len(log.sent)
 		if _, err := c.Run(minute, delayed(time.Minute)); txn.CodeOf(err) != errcode.InvalidArgument || len(log.sent) != before {
 			t.Errorf("a wait that ends before the start: %v, %d sent", err, len(log.sent)-before)
 		}
-		// Who leaves before the start is not refused.
+		// RunFor does not need the outcome, so it accepts the same delay.
 		if result, id, err := c.RunFor(minute, delayed(months), time.Second); result != nil || id == (txn.ID{}) || err != nil {
 			t.Errorf("waited for a second: %v, %v, %v", result, id, err)
 		}
 		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
 			go func() {
-				time.Sleep(months + time.Second) // of the synctest clock
+				time.Sleep(months + time.Second) // synctest's fake clock
 				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
 			}()
 			return nil
@@ -380,21 +380,21 @@ func TestClientLimitAndClose(t *testing.T) {
 		if _, err := c.Run(t.Context(), b); txn.CodeOf(err) != errcode.Unavailable || isUnknown(err) || len(log.sent) != 3 {
 			t.Errorf("after Close: %v", err)
 		}
-		c.Close() // again
+		c.Close() // closing twice is harmless
 	})
 }
 
 func TestDeliverRefusesNonsense(t *testing.T) {
 	c, _ := newTestClient(t, nil)
 	if c.Deliver([]byte{0xff}) == nil {
-		t.Error("bytes")
+		t.Error("Deliver accepted malformed bytes")
 	}
 	raw, err := proto.Marshal(&rkcyv1.Response{Edge: 7, TxnId: []byte("short")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if c.Deliver(raw) == nil {
-		t.Error("short id")
+		t.Error("Deliver accepted a short id")
 	}
 }
 
@@ -421,7 +421,7 @@ func FuzzDeliver(f *testing.F) {
 	})
 }
 
-// Whatever inputs say and results contain, ApplyInputs does not panic.
+// ApplyInputs does not panic on any inputs or results.
 func FuzzApplyInputs(f *testing.F) {
 	f.Add("txn.id", "txn.id", "rkcy.v1.Visit", []byte{})
 	f.Add("", "", "rkcy.v1.Visit", []byte{8, 1})
@@ -437,7 +437,7 @@ func FuzzApplyInputs(f *testing.F) {
 	})
 }
 
-// waiting runs transactions to their end; wrapped has a runner behind it.
+// waiting is a Runner that supports only Run. wrapped exposes its inner Runner through Unwrap.
 type (
 	waiting struct{ txn.Runner }
 	wrapped struct{ txn.Runner }
@@ -445,7 +445,7 @@ type (
 
 func (w wrapped) Unwrap() txn.Runner { return w.Runner }
 
-// Submit finds who need not wait.
+// txn.Submit unwraps runners until it finds one that can submit without waiting.
 func TestSubmit(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	b, _ := oneStep()
@@ -458,7 +458,7 @@ func TestSubmit(t *testing.T) {
 	}
 }
 
-// Who sets no deadline waits for the end of a saga that calls another service.
+// Without a deadline, Run waits for the whole retry time of a saga's external calls.
 func TestClientWaitsForOtherServices(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newTestClient(t, nil)
@@ -470,7 +470,7 @@ func TestClientWaitsForOtherServices(t *testing.T) {
 	})
 }
 
-// RunFor waits as long as it is told, and no longer; the transaction goes on.
+// RunFor returns after the given wait, which does not shorten the transaction's deadline.
 func TestClientRunFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := newTestClient(t, nil)
@@ -483,7 +483,7 @@ func TestClientRunFor(t *testing.T) {
 				t.Errorf("%v: %v, %v, %v after %v", wait, result, id, err, time.Since(start))
 			}
 			if sent.GetTxn().GetDeadlineMs() != start.Add(30*time.Second).UnixMilli() {
-				t.Error("the wait is not the deadline of the transaction")
+				t.Error("the wait changed the transaction's deadline")
 			}
 		}
 		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
@@ -501,7 +501,7 @@ func TestClientRunFor(t *testing.T) {
 	})
 }
 
-// tenPartitions has a partition for each last digit of a key.
+// tenPartitions routes a key to the partition given by its last digit.
 type tenPartitions struct{}
 
 func (tenPartitions) Route(concern, key string) (string, int32, error) {
@@ -510,7 +510,7 @@ func (tenPartitions) Route(concern, key string) (string, int32, error) {
 
 func (tenPartitions) IdempotencyCoordinator() string { return "thing" }
 
-// Large transactions visit one partition after the other, small ones go by keys alone.
+// A large transaction is sorted by partition, and a small one only by key.
 func TestLargePlanGoesByPartition(t *testing.T) {
 	for _, n := range []int{txnplan.ManyVisits, 1000} {
 		b, log := txn.New(), &fakeLog{}
@@ -532,39 +532,39 @@ func TestLargePlanGoesByPartition(t *testing.T) {
 			}
 		}
 		if large := n > txnplan.ManyVisits; large != txnplan.IsLarge(built) || large && moves != 10 || !large && moves != n {
-			t.Errorf("%d visits: %d times to another partition", n, moves)
+			t.Errorf("%d visits: %d partition changes", n, moves)
 		}
 	}
 }
 
-// anywhere is a fakeLog for all topics.
+// anywhere adapts a fakeLog to accept records for any topic and partition.
 type anywhere struct{ log *fakeLog }
 
 func (a anywhere) Send(ctx context.Context, _ string, _ int32, _, value []byte) error {
 	return a.log.Send(ctx, "things", 1, []byte("k"), value)
 }
 
-// The id is told once the transaction is in the log, and before its end; not at
-// all if it never got there.
+// The callback gets the id after the transaction is in the log and before it ends. It is not called
+// if the send fails.
 func TestWithSubmitted(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	var told []txn.ID
 	ctx, cancel := context.WithCancel(t.Context())
 	ctx = WithSubmitted(ctx, func(id txn.ID) {
 		told = append(told, id)
-		cancel() // nobody waits any more, but the id is known
+		cancel() // the caller stops waiting, but already has the id
 	})
 	b, _ := oneStep()
 	if _, err := c.Run(ctx, b); txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("got %v", err)
 	}
 	if len(told) != 1 || len(log.sent) != 1 || told[0] != txn.ID(log.sent[0].GetTxn().GetId()) {
-		t.Errorf("told %v, sent %v", told, log.sent)
+		t.Errorf("reported %v, sent %v", told, log.sent)
 	}
 	log.answer = func(context.Context, *rkcyv1.Visit) error { return errors.New("away") }
 	b, _ = oneStep()
-	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("told") }), b); err == nil {
-		t.Error("submitted")
+	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("the callback ran although the send failed") }), b); err == nil {
+		t.Error("Run succeeded although the send failed")
 	}
 }
 

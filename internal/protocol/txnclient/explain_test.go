@@ -65,7 +65,7 @@ func TestExplainSubmitsNothing(t *testing.T) {
 	}
 }
 
-// What a step is compared with may come from a caller, and adds no lines.
+// Keys and condition values may come from a client, so they must not inject lines into the plan.
 func TestPlanCannotBeForged(t *testing.T) {
 	b := txn.New()
 	a := txn.Add(b, txn.NewStep("thing", "a\n1. forged", "take", rkcyv1.Access_ACCESS_WRITE, &rkcyv1.Visit{}, func() *rkcyv1.Error { return &rkcyv1.Error{} }))
@@ -76,8 +76,8 @@ func TestPlanCannotBeForged(t *testing.T) {
 	}
 }
 
-// A request may read before it decides what to change: what only reads is run, and every
-// plan is told.
+// A request may read before it decides what to write, so read-only transactions run. The error
+// includes the plans of all transactions.
 func TestExplainRunsWhatReads(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	ctx, err := txn.WithIdempotency(txn.WithExplain(t.Context()), "key", nil)
@@ -89,7 +89,7 @@ func TestExplainRunsWhatReads(t *testing.T) {
 	}
 	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
 		if v.GetTxn().GetIdempotency() != nil {
-			t.Error("a plan takes an idempotency key")
+			t.Error("an explained request used its idempotency key")
 		}
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
 		return nil
@@ -108,7 +108,7 @@ func TestExplainRunsWhatReads(t *testing.T) {
 		err := ExplainedBy(ctx, ended)
 		if _, own := errors.AsType[*txn.Error](ended); ended != nil && !own {
 			if !errors.Is(err, ended) {
-				t.Errorf("a mistake became %v", err)
+				t.Errorf("a plain error became %v", err)
 			}
 			continue
 		}
@@ -122,7 +122,7 @@ func TestExplainRunsWhatReads(t *testing.T) {
 	if text := txn.AsError(err).Message; !strings.Contains(text, "step 0 look\nthen") || !strings.Contains(text, "step 0 take") || len(log.sent) != 1 {
 		t.Errorf("%d were submitted; the plan is\n%s", len(log.sent), text)
 	}
-	if again := ExplainedBy(ctx, err); again != err { //nolint:errorlint // the same
+	if again := ExplainedBy(ctx, err); again != err { //nolint:errorlint // must be the identical error
 		t.Errorf("the plans became %v", again)
 	}
 }

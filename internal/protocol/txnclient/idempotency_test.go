@@ -26,11 +26,11 @@ func TestIdempotencyKeysAreChecked(t *testing.T) {
 	}
 }
 
-// homeLog keeps what is sent, and to where.
+// coordinatorLog is a Sender that records the visits and their record keys.
 type homeLog struct {
 	keys   []string
 	visits []*rkcyv1.Visit
-	// respond gets the responses to probes, which are not kept.
+	// respond receives the responses to probes. Probes are not recorded.
 	respond func(*rkcyv1.Response)
 }
 
@@ -89,16 +89,16 @@ func TestClaims(t *testing.T) {
 		t.Errorf("the second transaction of a request has key %q", claim(1).GetKey())
 	}
 	if claim(2).GetKey() != "K" || !bytes.Equal(claim(2).GetFingerprint(), claim(0).GetFingerprint()) {
-		t.Error("a repeat differs from the first")
+		t.Error("the retry has a different key or fingerprint")
 	}
 	if bytes.Equal(claim(0).GetFingerprint(), claim(1).GetFingerprint()) {
-		t.Error("other steps have the same fingerprint")
+		t.Error("different steps have the same fingerprint")
 	}
 	if string(claim(3).GetFingerprint()) != "print" {
 		t.Error("the fingerprint that was given is not used")
 	}
 	if log.visits[4].GetCheckIdempotency() || claim(4) != nil || log.keys[4] != "k1" {
-		t.Error("a transaction without a key claims one")
+		t.Error("a transaction without a key has an idempotency record")
 	}
 }
 

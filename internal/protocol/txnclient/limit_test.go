@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// What is one below a limit, or at it, is accepted; one above it is refused, and
-// nothing is submitted.
+// A value at or just below a limit is accepted. A value just above it is rejected before anything
+// is sent.
 func TestLimitsAreExact(t *testing.T) {
 	const most = 3000
 	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = most })
@@ -27,7 +27,7 @@ func TestLimitsAreExact(t *testing.T) {
 		_, err := c.Submit(ctx, b)
 		return err
 	}
-	// A transaction as large as the one with a payload of n bytes.
+	// ofBytes submits a transaction with a payload of n bytes.
 	ofBytes := func(n int) error {
 		s := step
 		s.Payload = &rkcyv1.UpdatePayload{Value: make([]byte, n)}
@@ -63,7 +63,7 @@ func TestLimitsAreExact(t *testing.T) {
 				t.Errorf("%s: %d of %d: %v", name, n, l.limit, err)
 			}
 			if err != nil && len(log.sent) != before {
-				t.Errorf("%s: refused and submitted", name)
+				t.Errorf("%s: submitted although rejected", name)
 			}
 		}
 	}

@@ -29,10 +29,10 @@ func TestTraceHeaders(t *testing.T) {
 		t.Errorf("%v became %v", want, got)
 	}
 	if ctx, _ := traced(t.Context(), false); txnctx.TraceHeaders(ctx) != nil {
-		t.Error("a trace that is not sampled is carried")
+		t.Error("got headers for an unsampled trace")
 	}
 	if txnctx.TraceHeaders(t.Context()) != nil {
-		t.Error("no trace is carried")
+		t.Error("got headers without a trace")
 	}
 	for _, bad := range []string{"", "00", h[txnctx.HeaderTraceparent] + "-more", "zz" + h[txnctx.HeaderTraceparent][2:], "00-00000000000000000000000000000000-0300000000000000-01"} {
 		if sc := txnctx.Trace(bad, ""); sc.IsValid() {
@@ -41,7 +41,7 @@ func TestTraceHeaders(t *testing.T) {
 	}
 }
 
-// sent takes what a client submits, and answers nothing.
+// sent is a Sender that keeps the last record and never responds.
 type sent struct{ value []byte }
 
 func (s *sent) Send(_ context.Context, _ string, _ int32, _, value []byte) error {

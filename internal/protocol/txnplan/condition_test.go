@@ -45,16 +45,16 @@ func TestSkips(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]*rkcyv1.Condition{
-		"no operator":     on("name", "", "n"),
-		"no field":        on("nome", "==", "n"),
-		"empty path":      on("", "==", "n"),
-		"list":            on("concerns", "==", "n"),
-		"not a number":    on("edge_slots", "==", "n"),
-		"unknown type":    {FromType: "no.Such", FromPath: "x", Operator: Operators["=="]},
-		"step not run":    {FromStep: 3, FromType: "rkcy.v1.PlatformConfig", FromPath: "name", Operator: Operators["=="]},
-		"new operator":    {FromType: "rkcy.v1.PlatformConfig", FromPath: "name", Operator: 99, Value: "n"},
-		"enum as a name":  {FromType: "rkcy.v1.Error", FromPath: "code", Operator: Operators["=="], Value: "CODE_INTERNAL"},
-		"bool that is no": {FromType: "rkcy.v1.Marker", FromPath: "commit", Operator: Operators["=="], Value: "yes"},
+		"no operator":    on("name", "", "n"),
+		"no field":       on("nome", "==", "n"),
+		"empty path":     on("", "==", "n"),
+		"list":           on("concerns", "==", "n"),
+		"not a number":   on("edge_slots", "==", "n"),
+		"unknown type":   {FromType: "no.Such", FromPath: "x", Operator: Operators["=="]},
+		"step not run":   {FromStep: 3, FromType: "rkcy.v1.PlatformConfig", FromPath: "name", Operator: Operators["=="]},
+		"new operator":   {FromType: "rkcy.v1.PlatformConfig", FromPath: "name", Operator: 99, Value: "n"},
+		"enum as a name": {FromType: "rkcy.v1.Error", FromPath: "code", Operator: Operators["=="], Value: "CODE_INTERNAL"},
+		"invalid bool":   {FromType: "rkcy.v1.Marker", FromPath: "commit", Operator: Operators["=="], Value: "yes"},
 	} {
 		if _, err := Skips(&rkcyv1.Step{SkipWhen: []*rkcyv1.Condition{c}}, results); err == nil {
 			t.Errorf("%s: accepted", name)
@@ -72,8 +72,8 @@ func TestCompareByKind(t *testing.T) {
 	}{
 		{"sequence", protoreflect.ValueOfUint64(1 << 63), "9223372036854775807", 1},
 		{"due_ms", protoreflect.ValueOfInt64(-1), "1", -1},
-		{"restart", protoreflect.ValueOfBool(true), "true", 0},
-		{"restart", protoreflect.ValueOfBool(false), "true", -1},
+		{"placeholder", protoreflect.ValueOfBool(true), "true", 0},
+		{"placeholder", protoreflect.ValueOfBool(false), "true", -1},
 		{"access", protoreflect.ValueOfEnum(1), "1", 0},
 	} {
 		if got, err := orderOf(fields.ByName(c.field), c.have, c.text); err != nil || got != c.want {
@@ -82,7 +82,7 @@ func TestCompareByKind(t *testing.T) {
 	}
 }
 
-// A float is compared with the float that a number in decimal stands for.
+// The decimal value of a condition on a float field is parsed with 32-bit precision.
 func TestSkipsOnAFloat(t *testing.T) {
 	value, err := proto.Marshal(wrapperspb.Float(0.1))
 	if err != nil {

@@ -147,8 +147,7 @@ func TestApplyInputsRefuses(t *testing.T) {
 	}
 }
 
-// Two payloads that are fed from one message share no memory with it or each
-// other.
+// A copied field shares no memory with its source.
 func TestCopyFieldDoesNotAlias(t *testing.T) {
 	for _, path := range []string{"", "txn", "txn.id", "participants", "txn.headers", "txn.steps"} {
 		src := &rkcyv1.Visit{

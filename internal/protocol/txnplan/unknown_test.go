@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/types/dynamicpb"
 )
 
-// plainMessage is a message without fields, which reserves number 3.
+// plainMessage returns a message with no fields whose type reserves field number 3.
 func plainMessage(t *testing.T) protoreflect.Message {
 	t.Helper()
 	f, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
@@ -50,7 +50,7 @@ func TestUnknownField(t *testing.T) {
 	}
 }
 
-// Messages may be anywhere: in fields, lists and maps, at any depth.
+// Unknown fields are found in nested messages at any depth.
 func TestUnknownFieldsAnywhere(t *testing.T) {
 	newer := func(m proto.Message) { m.ProtoReflect().SetUnknown(unknownVarint(1000)) }
 	for name, where := range map[string]func(d *descriptorpb.FileDescriptorProto) proto.Message{
@@ -69,7 +69,7 @@ func TestUnknownFieldsAnywhere(t *testing.T) {
 			t.Errorf("%s: found field %d of %v", name, number, in)
 		}
 		if in, _ := UnknownField(WithoutUnknown(d)); in != nil {
-			t.Errorf("%s: it is still there", name)
+			t.Errorf("%s: WithoutUnknown kept the field", name)
 		}
 	}
 }

@@ -17,10 +17,10 @@ import (
 func TestOnce(t *testing.T) {
 	for name, c := range map[string]struct{ numbers, want []uint64 }{
 		"without numbers": {[]uint64{0, 0, 0}, []uint64{0, 0, 0}},
-		"again":           {[]uint64{1, 2, 3, 2, 3, 4}, []uint64{1, 2, 3, 4}},
-		// Whoever begins behind a late one would wait for 4 for ever.
-		"begins with a late one": {[]uint64{3, 90, 91, 3, 92}, []uint64{3, 90, 91, 92}},
-		"too early":              {[]uint64{7, 9, 10, 8, 9, 10, 11, 7}, []uint64{7, 9, 10, 8, 11}},
+		"duplicates":      {[]uint64{1, 2, 3, 2, 3, 4}, []uint64{1, 2, 3, 4}},
+		// An ordered reader that started at this late duplicate would wait for 4 forever.
+		"starts at a duplicate": {[]uint64{3, 90, 91, 3, 92}, []uint64{3, 90, 91, 92}},
+		"too early":             {[]uint64{7, 9, 10, 8, 9, 10, 11, 7}, []uint64{7, 9, 10, 8, 11}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var o order.Once
@@ -37,8 +37,8 @@ func TestOnce(t *testing.T) {
 	}
 }
 
-// Every number once, in whatever order they come; each writer and partition has its own;
-// and those of a pack, which share number and offset, are all taken.
+// Each sequence number is accepted once per writer and partition, in any order. Inner records that
+// share a sequence number and an offset are all accepted.
 func TestOnceOfMany(t *testing.T) {
 	var o order.Once
 	type id struct {
@@ -53,7 +53,7 @@ func TestOnceOfMany(t *testing.T) {
 		if got := o.Take(&r); got == had[at] {
 			t.Fatalf("%+v: %v, though it was taken before: %v", at, got, had[at])
 		} else if got && !o.Take(&r) {
-			t.Fatalf("%+v: the second of a pack is refused", at)
+			t.Fatalf("%+v: the second inner record was rejected", at)
 		}
 		had[at] = true
 	}
@@ -78,7 +78,7 @@ func TestState(t *testing.T) {
 	type rec struct {
 		key   string
 		stamp uint64
-		value string // "" ends it; a number of records of a snapshot
+		value string // "" for a tombstone; for a snapshot, its record count
 	}
 	for name, c := range map[string]struct {
 		records []rec
@@ -88,15 +88,15 @@ func TestState(t *testing.T) {
 			[]rec{{"a", 0, "1"}, {"b", 0, "1"}, {"s", 0, ""}, {"b", 0, "2"}, {"c", 0, "1"}, {"c", 0, ""}},
 			map[string]string{"b": "2"},
 		},
-		"a late one does not come back": {
+		"stale record is ignored": {
 			[]rec{{"a", 1, "1"}, {"a", 3, ""}, {"a", 2, "2"}, {"b", 4, "4"}, {"b", 2, ""}},
 			map[string]string{"b": "4"},
 		},
-		"a snapshot ends what is older": {
+		"snapshot drops older keys": {
 			[]rec{{"a", 1, "1"}, {"b", 4, "4"}, {"c", 7, "7"}, {"s", 5, "2"}, {"b", 5, "5"}, {"b", 5, "5"}, {"d", 5, "5"}, {"a", 2, "2"}, {"s", 3, "0"}},
 			map[string]string{"b": "5", "c": "7", "d": "5"},
 		},
-		"a snapshot of which a part has not arrived ends nothing": {
+		"incomplete snapshot drops nothing": {
 			[]rec{{"a", 1, "1"}, {"b", 4, "4"}, {"s", 5, "2"}, {"b", 5, "5"}, {"c", 6, "6"}},
 			map[string]string{"a": "1", "b": "5", "c": "6"},
 		},
@@ -118,7 +118,7 @@ func TestState(t *testing.T) {
 				}
 			}
 			if !maps.Equal(live, c.want) {
-				t.Errorf("live are %v, want %v", live, c.want)
+				t.Errorf("live = %v, want %v", live, c.want)
 			}
 		})
 	}

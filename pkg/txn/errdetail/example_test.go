@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 )
 
-// A client can mark the field of its form that the error names.
+// A client can use the Field detail to highlight the invalid input in a form.
 func Example() {
 	var err error = txn.Errorf(errcode.InvalidArgument, "the amount must be positive").With(errdetail.Field, "amount")
 	fmt.Println(txn.AsError(err).Details[errdetail.Field])

@@ -114,7 +114,7 @@ func TestMasked(t *testing.T) {
 	}
 }
 
-// That a value has changed is not a secret.
+// Masks reveal whether a value has changed.
 func TestMaskTellsValuesApart(t *testing.T) {
 	number := func(text string) any {
 		tree, err := sensitive.Masked(patient(t, text))
@@ -124,11 +124,11 @@ func TestMaskTellsValuesApart(t *testing.T) {
 		return tree.(map[string]any)["tax_number"]
 	}
 	if one := number(`{"tax_number":"1"}`); one != number(`{"tax_number":"1","id":"x"}`) || one == number(`{"tax_number":"2"}`) {
-		t.Error("masks are not as equal as their values")
+		t.Error("masks must be equal exactly if their values are")
 	}
 }
 
-// What cannot be looked into is not shown.
+// An Any of an unknown type cannot be inspected, so it is not shown.
 func TestMaskedUnknownAny(t *testing.T) {
 	m := patient(t, `{"id":"p1"}`)
 	fields := m.ProtoReflect().Descriptor().Fields()
@@ -150,6 +150,6 @@ func TestHasSensitive(t *testing.T) {
 		}
 	}
 	if sensitive.Has((&rkcyv1.Visit{}).ProtoReflect().Descriptor()) {
-		t.Error("the platform's own messages have none")
+		t.Error("Has reports a sensitive field in Visit")
 	}
 }
