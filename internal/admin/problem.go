@@ -74,6 +74,9 @@ func (l *looker) hasHandlerError(s *rkcyv1.Stall) bool {
 
 func (l *looker) stallProblem(reporter *rkcyv1.Member, s *rkcyv1.Stall, partitions []int32) string {
 	subject := s.GetConcern()
+	if s.GetSource() != "" {
+		subject = "source " + s.GetSource()
+	}
 	if len(partitions) > 0 {
 		subject += fmt.Sprint(partitions)
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
@@ -39,7 +40,7 @@ func (r *storageRole) newConsumer(names topology.Names, concern string, own Chan
 			if err != nil {
 				return nil, err
 			}
-			cfg := r.cfg.consumerConfig(names, c, own.Name)
+			cfg := r.cfg.consumerConfig(names, c, own.Name, r.presence.state.Load)
 			cfg.Topic, cfg.Do = topic, own.Do
 			if own.Name == eventsConsumer {
 				return consuming{changehandler.NewPublisher(cfg, r.cfg.encoder(concern).Encode)}, nil
@@ -67,12 +68,13 @@ func (r *storageRole) newConsumer(names topology.Names, concern string, own Chan
 }
 
 // consumerConfig returns what a published consumer goes by.
-func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, name string) changehandler.Config {
+func (c Config) consumerConfig(names topology.Names, k *rkcyv1.ConcernConfig, name string, state func() *registry.State) changehandler.Config {
 	cfg := changehandler.Config{
 		Log: c.log(), Concern: k.GetName(), Group: names.StorageGroup(k.GetName(), name), Topic: names.StorageTopic(k.GetName()),
 		Primary:        names.StorageGroup(k.GetName(), c.Platform.Primary().GetName()),
 		SessionTimeout: c.SessionTimeout, Logger: c.Logger.With("change_handler", name),
 	}
+	cfg.Guard = &registry.OffsetGuard{Log: cfg.Log, Names: names, State: state, Reader: &rkcyv1.PauseScope{Target: name}, Group: cfg.Group}
 	own := topology.ChangeHandlerOf(k, name)
 	cfg.Since, cfg.All = time.UnixMilli(own.GetSinceMs()), own.GetAll()
 	return cfg
@@ -154,7 +156,7 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 	groups := map[string]changehandler.Config{}
 	for _, k := range c.router.Config().GetConcerns() {
 		for _, name := range consumersOf(k) {
-			cfg := c.cfg.consumerConfig(names, k, name)
+			cfg := c.cfg.consumerConfig(names, k, name, c.presence.state.Load)
 			groups[cfg.Group] = cfg
 		}
 	}
@@ -175,7 +177,7 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 		case !seen: // perhaps it is just starting
 			last = now.Add(-idleInterval)
 		case now.Sub(last) >= idleInterval:
-			if err := changehandler.Keep(ctx, cfg); err != nil {
+			if err := c.keepPosition(ctx, cfg); err != nil {
 				c.failed(ctx, "the position of a consumer could not be renewed", err, "group", group)
 			} else {
 				last = now
@@ -184,4 +186,30 @@ func (c *chores) keepPositions(ctx context.Context, now time.Time) {
 		idle[group] = last
 	}
 	c.idle = idle
+}
+
+// keepPosition renews the offsets of an idle change handler in the oldest generation that it has not
+// finished. An offset in a later generation would tell the handler to skip the rest of that one.
+func (c *chores) keepPosition(ctx context.Context, cfg changehandler.Config) error {
+	config := c.router.Config()
+	k, err := topology.ConcernOf(config, cfg.Concern)
+	if err != nil {
+		return err
+	}
+	topics, err := c.admin.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	names := topology.NewNames(config)
+	for _, r := range k.GetRetired() {
+		passed, err := passedBy(ctx, c.admin, topics, names, k, r, []string{cfg.Guard.Reader.GetTarget()})
+		if err != nil {
+			return err
+		}
+		if !passed {
+			cfg.Topic = names.Of(cfg.Concern, topology.KindStorage, r.GetGeneration())
+			break
+		}
+	}
+	return changehandler.Keep(ctx, cfg)
 }

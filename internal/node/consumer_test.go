@@ -198,3 +198,35 @@ func TestConsumerIsKept(t *testing.T) {
 		return err == nil && at[tps[0]] == 0 && at[tps[1]] == 0
 	})
 }
+
+// Maintenance must not move an idle change handler past the changes of a retired generation.
+func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
+	t.Parallel()
+	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}}
+	app := application()
+	app.ChangeHandlers = []node.ChangeHandler{platform.OnChange("mails", m.take)}
+	w.cfg = app.Complete(w.cfg)
+	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
+	if err == nil {
+		_, err = update.Apply(t.Context(), "test")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	n, _ := w.start(t, node.AllRoles()) // without the handler
+	newBank(t, client(t, n), 1)
+	done, err := w.repartition(t, t.Context(), 3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer admin.Close()
+	look := n.Chores(admin, topology.NewRouter(done.Version.GetConfig()))
+	look(t.Context()) // finds the handler idle
+	look(t.Context()) // renews its offsets
+	w.startApplication(t, app, node.Roles{Storage: true})
+	eventually(t, "the handler gets the change from before the repartitioning", m.has("c0", startGold))
+}

@@ -130,6 +130,7 @@ func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *co
 		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.presence.state.Load, Member: n.id,
 		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
 	}
+	n.triggers.Store(triggers)
 	c.supervise(ctx, "schedules", triggers.ServeSchedules)
 	c.Go(func() { triggers.ServeSources(ctx) })
 }

@@ -7,13 +7,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/store"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 // monitorConfig describes the components of the node to its monitor.
 func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	cfg := monitor.Config{
 		Log: n.cfg.log(), Router: router, State: n.presence.state.Load, Processor: n.processors.get, Readers: n.StorageStatus,
-		Flows: n.cfg.Roles.Edge, Publish: n.presence.member.SetStalls, Logger: n.cfg.Logger,
+		Flows: n.cfg.Roles.Edge, SourceStalls: n.sourceStalls, Publish: n.presence.member.SetStalls, Logger: n.cfg.Logger,
 	}
 	if n.cfg.Roles.Processor {
 		for _, c := range n.cfg.usedConcerns() {
@@ -21,6 +22,14 @@ func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 		}
 	}
 	return cfg
+}
+
+// sourceStalls returns the stalls of the sources that the node's edge reads.
+func (n *Node) sourceStalls() []*rkcyv1.Stall {
+	if triggers := n.triggers.Load(); triggers != nil {
+		return triggers.Stalls()
+	}
+	return nil
 }
 
 // observe registers the node's metrics with its meter provider until stop is called.

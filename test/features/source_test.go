@@ -194,10 +194,10 @@ func TestSourceIsTakenOver(t *testing.T) {
 		}
 	}
 	used := func(offset int64) func(kafka.Position) bool {
-		return func(p kafka.Position) bool { return p == kafka.Position{Offset: offset} }
+		return func(p kafka.Position) bool { return p == kafka.Position{Offset: offset, Metadata: "idle"} }
 	}
 	inUse := func(offset int64) func(kafka.Position) bool {
-		return func(p kafka.Position) bool { return p.Offset == offset && p.Metadata != "" }
+		return func(p kafka.Position) bool { return p.Offset == offset && p.Metadata != "" && p.Metadata != "idle" }
 	}
 	await("begin", used(1))
 	pay()
@@ -248,4 +248,96 @@ func TestSourceIsTakenOver(t *testing.T) {
 	if err != nil || len(s.GetSources()) != 1 || s.GetSources()[0].GetLag() != 0 {
 		t.Errorf("status: %v, %v", s.GetSources(), err)
 	}
+}
+
+// A source whose offsets have expired neither skips nor repeats records. It stops and names the remedy.
+func TestSourceRefusesLostOffsets(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	admin, err := kafka.NewAdmin(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(admin.Close)
+	producer, err := kafka.NewProducer(w.stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(producer.Close)
+	game := w.start(node.AllRoles())
+	w.cast(game)
+	conn, err := grpc.NewClient(game.grpc, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	o := operator{t, adminv1.NewPlatformServiceClient(conn)}
+	tp, group := record.TopicPartition{Topic: w.source(admin, func(string) {})}, w.cfg.Names().SourceGroup("wages")
+	await := func(what string, ok func() bool) {
+		t.Helper()
+		for deadline := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(50 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				t.Fatal("timed out waiting until " + what)
+			}
+		}
+	}
+	pay := func() {
+		t.Helper()
+		if err := producer.Send(t.Context(), tp.Topic, 0, []byte("c1"), []byte(`{"id": "c1", "currency": {"gold": 1}}`)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	reaches := func(offset int64) {
+		t.Helper()
+		await(fmt.Sprint("the source is at offset ", offset), func() bool {
+			at, err := admin.GroupPositions(t.Context(), group, []record.TopicPartition{tp})
+			return err == nil && at[tp] == kafka.Position{Offset: offset, Metadata: "idle"}
+		})
+	}
+	whilePaused := func(do func()) {
+		t.Helper()
+		source := &adminv1.PauseRequest{Scope: &adminv1.Scope{Source: "wages"}, Reason: "test"}
+		if _, err := o.Pause(t.Context(), source); err != nil {
+			t.Fatal(err)
+		}
+		await("the group is empty", func() bool {
+			groups, err := admin.DescribeGroups(t.Context(), []string{group})
+			return err == nil && len(groups[group].Members) == 0
+		})
+		do()
+		if _, err := o.Resume(t.Context(), source); err != nil {
+			t.Fatal(err)
+		}
+	}
+	reports := func(text string) bool {
+		t.Helper()
+		s, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.Contains(strings.Join(s.GetProblems(), "\n"), text)
+	}
+	reaches(0)
+	pay()
+	reaches(1)
+	whilePaused(func() {
+		pay()
+		await("the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
+	})
+	await("the status reports the source", func() bool {
+		return reports("source wages[0] is stalled (offset_lost") && reports("has expired") && reports(`"resume --source wages"`)
+	})
+	w.wantGold(game, 101, 100)
+	whilePaused(func() { kafkatest.ResetOffset(t, w.stream, group, tp, 1) })
+	reaches(2)
+	w.wantGold(game, 102, 100)
+	await("the stall has ended", func() bool { return !reports("offset_lost") })
+
+	whilePaused(func() {
+		pay()
+		if err := admin.DeleteRecordsBefore(t.Context(), map[record.TopicPartition]int64{tp: 3}); err != nil {
+			t.Fatal(err)
+		}
+	})
+	await("the status reports the deleted record", func() bool { return reports("must continue at offset 2") })
 }

@@ -43,6 +43,8 @@ type State struct {
 	members   map[string]*rkcyv1.Member
 	acks      map[ackKey]*rkcyv1.Acknowledgement
 	schedules []*rkcyv1.ScheduleState // as they are published
+	// starts has one entry for each group and topic that an OffsetGuard protects.
+	starts []*rkcyv1.ReaderStart
 	// decided is the offset up to which every announced repartitioning is published or aborted.
 	decided int64
 	// base is the offset of the last snapshot, and records are those since.
@@ -134,6 +136,7 @@ func (s *State) clone() *State {
 	c.Versions, c.Operations = slices.Clone(s.Versions), slices.Clone(s.Operations)
 	c.Pauses, c.Fences = slices.Clone(s.Pauses), slices.Clone(s.Fences)
 	c.members, c.acks = maps.Clone(s.members), maps.Clone(s.acks)
+	c.starts = slices.Clone(s.starts)
 	return &c
 }
 
@@ -168,6 +171,7 @@ func (j *journal) add(r record.Record) bool {
 			return false
 		}
 		s.decided = max(s.decided, v.GetAnnouncement())
+		s.pruneStarts(v.GetConfig())
 		s.published(v)
 		s.Current, s.Versions = v, newest(append(s.Versions, v), maxVersions)
 		return true
@@ -198,6 +202,8 @@ func (j *journal) record(r record.Record, m *rkcyv1.PlatformRecord) bool {
 		return s.run(k.Run)
 	case *rkcyv1.PlatformRecord_RepartitionAbort:
 		s.decided = max(s.decided, k.RepartitionAbort.GetAnnouncement())
+	case *rkcyv1.PlatformRecord_ReaderStart:
+		s.addStart(k.ReaderStart)
 	case *rkcyv1.PlatformRecord_Fence:
 		s.Fences = newest(append(s.Fences, k.Fence), maxFences)
 		for _, id := range k.Fence.GetMembers() {
@@ -260,6 +266,7 @@ func (s *State) operation(op *rkcyv1.Operation) {
 		s.Pauses = append(s.Pauses, op)
 	case op.GetAction() == ActionResume:
 		s.Pauses = slices.DeleteFunc(s.Pauses, same)
+		s.resumeStarts(op.GetScope())
 		s.schedule(op.GetScope().GetSchedule(), func(x *rkcyv1.ScheduleState) { x.SinceMs = max(x.GetSinceMs(), op.GetTimeMs()) })
 	case op.GetAction() == ActionRun:
 		s.asked(op)
@@ -292,7 +299,7 @@ func newest[T any](list []T, n int) []T {
 func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 	s := &State{
 		Next: p.GetOffset() + 1, base: p.GetOffset(), Versions: p.GetVersions(), Operations: p.GetOperations(), Pauses: p.GetPauses(), Fences: p.GetFences(), schedules: p.GetSchedules(),
-		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(),
+		members: map[string]*rkcyv1.Member{}, acks: map[ackKey]*rkcyv1.Acknowledgement{}, decided: p.GetDecidedAnnouncement(), starts: p.GetReaderStarts(),
 	}
 	if n := len(s.Versions); n > 0 {
 		s.Current = s.Versions[n-1]
@@ -309,7 +316,10 @@ func stateOf(p *rkcyv1.PlatformSnapshot) *State {
 // snapshot returns the record that repeats the state, without what is not needed
 // any more: operations from before a time, and members that do not live.
 func (s *State) snapshot(since time.Time, lives func(id string) bool) *rkcyv1.PlatformSnapshot {
-	p := &rkcyv1.PlatformSnapshot{Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules, DecidedAnnouncement: s.decided}
+	p := &rkcyv1.PlatformSnapshot{
+		Offset: s.Next, Versions: s.Versions, Pauses: s.Pauses, Fences: s.Fences, Schedules: s.schedules,
+		DecidedAnnouncement: s.decided, ReaderStarts: s.starts,
+	}
 	for _, m := range s.Members() {
 		// An edge that died was not told to stop; it is kept until it is fenced.
 		if m.GetEdge() != 0 || lives(m.GetId()) {

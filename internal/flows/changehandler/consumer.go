@@ -7,7 +7,6 @@
 package changehandler
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -44,8 +44,8 @@ type Config struct {
 	Skip           func(id string) bool
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
-
-	forgotten time.Duration // instead of forgottenAfter, for tests
+	// Guard refuses offsets of Group that were lost or reset.
+	Guard *registry.OffsetGuard
 }
 
 const (
@@ -200,13 +200,11 @@ func (w *Worker) start(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	at, err := w.group.Committed(ctx, fresh)
-	if err == nil {
-		for _, tp := range fresh {
-			if failed := w.startAt(ctx, w.parts[tp], at[tp]); failed != nil {
-				w.parts[tp].fault = failed.Error()
-				err = errors.Join(err, failed)
-			}
+	starts, err := w.cfg.begin(ctx, w.admin, w.group, fresh)
+	for tp, s := range starts {
+		if failed := w.startAt(w.parts[tp], s); failed != nil {
+			w.parts[tp].fault = failed.Error()
+			err = errors.Join(err, failed)
 		}
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
@@ -215,24 +213,76 @@ func (w *Worker) start(ctx context.Context) {
 	}
 }
 
-func (w *Worker) startAt(ctx context.Context, p *partition, at kafka.Position) error {
-	at, note, err := w.cfg.place(ctx, w.admin, p.tp, at)
-	if err != nil {
-		return err
+func (w *Worker) startAt(p *partition, s start) error {
+	if s.err != nil {
+		return s.err
 	}
-	p.begin(at.Offset, note)
-	if err := w.group.Start(p.tp, at.Offset); err != nil {
+	p.begin(s.offset, s.note)
+	if err := w.group.Start(p.tp, s.offset); err != nil {
 		return err
 	}
 	p.started, p.paused, p.fault = true, false, ""
 	return nil
 }
 
-// forgottenAfter is after which time a consumer without a position is not taken for a new one: brokers
-// forget positions after a week.
-const forgottenAfter = 6 * 24 * time.Hour
+// start is where a partition begins, or why it cannot.
+type start struct {
+	offset int64
+	note   Note
+	err    error
+}
 
-// place completes the position of a consumer, which may be new, or set by a person.
+func (s start) position() kafka.Position {
+	return kafka.Position{Offset: s.offset, Metadata: s.note.String()}
+}
+
+// locate returns the start of each partition, and commits those that the group does not have yet.
+func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
+	committed, err := group.Committed(ctx, tps)
+	if err != nil {
+		return nil, err
+	}
+	refusals, err := c.Guard.Check(ctx, committed)
+	if err != nil {
+		return nil, err
+	}
+	starts, first := map[record.TopicPartition]start{}, map[record.TopicPartition]kafka.Position{}
+	for _, tp := range tps {
+		s, at := start{err: refusals[tp]}, committed[tp]
+		if s.err == nil {
+			at, s.note, s.err = c.place(ctx, admin, tp, at)
+			s.offset = at.Offset
+		}
+		if s.err == nil && !committed[tp].IsGenuine() {
+			first[tp] = s.position()
+		}
+		starts[tp] = s
+	}
+	if err := group.Commit(first); err != nil {
+		return nil, err
+	}
+	return starts, nil
+}
+
+// begin is locate for a member that is about to process the partitions.
+func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
+	starts, err := c.locate(ctx, admin, group, tps)
+	if err != nil {
+		return nil, err
+	}
+	var partitions []int32
+	for tp, s := range starts {
+		if s.err == nil {
+			partitions = append(partitions, tp.Partition)
+		}
+	}
+	if err := c.Guard.RecordStart(ctx, c.Topic, partitions); err != nil {
+		return nil, err
+	}
+	return starts, nil
+}
+
+// place completes a committed position. It is missing for a new handler, and has no metadata if an operator set it.
 func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Note, error) {
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
@@ -249,26 +299,17 @@ func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPa
 		if err != nil {
 			return at, note, err
 		}
-		week := cmp.Or(c.forgotten, forgottenAfter)
-		long, err := admin.OffsetsSince(ctx, []record.TopicPartition{tp}, time.Now().Add(-week))
-		if err != nil {
-			return at, note, err
-		}
 		from := low
 		if !c.All {
 			from = max(low, since[tp])
-		}
-		if time.Since(c.Since) > week && long[tp] > low {
-			return at, note, fmt.Errorf("the brokers have no position of %s in %s[%d], though it is there since %s: set one with kafka-consumer-groups --reset-offsets",
-				c.Group, tp.Topic, tp.Partition, c.Since.Format(time.DateTime))
 		}
 		if at.Offset, note, err = c.numbered(ctx, admin, tp, from); err != nil {
 			return at, note, err
 		}
 	}
 	if err == nil && at.Offset < low {
-		err = fmt.Errorf("changes are missing: %s has dealt with %s[%d] up to offset %d, but the log begins at %d; set its offsets with kafka-consumer-groups --reset-offsets to go on from there",
-			c.Group, tp.Topic, tp.Partition, at.Offset, low)
+		err = fmt.Errorf("changes are missing: %s has dealt with %s[%d] up to offset %d, but the log begins at %d; %s",
+			c.Group, tp.Topic, tp.Partition, at.Offset, low, c.Guard.Remedy())
 	}
 	return at, note, err
 }
@@ -342,20 +383,17 @@ func Keep(ctx context.Context, c Config) error {
 	for len(k.given) == 0 && ctx.Err() == nil && err == nil {
 		_, err = group.Poll(ctx, 1, 100*time.Millisecond)
 	}
-	var at map[record.TopicPartition]kafka.Position
-	if err == nil {
-		at, err = group.Committed(ctx, k.given)
+	if err != nil {
+		return errors.Join(err, group.Close())
 	}
-	for tp, now := range at {
-		if err == nil && now.Offset < 0 {
-			var note Note
-			now, note, err = c.place(ctx, admin, tp, now)
-			at[tp] = kafka.Position{Offset: now.Offset, Metadata: note.String()}
+	starts, err := c.locate(ctx, admin, group, k.given)
+	renewed := map[record.TopicPartition]kafka.Position{}
+	for tp, s := range starts {
+		if err = errors.Join(err, s.err); s.err == nil {
+			renewed[tp] = s.position()
 		}
 	}
-	if err == nil {
-		err = group.Commit(at)
-	}
+	err = errors.Join(err, group.Commit(renewed))
 	return errors.Join(err, group.Close())
 }
 

@@ -13,6 +13,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
@@ -47,7 +49,8 @@ func newFeed(t *testing.T) *feed {
 		t.Fatal(err)
 	}
 	t.Cleanup(f.producer.Close)
-	if _, err := f.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: f.topic, Partitions: 1, Replication: 1}}); err != nil {
+	specs := []kafka.TopicSpec{{Name: f.topic, Partitions: 1, Replication: 1}, {Name: f.names().PlatformTopic(), Partitions: 1, Replication: 1}}
+	if _, err := f.admin.EnsureTopics(t.Context(), specs); err != nil {
 		t.Fatal(err)
 	}
 	return f
@@ -79,9 +82,14 @@ func (f *feed) write(changes ...string) {
 	}
 }
 
+func (f *feed) names() topology.Names { return topology.Names{Platform: f.topic, Environment: "test"} }
+
 func (f *feed) config(group string) changehandler.Config {
 	return changehandler.Config{
 		Log: f.log, Group: f.topic + "." + group, Topic: f.topic, Primary: f.topic + ".main", All: true, Since: time.Now(),
+		Guard: &registry.OffsetGuard{
+			Log: f.log, Names: f.names(), State: func() *registry.State { return nil }, Reader: &rkcyv1.PauseScope{Target: group}, Group: f.topic + "." + group,
+		},
 		Skip: func(id string) bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()
@@ -206,7 +214,9 @@ func TestNew(t *testing.T) {
 	stop()
 	// The database has everything.
 	f.written(record.AppliedOffset{Next: 7, Number: 4})
-	later.Group += ".2"
+	since := later.Since
+	later = f.config("later.2")
+	later.All, later.Since = false, since
 	if err := changehandler.Keep(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
@@ -222,17 +232,6 @@ type assigned struct{}
 
 func (assigned) Assigned([]record.TopicPartition)      {}
 func (assigned) Revoked([]record.TopicPartition, bool) {}
-
-// Who had a position, and has none any more, does not begin again by himself.
-func TestForgotten(t *testing.T) {
-	f := newFeed(t)
-	cfg := f.config("mails").ForgetAfter(time.Millisecond)
-	f.write("a 1")
-	time.Sleep(3 * time.Millisecond) // timestamps have ms
-	w, stop := f.run(cfg)
-	defer stop()
-	f.await("it says so", func() bool { _, fault, _ := w.Status(); return strings.Contains(fault, "reset-offsets") })
-}
 
 // A panic is an error, and what is no change holds up its instance.
 func TestFaults(t *testing.T) {

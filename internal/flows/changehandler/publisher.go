@@ -27,6 +27,9 @@ type Publisher struct {
 	parts  map[record.TopicPartition]*cursor
 	told   map[record.TopicPartition]kafka.Position
 	last   time.Time
+	// refusals says why partitions in given cannot be started, and retry is when to try them again.
+	refusals []string
+	retry    time.Time
 
 	sent    atomic.Uint64
 	failing atomic.Pointer[string]
@@ -57,7 +60,7 @@ func (p *Publisher) Assigned(tps []record.TopicPartition) { p.given = append(p.g
 
 // Revoked implements kafka.Listener. There is no transaction then, as both belong to one goroutine.
 func (p *Publisher) Revoked([]record.TopicPartition, bool) {
-	p.given = nil
+	p.given, p.refusals, p.retry = nil, nil, time.Time{}
 	clear(p.parts)
 	clear(p.told)
 }
@@ -171,7 +174,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		}
 	}
 	slices.Sort(gaps)
-	p.failing.Store(new(strings.Join(gaps, "; ")))
+	p.failing.Store(new(strings.Join(append(gaps, p.refusals...), "; ")))
 	return nil
 }
 
@@ -190,26 +193,27 @@ func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[
 
 // start begins to read partitions that were given.
 func (p *Publisher) start(ctx context.Context, admin *kafka.Admin) error {
-	if len(p.given) == 0 {
+	if len(p.given) == 0 || time.Now().Before(p.retry) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*askTimeout) // the transaction of who has died has to end
 	defer cancel()
-	at, err := p.group.Committed(ctx, p.given)
+	starts, err := p.cfg.begin(ctx, admin, p.group, p.given)
 	if err != nil {
 		return err
 	}
-	for _, tp := range p.given {
-		from, note, err := p.cfg.place(ctx, admin, tp, at[tp])
-		if err != nil {
+	tps := p.given
+	p.given, p.refusals = nil, nil
+	for _, tp := range tps {
+		s := starts[tp]
+		if s.err != nil {
+			p.given, p.refusals, p.retry = append(p.given, tp), append(p.refusals, s.err.Error()), time.Now().Add(time.Second)
+			continue
+		}
+		if err := p.group.Start(tp, s.offset); err != nil {
 			return err
 		}
-		begun := newCursor(from.Offset, note)
-		if err := p.group.Start(tp, from.Offset); err != nil {
-			return err
-		}
-		p.parts[tp], p.told[tp] = &begun, at[tp]
+		p.parts[tp], p.told[tp] = new(newCursor(s.offset, s.note)), s.position()
 	}
-	p.given = nil
 	return nil
 }

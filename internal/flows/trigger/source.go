@@ -36,6 +36,9 @@ const (
 	sourceRecords = 256
 	// sourceCommit is how often the position is committed that was reached.
 	sourceCommit = time.Second
+	// idleMetadata is the metadata of a position after which no record is in progress. A position without
+	// metadata was reset by a tool.
+	idleMetadata = "idle"
 )
 
 // ServeSources uses the records of the published sources until ctx ends.
@@ -95,6 +98,10 @@ type source struct {
 	// given are partitions that are to be started. full says that the others are not read.
 	given []record.TopicPartition
 	full  bool
+	// guard protects the offsets in the source's own topic. retry is when to try the partitions in
+	// given again, after an attempt that did not start them all.
+	guard *registry.OffsetGuard
+	retry time.Time
 
 	calls sync.WaitGroup
 	mu    sync.Mutex
@@ -129,7 +136,7 @@ type taken struct {
 // position is where the next owner of the partition has to begin, with a note on what may have
 // been used behind that, and since when.
 func (p *intake) position() kafka.Position {
-	at, begun := kafka.Position{Offset: p.next}, time.Time{}
+	at, begun := kafka.Position{Offset: p.next, Metadata: idleMetadata}, time.Time{}
 	if len(p.list) > 0 {
 		at.Offset, begun = p.list[0].Offset, p.list[0].begun
 	}
@@ -150,6 +157,10 @@ func (p *intake) position() kafka.Position {
 // useSource uses records of a source until ctx ends or something fails.
 func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
 	s := &source{Source: c, runner: r, names: names, parts: map[record.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
+	s.guard = &registry.OffsetGuard{
+		Log: r.Log, Names: names, State: r.State, Reader: &rkcyv1.PauseScope{Source: c.GetName()}, Group: names.SourceGroup(c.GetName()),
+	}
+	defer r.stalls.Delete(s)
 	if s.producer, err = kafka.NewProducer(r.Log); err != nil {
 		return err
 	}
@@ -213,12 +224,15 @@ func (s *source) bound() error {
 }
 
 // Assigned implements kafka.Listener.
-func (s *source) Assigned(tps []record.TopicPartition) { s.given = append(s.given, tps...) }
+func (s *source) Assigned(tps []record.TopicPartition) {
+	s.given, s.retry = append(s.given, tps...), time.Time{}
+}
 
 // Revoked implements kafka.Listener. What is in use is used again by the next owner, which gets
 // the same results.
 func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 	s.given = slices.DeleteFunc(s.given, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
+	s.runner.stalls.Delete(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, tp := range tps {
@@ -227,55 +241,6 @@ func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 			delete(s.parts, tp)
 		}
 	}
-}
-
-// start begins to read partitions that were given.
-func (s *source) start(ctx context.Context) error {
-	if len(s.given) == 0 {
-		return nil
-	}
-	at, err := s.group.Committed(ctx, s.given)
-	if err != nil {
-		return err
-	}
-	admin, err := kafka.NewAdmin(s.runner.Log)
-	if err != nil {
-		return err
-	}
-	defer admin.Close()
-	lows, err := admin.LowWatermarks(ctx, s.given)
-	if err != nil {
-		return err
-	}
-	ends, err := admin.EndOffsets(ctx, s.given)
-	if err != nil {
-		return err
-	}
-	for _, tp := range s.given {
-		p := &intake{committed: at[tp], next: at[tp].Offset}
-		switch {
-		case p.next < 0 && s.GetFrom() == "latest" && tp.Topic == s.GetTopic():
-			p.next = ends[tp]
-		case p.next < 0:
-			p.next = lows[tp]
-		case p.next < lows[tp]:
-			s.runner.Logger.Error("records of a source were deleted before they were used", "source", s.GetName(), "topic", tp.Topic, "partition", tp.Partition, "from", p.next, "to", lows[tp])
-			p.next = lows[tp]
-		}
-		var begunMs int64
-		if _, err := fmt.Sscanf(at[tp].Metadata, "%d %d", &p.until, &begunMs); err == nil {
-			p.begun = time.UnixMilli(begunMs)
-		}
-		p.ctx, p.stop = context.WithCancel(context.WithoutCancel(ctx))
-		s.mu.Lock()
-		s.parts[tp] = p
-		s.mu.Unlock()
-		if err := s.group.Start(tp, p.next); err != nil {
-			return err
-		}
-	}
-	s.given, s.full = nil, false // as they are started; bound sees to it
-	return nil
 }
 
 // take notes that records are about to be used.

@@ -5,6 +5,7 @@ package trigger
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc/status"
@@ -52,7 +53,7 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 	}
 }
 
-// Runner calls the methods of one edge. All fields are required.
+// Runner calls the methods of one edge. All exported fields are required.
 type Runner struct {
 	Server *edge.Server
 	Log    kafka.Config
@@ -63,4 +64,6 @@ type Runner struct {
 	SessionTimeout time.Duration
 	Now            func() time.Time
 	Logger         *slog.Logger
+
+	stalls sync.Map // *source to *rkcyv1.Stall
 }

@@ -44,6 +44,9 @@ func (m *Monitor) collect(now time.Time) []*rkcyv1.Stall {
 	for _, s := range stalls {
 		s.Cause = strings.ToValidUTF8(pg.Redact(s.GetCause()), "\uFFFD")
 	}
+	if m.cfg.Flows {
+		stalls = append(stalls, m.cfg.SourceStalls()...)
+	}
 	return append(stalls, latest(&m.unmoved)...)
 }
 

@@ -1,0 +1,141 @@
+package registry
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// OffsetGuard protects a reader whose only position is its group offset: a source, a change handler
+// or an event publisher. The platform topic records the partitions that the reader has started, so
+// a lost or reset offset is not mistaken for a first start. See docs/design/retention.md.
+//
+// Before it processes records of a partition, the reader must call Check, commit a position with
+// metadata unless the group has one, and call RecordStart, in that order.
+type OffsetGuard struct {
+	Log   kafka.Config
+	Names topology.Names
+	// State returns the latest state that the process has read. It may lag, or return nil.
+	State func() *State
+	// Reader is the scope that pauses the reader: a source or a target.
+	Reader *rkcyv1.PauseScope
+	Group  string
+}
+
+// Check returns an error for each partition in which the reader must not start at the committed position.
+func (g *OffsetGuard) Check(ctx context.Context, committed map[record.TopicPartition]kafka.Position) (map[record.TopicPartition]error, error) {
+	suspect := maps.Clone(committed)
+	maps.DeleteFunc(suspect, func(_ record.TopicPartition, at kafka.Position) bool { return at.IsGenuine() })
+	if refusals := g.refusals(g.State(), suspect); len(refusals) == len(suspect) {
+		return refusals, nil
+	}
+	s, err := Read(ctx, g.Log, g.Names) // a state that lags may lack a start
+	if err != nil {
+		return nil, err
+	}
+	return g.refusals(s, suspect), nil
+}
+
+// refusals is Check for positions that are missing or were reset.
+func (g *OffsetGuard) refusals(s *State, positions map[record.TopicPartition]kafka.Position) map[record.TopicPartition]error {
+	out := map[record.TopicPartition]error{}
+	for tp, at := range positions {
+		switch started, resumed := s.started(g.Group, tp); {
+		case !started:
+		case at.Offset < 0:
+			out[tp] = fmt.Errorf("the offset of group %s in %s[%d] has expired or was deleted, so records could be skipped or repeated; %s",
+				g.Group, tp.Topic, tp.Partition, g.Remedy())
+		case !resumed:
+			out[tp] = fmt.Errorf("the offset of group %s in %s[%d] was reset to %d, so records could be skipped or repeated; %s",
+				g.Group, tp.Topic, tp.Partition, at.Offset, g.Remedy())
+		}
+	}
+	return out
+}
+
+// Remedy tells an operator how to set the reader's offsets.
+func (g *OffsetGuard) Remedy() string {
+	flag := "--target " + g.Reader.GetTarget()
+	if g.Reader.GetSource() != "" {
+		flag = "--source " + g.Reader.GetSource()
+	}
+	return fmt.Sprintf(`run "pause %s", set the correct offsets with kafka-consumer-groups --reset-offsets, and run "resume %[1]s"`, flag)
+}
+
+// RecordStart records that the reader has committed positions in some partitions of a topic.
+func (g *OffsetGuard) RecordStart(ctx context.Context, topic string, partitions []int32) error {
+	s := g.State()
+	start := &rkcyv1.ReaderStart{Reader: g.Reader, Group: g.Group, Topic: topic}
+	for _, p := range partitions {
+		if started, resumed := s.started(g.Group, record.TopicPartition{Topic: topic, Partition: p}); !started || resumed {
+			start.Partitions = append(start.Partitions, p)
+		}
+	}
+	if len(start.GetPartitions()) == 0 {
+		return nil
+	}
+	return Append(ctx, g.Log, g.Names, "start", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_ReaderStart{ReaderStart: start}})
+}
+
+// started reports whether a group has ever started a partition, and whether an operator has resumed
+// its reader since the last start. s may be nil.
+func (s *State) started(group string, tp record.TopicPartition) (started, resumed bool) {
+	if s == nil {
+		return false, false
+	}
+	i := s.startIndex(group, tp.Topic)
+	if i < 0 {
+		return false, false
+	}
+	return slices.Contains(s.starts[i].GetPartitions(), tp.Partition), slices.Contains(s.starts[i].GetResumedPartitions(), tp.Partition)
+}
+
+func (s *State) startIndex(group, topic string) int {
+	return slices.IndexFunc(s.starts, func(r *rkcyv1.ReaderStart) bool { return r.GetGroup() == group && r.GetTopic() == topic })
+}
+
+// addStart merges a record into the entry for its group and topic.
+func (s *State) addStart(r *rkcyv1.ReaderStart) {
+	i := s.startIndex(r.GetGroup(), r.GetTopic())
+	if i < 0 {
+		s.starts = append(s.starts, r)
+		return
+	}
+	merged := proto.CloneOf(s.starts[i])
+	merged.Partitions = slices.Compact(slices.Sorted(slices.Values(slices.Concat(merged.GetPartitions(), r.GetPartitions()))))
+	merged.ResumedPartitions = slices.DeleteFunc(merged.GetResumedPartitions(), func(p int32) bool { return slices.Contains(r.GetPartitions(), p) })
+	s.starts[i] = merged
+}
+
+// resumeStarts lets the readers in a scope accept reset offsets at their next start.
+func (s *State) resumeStarts(scope *rkcyv1.PauseScope) {
+	for i, r := range s.starts {
+		if r.GetReader().GetSource() == scope.GetSource() && r.GetReader().GetTarget() == scope.GetTarget() {
+			s.starts[i] = proto.CloneOf(r)
+			s.starts[i].ResumedPartitions = slices.Clone(r.GetPartitions())
+		}
+	}
+}
+
+// pruneStarts drops the entries of readers that a configuration no longer has.
+func (s *State) pruneStarts(config *rkcyv1.PlatformConfig) {
+	names := topology.NewNames(config)
+	s.starts = slices.DeleteFunc(s.starts, func(r *rkcyv1.ReaderStart) bool {
+		if name := r.GetReader().GetSource(); name != "" {
+			return !slices.ContainsFunc(config.GetSources(), func(c *platformv1.Source) bool { return c.GetName() == name && c.GetTopic() == r.GetTopic() })
+		}
+		target := r.GetReader().GetTarget()
+		return !slices.ContainsFunc(config.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool {
+			return names.StorageGroup(c.GetName(), target) == r.GetGroup() && slices.Contains(topology.Readers(config, c), target)
+		})
+	})
+}

@@ -1,0 +1,45 @@
+package registry_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry/registrytest"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/kafka/kafkatest"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// A start survives snapshots and versions, until a version no longer has its reader.
+func TestStartLastsAsLongAsItsReader(t *testing.T) {
+	log := kafkatest.Config(t)
+	text := "name: " + kafkatest.Name("starts") + "\nconcerns:\n  - {name: player, partitions: 1}\n"
+	registrytest.Update(t, log, text)
+	names := registrytest.Parse(t, text).Names()
+	config := state(t, log, names).Current.GetConfig()
+	tp := record.TopicPartition{Topic: names.StorageTopic("player")}
+	guard := &registry.OffsetGuard{
+		Log: log, Names: names, State: func() *registry.State { return nil },
+		Reader: &rkcyv1.PauseScope{Target: "mails"}, Group: names.StorageGroup("player", "mails"),
+	}
+	if err := guard.RecordStart(t.Context(), tp.Topic, []int32{0}); err != nil {
+		t.Fatal(err)
+	}
+	if done, err := registry.Compact(t.Context(), log, names, 1, time.Now()); err != nil || !done {
+		t.Fatalf("no snapshot: %v", err)
+	}
+	version := uint64(1)
+	for _, handlers := range [][]*rkcyv1.ChangeHandlerConfig{{{Name: "mails"}}, nil} {
+		version++
+		config.Concerns[0].ChangeHandlers = handlers
+		if err := registry.Publish(t.Context(), log, &rkcyv1.PlatformVersion{Version: version, Config: config}); err != nil {
+			t.Fatal(err)
+		}
+		refusals, err := guard.Check(t.Context(), map[record.TopicPartition]kafka.Position{tp: {Offset: -1}})
+		if err != nil || len(refusals) != len(handlers) {
+			t.Errorf("with handlers %v, a missing offset gives %v, %v", handlers, refusals, err)
+		}
+	}
+}

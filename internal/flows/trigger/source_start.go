@@ -1,0 +1,159 @@
+package trigger
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// stallOffsetLost is the reason of a stall of a source that does not know where to continue.
+const stallOffsetLost = "offset_lost"
+
+// Stalls returns the stalls of this edge's sources. It is safe for concurrent use.
+func (r *Runner) Stalls() (stalls []*rkcyv1.Stall) {
+	for _, s := range r.stalls.Range {
+		if stall, ok := s.(*rkcyv1.Stall); ok {
+			stalls = append(stalls, proto.CloneOf(stall))
+		}
+	}
+	slices.SortFunc(stalls, func(a, b *rkcyv1.Stall) int { return cmp.Compare(a.GetSource(), b.GetSource()) })
+	return stalls
+}
+
+// start begins to read the assigned partitions. A partition without a safe position stays in
+// s.given and is reported as a stall.
+func (s *source) start(ctx context.Context) error {
+	if len(s.given) == 0 || time.Now().Before(s.retry) {
+		return nil
+	}
+	s.retry = time.Now().Add(sourceCommit)
+	parts, refusals, err := s.locate(ctx)
+	if err != nil {
+		return err
+	}
+	s.report(refusals)
+	first := map[record.TopicPartition]kafka.Position{}
+	var guarded []int32
+	for tp, p := range parts {
+		if !p.committed.IsGenuine() {
+			p.committed = p.position()
+			first[tp] = p.committed
+		}
+		if tp.Topic == s.GetTopic() {
+			guarded = append(guarded, tp.Partition)
+		}
+	}
+	if err := s.group.Commit(first); err != nil { // usually a rebalance, which the next Poll completes
+		s.runner.Logger.Warn("cannot commit the first position of a source; retrying", "source", s.GetName(), "error", err)
+		return nil
+	}
+	if err := s.guard.RecordStart(ctx, s.GetTopic(), guarded); err != nil {
+		return err
+	}
+	for tp, p := range parts {
+		p.ctx, p.stop = context.WithCancel(context.WithoutCancel(ctx))
+		s.mu.Lock()
+		s.parts[tp] = p
+		s.mu.Unlock()
+		if err := s.group.Start(tp, p.next); err != nil {
+			return err
+		}
+	}
+	s.given = slices.Collect(maps.Keys(refusals))
+	if s.full {
+		return s.group.Pause(slices.Collect(maps.Keys(parts))...)
+	}
+	return nil
+}
+
+// locate returns, for each partition in s.given, either where it begins or why it must not.
+//
+// The redrive topic needs no guard. Its records carry their idempotency keys and the time of their
+// first use, so reading it again from the beginning repeats no effect.
+func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake, map[record.TopicPartition]error, error) {
+	committed, err := s.group.Committed(ctx, s.given)
+	if err != nil {
+		return nil, nil, err
+	}
+	guarded := maps.Clone(committed)
+	maps.DeleteFunc(guarded, func(tp record.TopicPartition, _ kafka.Position) bool { return tp.Topic != s.GetTopic() })
+	refusals, err := s.guard.Check(ctx, guarded)
+	if err != nil {
+		return nil, nil, err
+	}
+	lows, ends, err := s.offsetRanges(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	parts := map[record.TopicPartition]*intake{}
+	for _, tp := range s.given {
+		at := committed[tp]
+		p := &intake{committed: at, next: at.Offset}
+		switch {
+		case refusals[tp] != nil:
+			continue
+		case tp.Topic != s.GetTopic():
+			p.next = max(at.Done(), lows[tp])
+		case p.next < 0 && s.GetFrom() == "latest":
+			p.next = ends[tp]
+		case p.next < 0:
+			p.next = lows[tp]
+		case p.next < lows[tp] || p.next > ends[tp]:
+			refusals[tp] = fmt.Errorf("group %s must continue at offset %d of %s[%d], but the log has only offsets %d to %d; %s",
+				s.guard.Group, p.next, tp.Topic, tp.Partition, lows[tp], ends[tp], s.guard.Remedy())
+			continue
+		}
+		var begunMs int64
+		if _, err := fmt.Sscanf(at.Metadata, "%d %d", &p.until, &begunMs); err == nil {
+			p.begun = time.UnixMilli(begunMs)
+		}
+		parts[tp] = p
+	}
+	return parts, refusals, nil
+}
+
+// offsetRanges returns the first and the end offset of each partition in s.given.
+func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicPartition]int64, err error) {
+	admin, err := kafka.NewAdmin(s.runner.Log)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer admin.Close()
+	if lows, err = admin.LowWatermarks(ctx, s.given); err == nil {
+		ends, err = admin.EndOffsets(ctx, s.given)
+	}
+	return lows, ends, err
+}
+
+// report sets the stall of the source, or clears it if there are no refusals.
+func (s *source) report(refusals map[record.TopicPartition]error) {
+	if len(refusals) == 0 {
+		s.runner.stalls.Delete(s)
+		return
+	}
+	stall := &rkcyv1.Stall{
+		Source: s.GetName(), Reason: stallOffsetLost, SinceMs: time.Now().UnixMilli(),
+		Remedy: "see the runbook partition-stalled for how to find the correct offsets",
+	}
+	for tp := range refusals {
+		stall.Partitions = append(stall.Partitions, tp.Partition)
+	}
+	slices.Sort(stall.GetPartitions())
+	stall.Cause = refusals[record.TopicPartition{Topic: s.GetTopic(), Partition: stall.GetPartitions()[0]}].Error()
+	known, _ := s.runner.stalls.Load(s)
+	if last, ok := known.(*rkcyv1.Stall); ok {
+		stall.SinceMs = last.GetSinceMs()
+	} else {
+		s.runner.Logger.Error("a source has stopped", "source", s.GetName(), "partitions", stall.GetPartitions(), "error", stall.GetCause())
+	}
+	s.runner.stalls.Store(s, stall)
+}
