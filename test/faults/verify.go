@@ -160,9 +160,9 @@ func settle(a *arena) {
 			}
 		}
 		for _, c := range concerns {
-			n, err := audit.OpenLocks(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
-			if err != nil || n > 0 {
-				return fmt.Errorf("%d locks or waiters of %s are left (%w)", n, c, err)
+			locks, err := audit.OpenLocks(a.t.Context(), a.stream(), names.StateTopic(c), partitions)
+			if err != nil || len(locks) > 0 {
+				return fmt.Errorf("locks or waiters of %s are left: %v (%w)", c, locks, err)
 			}
 		}
 		return nil

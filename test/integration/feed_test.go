@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	rpgv1 "github.com/rocketcycle/rocketcycle/examples/rpg/proto/rpg/v1"
+	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/record"
@@ -74,19 +75,47 @@ func (s *system) readAll(topic string, fn func(record.Record) error) {
 	}
 }
 
-// openHolds returns the number of locks and waiters in the state topics. It is zero once all
-// transactions have ended.
-func openHolds(s *system) int {
+// openLocks returns the locks and suspended visits in the state topics.
+func openLocks(s *system) (all []audit.OpenLock) {
 	s.t.Helper()
-	sum := 0
 	for _, topic := range s.topicsOf(topology.KindState) {
-		n, err := audit.OpenLocks(s.t.Context(), s.stream(), topic, partitions)
+		locks, err := audit.OpenLocks(s.t.Context(), s.stream(), topic, partitions)
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		sum += n
+		all = append(all, locks...)
 	}
-	return sum
+	return all
+}
+
+// awaitIdle waits until all input is processed and no lock is left. If that times out, it logs the
+// locks, the outcomes of their transactions and the stall report. A lock that no processor reports
+// as overdue exists only in the state topic.
+func awaitIdle(s *system) {
+	s.t.Helper()
+	idle := false
+	defer func() {
+		if idle {
+			return
+		}
+		env := []string{platformfile.EnvKafkaBootstrap + "=" + s.kafka, platformfile.EnvPostgresDSN + "=" + s.dsn}
+		for _, lock := range openLocks(s) {
+			outcome := rpg(s.t, env, "-f", s.file, "txn", "resolve", lock.TxnID.String(), "--dry-run")
+			s.t.Logf("transaction %v has left %s\n%s%s", lock.TxnID, lock.Description, outcome.stdout, outcome.stderr)
+		}
+		status := rpg(s.t, env, "-f", s.file, "status")
+		s.t.Logf("status:\n%s%s", status.stdout, status.stderr)
+	}()
+	eventually(s.t, "every lock is released", func() error {
+		if n := undone(s); n > 0 {
+			return fmt.Errorf("%d offsets are left", n)
+		}
+		if n := len(openLocks(s)); n > 0 {
+			return fmt.Errorf("%d locks or suspended visits are left", n)
+		}
+		return nil
+	})
+	idle = true
 }
 
 // undone returns the number of unprocessed offsets in the process topics. The changes of all

@@ -239,7 +239,7 @@ func TestServersBadInput(t *testing.T) {
 		if got := revision(t, p.client(), "p1"); got != "first" {
 			t.Errorf("p1 is in revision %q", got)
 		}
-		if n := openHolds(s); n != 0 {
+		if n := len(openLocks(s)); n != 0 {
 			t.Errorf("%d holds are left", n)
 		}
 	})

@@ -33,17 +33,8 @@ type row struct {
 func (w *workload) verify(s *system, want int, readers ...rpgv1.RpgServiceClient) {
 	t := w.t
 	t.Helper()
-	// Changes are written after the responses, and unknown trades may still be running. Wait until
-	// all input is processed and all locks are released.
-	eventually(t, "all locks are released", func() error {
-		if n := undone(s); n > 0 {
-			return fmt.Errorf("%d offsets are left", n)
-		}
-		if n := openHolds(s); n > 0 {
-			return fmt.Errorf("%d locks or waiters are left", n)
-		}
-		return nil
-	})
+	// Changes are written after the responses, and unknown trades may still be running.
+	awaitIdle(s)
 	f := readFeed(s)
 	committed := w.committed(f)
 	model := map[string]balance{}

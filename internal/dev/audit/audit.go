@@ -5,6 +5,8 @@ package audit
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -97,31 +100,46 @@ func Lag(ctx context.Context, cfg kafka.Config, group, topic string, partitions 
 	return n, nil
 }
 
-// OpenLocks returns the number of locks and suspended visits in a state topic. It is 0 once all
+// OpenLock is a lock or a suspended visit that a state topic shows as live.
+type OpenLock struct {
+	TxnID txn.ID
+	// Description has the position, the version and the content of the state record.
+	Description string
+}
+
+// OpenLocks returns the locks and suspended visits in a state topic. There are none once all
 // transactions have ended.
-func OpenLocks(ctx context.Context, cfg kafka.Config, topic string, partitions int32) (int, error) {
-	live, newest := make([]map[string]bool, partitions), make([]order.State, partitions)
+func OpenLocks(ctx context.Context, cfg kafka.Config, topic string, partitions int32) ([]OpenLock, error) {
+	live, newest := make([]map[string]OpenLock, partitions), make([]order.State, partitions)
 	for p := range live {
-		live[p] = map[string]bool{}
+		live[p] = map[string]OpenLock{}
 	}
 	err := readAll(ctx, cfg, topic, partitions, func(r record.Record) error {
 		if !order.Replace(&newest[r.Partition], live[r.Partition], &r) || len(r.Value) == 0 {
 			return nil
 		}
-		record := &rkcyv1.StateRecord{}
-		if err := proto.Unmarshal(r.Value, record); err != nil {
+		state := &rkcyv1.StateRecord{}
+		if err := proto.Unmarshal(r.Value, state); err != nil {
 			return err
 		}
-		if record.GetLock() != nil || record.GetSuspendedVisit() != nil {
-			live[r.Partition][string(r.Key)] = true
+		var lock OpenLock
+		switch {
+		case state.GetLock() != nil:
+			copy(lock.TxnID[:], state.GetLock().GetTxnId())
+		case state.GetSuspendedVisit() != nil:
+			copy(lock.TxnID[:], state.GetSuspendedVisit().GetVisit().GetTxn().GetId())
+		default:
+			return nil
 		}
+		lock.Description = fmt.Sprintf("%s[%d]@%d, version %#x: %v", r.Topic, r.Partition, r.Offset, r.Sequence, state)
+		live[r.Partition][string(r.Key)] = lock
 		return nil
 	})
-	n := 0
+	var locks []OpenLock
 	for _, l := range live {
-		n += len(l)
+		locks = slices.AppendSeq(locks, maps.Values(l))
 	}
-	return n, err
+	return locks, err
 }
 
 // DistantCron returns a cron expression that does not fire within the next four months.
