@@ -28,9 +28,9 @@ type scriptedBroker struct {
 	second chan struct{}
 }
 
-// newScriptedBed returns a bed with one partition on a scriptedBroker. Another producer has
+// newScriptedFixture returns a fixture with one partition on a scriptedBroker. Another producer has
 // written the record "old" to it.
-func newScriptedBed(t *testing.T) (*bed, *scriptedBroker) {
+func newScriptedFixture(t *testing.T) (*fixture, *scriptedBroker) {
 	t.Helper()
 	s := &scriptedBroker{second: make(chan struct{})}
 	seen := sync.OnceFunc(func() { close(s.second) })
@@ -44,11 +44,11 @@ func newScriptedBed(t *testing.T) (*bed, *scriptedBroker) {
 	}
 	s.Cluster = must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.ListenFn(listen), kfake.GroupMinSessionTimeout(time.Second)))
 	t.Cleanup(s.Close)
-	b := newBedOn(t, kafka.Config{Bootstrap: s.ListenAddrs()[0]}, 1)
+	b := newFixtureOn(t, kafka.Config{Bootstrap: s.ListenAddrs()[0]}, 1)
 	// This broker insists on sequence number 0 while a partition is empty (KAFKA-15591).
 	other := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer other.Close()
-	mustNot(t, other.Send(within(t, time.Minute), b.topic, 0, nil, []byte("old")))
+	noError(t, other.Send(within(t, time.Minute), b.topic, 0, nil, []byte("old")))
 	return b, s
 }
 
@@ -144,7 +144,7 @@ func wantUnknownOutcome(t *testing.T, err error) {
 
 func TestRejectedFirstRecordIsRetriedInOrder(t *testing.T) {
 	t.Parallel()
-	b, cluster := newScriptedBed(t)
+	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	rejected := cluster.rejectFirstProduce(within(t, time.Second)) // no second request may come
 	first := b.p.Deliver(ctx, []record.Record{b.record(0, "first")})
@@ -157,9 +157,9 @@ func TestRejectedFirstRecordIsRetriedInOrder(t *testing.T) {
 // Without FirstRecord, the producer behaves like one that the broker has forgotten.
 func TestImplicitAckIsAnUnknownOutcome(t *testing.T) {
 	// lose sends one record with send, and makes the broker drop it.
-	lose := func(t *testing.T, send func(context.Context, *bed) error) error {
+	lose := func(t *testing.T, send func(context.Context, *fixture) error) error {
 		t.Helper()
-		b, cluster := newScriptedBed(t)
+		b, cluster := newScriptedFixture(t)
 		ctx := within(t, time.Minute)
 		rejected := cluster.rejectFirstProduce(ctx)
 		var err error
@@ -171,14 +171,14 @@ func TestImplicitAckIsAnUnknownOutcome(t *testing.T) {
 		b.wantValues(ctx, t, "old", "second")
 		return err
 	}
-	send := func(ctx context.Context, b *bed) error { return b.p.Send(ctx, b.topic, 0, nil, []byte("first")) }
+	send := func(ctx context.Context, b *fixture) error { return b.p.Send(ctx, b.topic, 0, nil, []byte("first")) }
 	t.Run("Send", func(t *testing.T) {
 		disable(t, failpoint.FirstRecord)
 		wantUnknownOutcome(t, lose(t, send))
 	})
 	t.Run("Deliver", func(t *testing.T) {
 		disable(t, failpoint.FirstRecord)
-		err := lose(t, func(ctx context.Context, b *bed) error {
+		err := lose(t, func(ctx context.Context, b *fixture) error {
 			_, err := b.p.Deliver(ctx, []record.Record{b.record(0, "first")}).Wait(ctx)
 			return err
 		})
@@ -196,7 +196,7 @@ func TestImplicitAckIsAnUnknownOutcome(t *testing.T) {
 
 func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 	t.Parallel()
-	b, cluster := newScriptedBed(t)
+	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	m := b.join(t, "publisher", true)
 	await(ctx, t, "the assignment", func() bool { return len(m.owns()) == 1 })
@@ -217,12 +217,12 @@ func TestImplicitAckAbortsTheTransaction(t *testing.T) {
 // The library reports the three records of the batch at offsets -1, 0 and 1.
 func TestDuplicateSequenceIsAnUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	b, cluster := newScriptedBed(t)
+	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	b.cfg.Linger, b.cfg.Extra = 20*time.Second, map[string]string{"batch.num.messages": "3", "batch.size": "1000"}
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
-	mustNot(t, p.Send(ctx, b.topic, 0, nil, make([]byte, 2000))) // fills a batch, so it does not linger
+	noError(t, p.Send(ctx, b.topic, 0, nil, make([]byte, 2000))) // fills a batch, so it does not linger
 	cluster.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		return rejection(r, kerr.DuplicateSequenceNumber), nil, true
 	})
@@ -235,7 +235,7 @@ func TestDuplicateSequenceIsAnUnknownOutcome(t *testing.T) {
 
 func TestInvalidFirstRecordDoesNotFailTheNext(t *testing.T) {
 	t.Parallel()
-	b, cluster := newScriptedBed(t)
+	b, cluster := newScriptedFixture(t)
 	ctx := within(t, time.Minute)
 	cluster.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
 		return rejection(r, kerr.MessageTooLarge), nil, true

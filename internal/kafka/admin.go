@@ -24,7 +24,7 @@ type Admin struct {
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	refusal atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
+	authErr atomic.Pointer[kafka.Error] // the last authentication or TLS error, if any
 	mu      sync.Mutex
 	groups  map[string]*groupView // by group
 	located map[string]bool       // topics whose leaders the library has looked up
@@ -54,7 +54,7 @@ func NewAdmin(cfg Config) (*Admin, error) {
 		for {
 			select {
 			case e := <-p.Events():
-				admin.notice(e)
+				admin.recordAuthError(e)
 				cfg.Logger.Debug("admin", "event", e.String())
 			case <-admin.done:
 				return
@@ -112,17 +112,17 @@ func (a *Admin) EnsureTopics(ctx context.Context, specs []TopicSpec) ([]string, 
 		return nil, fmt.Errorf("kafka: create topics at %s: %w", a.cfg.Bootstrap, err)
 	}
 	var created []string
-	var faults []error
+	var errs []error
 	for _, r := range results {
 		switch r.Error.Code() {
 		case kafka.ErrNoError:
 			created = append(created, r.Topic)
 		case kafka.ErrTopicAlreadyExists:
 		default:
-			faults = append(faults, fmt.Errorf("topic %s: %w", r.Topic, denied(r.Error)))
+			errs = append(errs, fmt.Errorf("topic %s: %w", r.Topic, denied(r.Error)))
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return created, fmt.Errorf("kafka: create topics: %w", err)
 	}
 	return created, a.awaitTopics(ctx, specs)
@@ -179,12 +179,12 @@ func (a *Admin) metadata(ctx context.Context, topics bool) (*kafka.Metadata, err
 		if err == nil {
 			return meta, nil
 		}
-		if refusal := a.refusal.Load(); refusal != nil {
-			return nil, a.notLetIn(*refusal)
+		if authErr := a.authErr.Load(); authErr != nil {
+			return nil, a.authError(*authErr)
 		}
 		e, ok := errors.AsType[kafka.Error](err)
-		passing := ok && !e.IsFatal() && (e.Code() == kafka.ErrTransport || e.Code() == kafka.ErrTimedOut || e.Code() == kafka.ErrAllBrokersDown)
-		if !passing {
+		transient := ok && !e.IsFatal() && (e.Code() == kafka.ErrTransport || e.Code() == kafka.ErrTimedOut || e.Code() == kafka.ErrAllBrokersDown)
+		if !transient {
 			return nil, fmt.Errorf("kafka: brokers at %s: %w", a.cfg.Bootstrap, err)
 		}
 		select {
@@ -222,13 +222,13 @@ func (a *Admin) DeleteRecordsBefore(ctx context.Context, before map[record.Topic
 	if err != nil {
 		return fmt.Errorf("kafka: delete records at %s: %w", a.cfg.Bootstrap, err)
 	}
-	var faults []error
+	var errs []error
 	for _, r := range results.DeleteRecordsResults {
 		if r.TopicPartition.Error != nil {
-			faults = append(faults, fmt.Errorf("kafka: delete records of %v: %w", r.TopicPartition, denied(r.TopicPartition.Error)))
+			errs = append(errs, fmt.Errorf("kafka: delete records of %v: %w", r.TopicPartition, denied(r.TopicPartition.Error)))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // EndOffsets returns the high watermarks.
@@ -297,22 +297,22 @@ func (a *Admin) forgetLeaders(tps []record.TopicPartition) {
 }
 
 func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec kafka.OffsetSpec) (map[record.TopicPartition]int64, error) {
-	ask := map[kafka.TopicPartition]kafka.OffsetSpec{}
-	for _, tp := range theirPartitions(tps) {
-		ask[tp] = spec
+	request := map[kafka.TopicPartition]kafka.OffsetSpec{}
+	for _, tp := range toKafkaPartitions(tps) {
+		request[tp] = spec
 	}
 	for {
 		if err := a.locate(ctx, tps); err != nil {
 			return nil, err
 		}
-		out, err := a.offsetsOnce(ctx, ask)
+		out, err := a.offsetsOnce(ctx, request)
 		if err == nil {
 			return out, nil
 		}
 		a.forgetLeaders(tps)
 		err = fmt.Errorf("kafka: offsets at %s: %w", a.cfg.Bootstrap, err)
 		// Retry only if leadership is changing.
-		if e, ok := errors.AsType[kafka.Error](err); !ok || !leaderMoves(e) {
+		if e, ok := errors.AsType[kafka.Error](err); !ok || !isLeaderChange(e) {
 			return nil, err
 		}
 		select {
@@ -325,7 +325,7 @@ func (a *Admin) offsets(ctx context.Context, tps []record.TopicPartition, spec k
 
 // isLeaderChange reports whether e is a transient error of the kind seen while a partition's leader
 // changes.
-func leaderMoves(e kafka.Error) bool {
+func isLeaderChange(e kafka.Error) bool {
 	switch e.Code() {
 	case kafka.ErrNotLeaderForPartition, kafka.ErrLeaderNotAvailable, kafka.ErrFencedLeaderEpoch, kafka.ErrUnknownLeaderEpoch,
 		kafka.ErrOffsetNotAvailable, kafka.ErrReplicaNotAvailable, kafka.ErrTransport:
@@ -335,8 +335,8 @@ func leaderMoves(e kafka.Error) bool {
 	}
 }
 
-func (a *Admin) offsetsOnce(ctx context.Context, ask map[kafka.TopicPartition]kafka.OffsetSpec) (map[record.TopicPartition]int64, error) {
-	results, err := a.a.ListOffsets(ctx, ask, kafka.SetAdminRequestTimeout(leaderTimeout))
+func (a *Admin) offsetsOnce(ctx context.Context, request map[kafka.TopicPartition]kafka.OffsetSpec) (map[record.TopicPartition]int64, error) {
+	results, err := a.a.ListOffsets(ctx, request, kafka.SetAdminRequestTimeout(leaderTimeout))
 	if err != nil {
 		return nil, err
 	}

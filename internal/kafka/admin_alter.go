@@ -14,27 +14,27 @@ import (
 
 // AlterTopics sets the given configuration entries of each topic. Other entries are unchanged.
 func (a *Admin) AlterTopics(ctx context.Context, settings map[string]map[string]string) error {
-	ask := make([]kafka.ConfigResource, 0, len(settings))
+	request := make([]kafka.ConfigResource, 0, len(settings))
 	for _, topic := range slices.Sorted(maps.Keys(settings)) {
-		ask = append(ask, kafka.ConfigResource{
+		request = append(request, kafka.ConfigResource{
 			Type: kafka.ResourceTopic, Name: topic,
 			Config: kafka.StringMapToIncrementalConfigEntries(settings[topic], setEach(settings[topic])),
 		})
 	}
-	if len(ask) == 0 {
+	if len(request) == 0 {
 		return nil
 	}
-	results, err := a.a.IncrementalAlterConfigs(ctx, ask, kafka.SetAdminRequestTimeout(timeout(ctx)))
+	results, err := a.a.IncrementalAlterConfigs(ctx, request, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
 		return fmt.Errorf("kafka: change topics at %s: %w", a.cfg.Bootstrap, err)
 	}
-	var faults []error
+	var errs []error
 	for _, r := range results {
 		if r.Error.Code() != kafka.ErrNoError {
-			faults = append(faults, fmt.Errorf("kafka: change topic %s: %w", r.Name, denied(r.Error)))
+			errs = append(errs, fmt.Errorf("kafka: change topic %s: %w", r.Name, denied(r.Error)))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func setEach(settings map[string]string) map[string]kafka.AlterConfigOpType {
@@ -55,13 +55,13 @@ func (a *Admin) DeleteTopics(ctx context.Context, topics []string) error {
 	if err != nil {
 		return fmt.Errorf("kafka: delete topics at %s: %w", a.cfg.Bootstrap, err)
 	}
-	var faults []error
+	var errs []error
 	for _, r := range results {
 		if c := r.Error.Code(); c != kafka.ErrNoError && c != kafka.ErrUnknownTopicOrPart && c != kafka.ErrUnknownTopic {
-			faults = append(faults, fmt.Errorf("kafka: delete topic %s: %w", r.Topic, r.Error))
+			errs = append(errs, fmt.Errorf("kafka: delete topic %s: %w", r.Topic, r.Error))
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return err
 	}
 	for {
@@ -111,13 +111,13 @@ func (a *Admin) DeleteGroups(ctx context.Context, groups []string) error {
 	if err != nil {
 		return fmt.Errorf("kafka: delete groups at %s: %w", a.cfg.Bootstrap, err)
 	}
-	var faults []error
+	var errs []error
 	for _, r := range result.ConsumerGroupResults {
 		if c := r.Error.Code(); c != kafka.ErrNoError && c != kafka.ErrGroupIDNotFound {
-			faults = append(faults, fmt.Errorf("kafka: delete group %s: %w", r.Group, r.Error))
+			errs = append(errs, fmt.Errorf("kafka: delete group %s: %w", r.Group, r.Error))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // ACL allows one principal to perform one operation on matching resources.
@@ -172,11 +172,11 @@ func (a *Admin) CreateACLs(ctx context.Context, acls []ACL) error {
 	if err != nil {
 		return fmt.Errorf("kafka: create ACLs at %s: %w", a.cfg.Bootstrap, err)
 	}
-	var faults []error
+	var errs []error
 	for i, r := range results {
 		if r.Error.Code() != kafka.ErrNoError {
-			faults = append(faults, fmt.Errorf("kafka: %s %s: %w", acls[i].Resource, acls[i].Name, denied(r.Error)))
+			errs = append(errs, fmt.Errorf("kafka: %s %s: %w", acls[i].Resource, acls[i].Name, denied(r.Error)))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

@@ -61,7 +61,7 @@ func (a *Admin) describeGroup(ctx context.Context, group string) (GroupInfo, err
 			}
 		}
 		e, ok := errors.AsType[kafka.Error](err)
-		if !ok || !leaderMoves(e) && !coordinatorMoves(e) {
+		if !ok || !isLeaderChange(e) && !isCoordinatorChange(e) {
 			return GroupInfo{}, err
 		}
 		select {
@@ -74,7 +74,7 @@ func (a *Admin) describeGroup(ctx context.Context, group string) (GroupInfo, err
 
 // isCoordinatorChange reports whether e is a transient error of the kind seen while a group's
 // coordinator moves or loads.
-func coordinatorMoves(e kafka.Error) bool {
+func isCoordinatorChange(e kafka.Error) bool {
 	switch e.Code() {
 	case kafka.ErrNotCoordinator, kafka.ErrCoordinatorNotAvailable, kafka.ErrCoordinatorLoadInProgress:
 		return true
@@ -129,11 +129,11 @@ func (a *Admin) TopicConfigs(ctx context.Context, topics []string) (map[string]m
 	if len(topics) == 0 {
 		return map[string]map[string]string{}, nil
 	}
-	ask := make([]kafka.ConfigResource, len(topics))
+	request := make([]kafka.ConfigResource, len(topics))
 	for i, t := range topics {
-		ask[i] = kafka.ConfigResource{Type: kafka.ResourceTopic, Name: t}
+		request[i] = kafka.ConfigResource{Type: kafka.ResourceTopic, Name: t}
 	}
-	results, err := a.a.DescribeConfigs(ctx, ask, kafka.SetAdminRequestTimeout(timeout(ctx)))
+	results, err := a.a.DescribeConfigs(ctx, request, kafka.SetAdminRequestTimeout(timeout(ctx)))
 	if err != nil {
 		return nil, fmt.Errorf("kafka: settings of topics at %s: %w", a.cfg.Bootstrap, err)
 	}

@@ -36,10 +36,10 @@ func newGroupView(cfg Config, group string) (*groupView, error) {
 // positions retries until the coordinator responds or ctx is done.
 func (g *groupView) positions(ctx context.Context, tps []record.TopicPartition) (map[record.TopicPartition]Position, error) {
 	for {
-		got, err := g.c.Committed(theirPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))
+		got, err := g.c.Committed(toKafkaPartitions(tps), int(min(timeout(ctx), 2*time.Second).Milliseconds()))
 		g.drain()
 		if e, ok := errors.AsType[kafka.Error](err); ok && e.Code() == kafka.ErrGroupIDNotFound {
-			got, err = theirPartitions(tps), nil // some brokers return this for a group without commits
+			got, err = toKafkaPartitions(tps), nil // some brokers return this for a group without commits
 			for i := range got {
 				got[i].Offset = kafka.OffsetInvalid
 			}

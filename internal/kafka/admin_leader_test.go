@@ -18,9 +18,9 @@ import (
 
 // A request whose deadline is about to expire returns either a result or the context's error. The
 // library used to free such a request while still using it, which crashed the process.
-func TestOffsetsAtTheLastMoment(t *testing.T) {
+func TestOffsetsNearDeadline(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	tps := []record.TopicPartition{b.tp(0)}
 	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, tps))
@@ -49,11 +49,11 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 	cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(2)))
 	t.Cleanup(cluster.Close)
 	// The periodic refresh must not hide a stale leader.
-	b := newBedOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}, 1)
+	b := newFixtureOn(t, kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: map[string]string{"topic.metadata.refresh.interval.ms": "600000"}}, 1)
 	ctx := within(t, 30*time.Second)
 	b.write(ctx, t, b.record(0, "v"))
 	for _, leader := range []int32{0, 1, 0} {
-		mustNot(t, cluster.MoveTopicPartition(b.topic, 0, leader))
+		noError(t, cluster.MoveTopicPartition(b.topic, 0, leader))
 		if ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)})); ends[b.tp(0)] != 1 {
 			t.Errorf("leader %d: end offsets %v, want 1", leader, ends)
 		}
@@ -61,9 +61,9 @@ func TestOffsetsFollowALeaderMove(t *testing.T) {
 }
 
 // This is the same scenario for group requests, which must first find the coordinator.
-func TestGroupsAtTheLastMoment(t *testing.T) {
+func TestGroupRequestsNearDeadline(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	var wg sync.WaitGroup
 	for range 8 {
@@ -87,12 +87,12 @@ func TestGroupsAtTheLastMoment(t *testing.T) {
 }
 
 // Requesting the offsets of a missing topic fails, even if the topic existed at an earlier request.
-func TestOffsetsOfWhatDoesNotExist(t *testing.T) {
+func TestOffsetsOfMissingTopicFail(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0)}))
-	mustNot(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
+	noError(t, b.admin.DeleteTopics(ctx, []string{b.topic}))
 	for _, tp := range []record.TopicPartition{b.tp(0), {Topic: kafkatest.Name("nowhere")}} {
 		var err error
 		await(ctx, t, "an error", func() bool { // the deletion takes a moment to reach the broker

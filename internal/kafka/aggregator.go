@@ -52,18 +52,18 @@ type Aggregator struct {
 type lane struct {
 	// busy is set while a drain goroutine is running.
 	busy    bool
-	waiting []*parcel
+	waiting []*batch
 	size    int // size of the last record sent, in bytes
 	// writer is the writer id of the lane's requests. It is replaced after expires.
 	writer  uint64
 	expires time.Time
 	// sequence is the sequence number of the last request.
-	number uint64
-	paused time.Time // the owner is not tried before this time
+	sequence    uint64
+	pausedUntil time.Time // the owner is not tried before this time
 }
 
 // batch is a queued log record, which holds one or more requests.
-type parcel struct {
+type batch struct {
 	records record.Builder
 	done    chan struct{}
 	err     error
@@ -71,18 +71,18 @@ type parcel struct {
 
 // add assigns r a sequence number and adds it to the last batch, or to a new one if that is full.
 // It returns the batch.
-func (l *lane) add(r *record.Record) *parcel {
-	r.Sequence = l.number + 1
+func (l *lane) add(r *record.Record) *batch {
+	r.Sequence = l.sequence + 1
 	if n := len(l.waiting); n > 0 && l.waiting[n-1].records.Add(r) {
-		l.number++
+		l.sequence++
 		return l.waiting[n-1]
 	}
 	if now := time.Now(); now.After(l.expires) {
-		l.writer, l.expires, l.number = writerid.Edge(now), now.Add(laneLife), 0
+		l.writer, l.expires, l.sequence = writerid.Edge(now), now.Add(laneLife), 0
 	}
-	l.number++
-	r.Writer, r.Sequence = l.writer, l.number
-	w := &parcel{records: record.Builder{SizeHint: l.size + l.size/4}, done: make(chan struct{})}
+	l.sequence++
+	r.Writer, r.Sequence = l.writer, l.sequence
+	w := &batch{records: record.Builder{SizeHint: l.size + l.size/4}, done: make(chan struct{})}
 	w.records.Add(r)
 	l.waiting = append(l.waiting, w)
 	return w
@@ -147,7 +147,7 @@ func (p *Aggregator) drain(l *lane) {
 // not confirm it. The sequence numbers are the same on both paths, so each request runs once.
 func (p *Aggregator) send(l *lane, r record.Record) error {
 	ctx := context.Background() // SendTimeout bounds the wait
-	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.paused) {
+	if p.owner == nil || len(r.Value) > record.MaxAggregateBytes || time.Now().Before(l.pausedUntil) {
 		return p.p.send(ctx, r)
 	}
 	switch err := p.owner(ctx, r); {
@@ -156,7 +156,7 @@ func (p *Aggregator) send(l *lane, r record.Record) error {
 	case errors.Is(err, ErrNotTaken):
 		return p.p.send(ctx, r)
 	}
-	l.paused = time.Now().Add(ownerPause)
+	l.pausedUntil = time.Now().Add(ownerPause)
 	if err := p.p.send(ctx, r); err != nil {
 		// Even if the brokers rejected the record, the owner may have committed it.
 		return txn.Errorf(errcode.Unavailable, "the owner of %s[%d] did not respond, and writing to the log failed: %w", r.Topic, r.Partition, err).

@@ -18,24 +18,24 @@ import (
 )
 
 // Concurrent sends share aggregated records, and every kind of reader gets each inner record once.
-func TestPacker(t *testing.T) {
+func TestAggregatorCombinesConcurrentSends(t *testing.T) {
 	t.Parallel()
 	const senders = 200
-	b, ctx := newBed(t, 2), within(t, time.Minute)
-	packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
 	var sending sync.WaitGroup
 	begin := make(chan struct{})
 	for i := range senders {
 		sending.Go(func() {
 			<-begin
-			if err := packer.Send(ctx, b.topic, int32(i%2), []byte("k"), fmt.Append(nil, i)); err != nil {
+			if err := aggregator.Send(ctx, b.topic, int32(i%2), []byte("k"), fmt.Append(nil, i)); err != nil {
 				t.Errorf("%d: %v", i, err)
 			}
 		})
 	}
 	close(begin)
 	sending.Wait()
-	packer.Close()
+	aggregator.Close()
 
 	ends := must[map[record.TopicPartition]int64](t)(b.admin.EndOffsets(ctx, []record.TopicPartition{b.tp(0), b.tp(1)}))
 	if in := ends[b.tp(0)] + ends[b.tp(1)]; in >= senders {
@@ -64,7 +64,7 @@ func TestPacker(t *testing.T) {
 	for _, r := range m.got() {
 		seen[string(r.Value)]++
 	}
-	mustNot(t, reader.FollowMany(ctx, map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends, func(batch []record.Record) error {
+	noError(t, reader.FollowMany(ctx, map[record.TopicPartition]int64{b.tp(0): 0, b.tp(1): 0}, ends, func(batch []record.Record) error {
 		for _, r := range batch {
 			seen[string(r.Value)]++
 		}
@@ -78,33 +78,33 @@ func TestPacker(t *testing.T) {
 }
 
 // Send fails if its context is cancelled, the topic is missing or the aggregator is closed.
-func TestPackerErrors(t *testing.T) {
+func TestAggregatorErrors(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	b.cfg.SendTimeout = time.Second // limits the wait for a missing topic
-	packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
+	aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, nil))
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := packer.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeUnknown {
+	if err := aggregator.Send(gone, b.topic, 0, nil, []byte("x")); txn.AsError(err).Details[errdetail.Outcome] != errdetail.OutcomeUnknown {
 		t.Errorf("%v", err)
 	}
-	if err := packer.Send(within(t, time.Minute), b.topic+"-not", 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
+	if err := aggregator.Send(within(t, time.Minute), b.topic+"-not", 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
-	packer.Close()
-	if err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
+	aggregator.Close()
+	if err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x")); txn.CodeOf(err) != errcode.Unavailable {
 		t.Errorf("%v", err)
 	}
 }
 
 // A write to the log can fail without effect, but an owner that did not respond may have committed the record.
-func TestPackerOutcomeIsUnknownAfterUnansweredOwner(t *testing.T) {
+func TestAggregatorOutcomeIsUnknownAfterOwnerTimeout(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	for ownerErr, unknown := range map[error]bool{kafka.ErrNotTaken: false, errors.New("no response"): true} {
-		packer := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
-		packer.Close() // every write to the log now fails without effect
-		err := packer.Send(t.Context(), b.topic, 0, nil, []byte("x"))
+		aggregator := must[*kafka.Aggregator](t)(kafka.NewAggregator(b.cfg, func(context.Context, record.Record) error { return ownerErr }))
+		aggregator.Close() // every write to the log now fails without effect
+		err := aggregator.Send(t.Context(), b.topic, 0, nil, []byte("x"))
 		if err == nil || (txn.AsError(err).Details[errdetail.Outcome] == errdetail.OutcomeUnknown) != unknown {
 			t.Errorf("owner returned %q: got %v with details %v, want unknown outcome = %v", ownerErr, err, txn.AsError(err).Details, unknown)
 		}

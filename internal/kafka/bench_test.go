@@ -12,7 +12,7 @@ import (
 )
 
 // fill writes n records of 200 bytes to partition 0.
-func (b *bed) fill(tb testing.TB, n int) {
+func (b *fixture) fill(tb testing.TB, n int) {
 	tb.Helper()
 	value := string(make([]byte, 200))
 	for n > 0 {
@@ -27,16 +27,16 @@ func (b *bed) fill(tb testing.TB, n int) {
 
 // BenchmarkPoll measures the cost per record of polling a group.
 func BenchmarkPoll(b *testing.B) {
-	bed := newBed(b, 1)
-	bed.fill(b, b.N)
+	fixture := newFixture(b, 1)
+	fixture.fill(b, b.N)
 	m := &member{}
-	g := must[*kafka.Group](b)(kafka.NewGroup(bed.cfg, kafka.GroupConfig{Group: kafkatest.Name("bench"), Topics: []string{bed.topic}}, m))
-	defer func() { mustNot(b, g.Close()) }()
+	g := must[*kafka.Group](b)(kafka.NewGroup(fixture.cfg, kafka.GroupConfig{Group: kafkatest.Name("bench"), Topics: []string{fixture.topic}}, m))
+	defer func() { noError(b, g.Close()) }()
 	ctx := within(b, 5*time.Minute)
 	for len(m.owned) == 0 {
 		must[[]record.Record](b)(g.Poll(ctx, 1, 50*time.Millisecond))
 	}
-	mustNot(b, g.Start(bed.tp(0), 0))
+	noError(b, g.Start(fixture.tp(0), 0))
 	b.ReportAllocs()
 	b.ResetTimer()
 	for n := 0; n < b.N; {
@@ -49,9 +49,9 @@ func BenchmarkPoll(b *testing.B) {
 func BenchmarkAppend(b *testing.B) {
 	for _, size := range []int{200, 200_000} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) {
-			bed := newBed(b, 1)
+			fixture := newFixture(b, 1)
 			ctx := within(b, 5*time.Minute)
-			j := must[*journal.Journal](b)(journal.Acquire(ctx, bed.cfg, bed.p, bed.tp(0)))
+			j := must[*journal.Journal](b)(journal.Acquire(ctx, fixture.cfg, fixture.p, fixture.tp(0)))
 			value := make([]byte, size)
 			b.ReportAllocs()
 			for b.Loop() {
@@ -64,18 +64,18 @@ func BenchmarkAppend(b *testing.B) {
 // BenchmarkReadTo measures the fixed cost of a restore: creating a reader and finding the end of a
 // partition.
 func BenchmarkReadTo(b *testing.B) {
-	bed := newBed(b, 1)
-	bed.fill(b, 1)
+	fixture := newFixture(b, 1)
+	fixture.fill(b, 1)
 	for b.Loop() {
-		bed.values(within(b, time.Minute), b, 0)
+		fixture.values(within(b, time.Minute), b, 0)
 	}
 }
 
 // BenchmarkSend measures the latency of sending one record.
 func BenchmarkSend(b *testing.B) {
-	bed := newBed(b, 1)
+	fixture := newFixture(b, 1)
 	value := make([]byte, 200)
 	for b.Loop() {
-		mustNot(b, bed.p.Send(b.Context(), bed.topic, 0, nil, value))
+		noError(b, fixture.p.Send(b.Context(), fixture.topic, 0, nil, value))
 	}
 }

@@ -50,15 +50,15 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Bootstrap == "" {
-		faults = append(faults, errors.New("bootstrap is empty; want host:port[,host:port]"))
+		errs = append(errs, errors.New("bootstrap is empty; want host:port[,host:port]"))
 	}
 	if c.SendTimeout < 0 || c.MaxMessageBytes < 0 {
-		faults = append(faults, errors.New("SendTimeout and MaxMessageBytes must not be negative"))
+		errs = append(errs, errors.New("SendTimeout and MaxMessageBytes must not be negative"))
 	}
-	faults = append(faults, c.Security.Validate())
-	if err := errors.Join(faults...); err != nil {
+	errs = append(errs, c.Security.Validate())
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
 	return nil

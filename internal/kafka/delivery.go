@@ -46,7 +46,7 @@ func (p *Producer) Deliver(ctx context.Context, lists ...[]record.Record) *Deliv
 	for i, r := range records {
 		m := message(r)
 		err := cur.queue(ctx, m, d)
-		if i == 0 && refuses(err) {
+		if i == 0 && isBroken(err) {
 			// Records that other callers queued on the broken producer may be lost; those callers
 			// get errors.
 			if cur, err = p.replace(cur); err == nil {

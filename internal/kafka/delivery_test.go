@@ -16,7 +16,7 @@ import (
 
 func TestDeliver(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 2), within(t, time.Minute)
+	b, ctx := newFixture(t, 2), within(t, time.Minute)
 	numbers := []record.Record{
 		{Topic: b.topic, Key: []byte("k"), Value: []byte("a"), Sequence: 1},
 		{Topic: b.topic, Key: []byte("k"), Headers: []record.Header{{Key: "h", Value: []byte("v")}}, Sequence: 1 << 40, Writer: 1<<63 + 5}, // a tombstone
@@ -48,7 +48,7 @@ func TestDeliver(t *testing.T) {
 // A record that cannot be written fails its delivery, but not the next one.
 func TestDeliveryFails(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
 	b.cfg.MaxMessageBytes = 100_000
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
@@ -65,9 +65,9 @@ func TestDeliveryFails(t *testing.T) {
 }
 
 // A delivery that exceeds the queue's capacity waits for space.
-func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
+func TestDeliveryWaitsForFullQueue(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
 	b.cfg.Extra = map[string]string{"queue.buffering.max.messages": "100"}
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	defer p.Close()
@@ -83,12 +83,12 @@ func TestDeliveryThatIsLongerThanTheQueue(t *testing.T) {
 // After a fatal error, the library's producer is replaced without losing a record.
 func TestDeliveryAfterAFatalError(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
 	b.write(ctx, t, b.record(0, "before"))
 	b.p.Break()
 	b.write(ctx, t, b.record(0, "after"))
 	b.p.Break()
-	mustNot(t, b.p.Send(ctx, b.topic, 0, nil, []byte("sent")))
+	noError(t, b.p.Send(ctx, b.topic, 0, nil, []byte("sent")))
 	b.wantValues(ctx, t, "before", "after", "sent")
 }
 

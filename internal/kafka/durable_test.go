@@ -22,18 +22,18 @@ import (
 
 // unsafeAcks returns producer settings with which the leader acknowledges a record before it is
 // replicated. A platform file cannot set them.
-func careless() map[string]string {
+func unsafeAcks() map[string]string {
 	return map[string]string{"acks": "1", "enable.idempotence": "false"}
 }
 
 // Producers request acks=all. The test inspects the produce requests at the broker.
-func TestEmbeddedEveryReplicaIsAsked(t *testing.T) {
+func TestEmbeddedProducerRequestsAllAcks(t *testing.T) {
 	for name, c := range map[string]struct {
 		extra map[string]string
 		want  []int16
 	}{
 		"default": {nil, []int16{-1}},
-		"acks=1":  {careless(), []int16{1}},
+		"acks=1":  {unsafeAcks(), []int16{1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cluster := must[*kfake.Cluster](t)(kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "t")))
@@ -50,7 +50,7 @@ func TestEmbeddedEveryReplicaIsAsked(t *testing.T) {
 			cfg := kafka.Config{Bootstrap: cluster.ListenAddrs()[0], Extra: c.extra}
 			p := must[*kafka.Producer](t)(kafka.NewProducer(cfg))
 			defer p.Close()
-			mustNot(t, p.Send(within(t, time.Minute), "t", 0, nil, []byte("v")))
+			noError(t, p.Send(within(t, time.Minute), "t", 0, nil, []byte("v")))
 			mu.Lock()
 			defer mu.Unlock()
 			if got := slices.Collect(maps.Keys(asked)); !slices.Equal(got, c.want) {
@@ -66,7 +66,7 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 		t.Skip("the embedded broker has no replicas; \"make test-all SLICE=kafka-core\" runs this test on Apache Kafka")
 	}
 	k := must[*devbroker.Kafka](t)(devbroker.StartKafka(within(t, 2*time.Minute), devbroker.KafkaConfig{Brokers: 2, HeapMB: 256}))
-	defer func() { mustNot(t, k.Close()) }()
+	defer func() { noError(t, k.Close()) }()
 	cfg := kafka.Config{Bootstrap: k.Bootstrap()}
 	const topic, partitions = "t", 4
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(cfg))
@@ -77,17 +77,17 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	p := must[*kafka.Producer](t)(kafka.NewProducer(cfg))
 	defer p.Close()
 	loose := cfg
-	loose.Extra = careless()
+	loose.Extra = unsafeAcks()
 	off := must[*kafka.Producer](t)(kafka.NewProducer(loose))
 	defer off.Close()
 	journal := must[*journal.Journal](t)(journal.Acquire(within(t, time.Minute), cfg, p, record.TopicPartition{Topic: topic}))
 	// acknowledged returns the number of partitions that acknowledge a record.
-	acknowledged := func(p *kafka.Producer, patience time.Duration) (n int64) {
+	acknowledged := func(p *kafka.Producer, timeout time.Duration) (n int64) {
 		var g sync.WaitGroup
 		var ok atomic.Int64
 		for partition := range int32(partitions) {
 			g.Go(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), patience)
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
 				defer cancel()
 				if p.Send(ctx, topic, partition, nil, []byte("v")) == nil {
 					ok.Add(1)
@@ -97,8 +97,8 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 		g.Wait()
 		return ok.Load()
 	}
-	commit := func(patience time.Duration) error {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+	commit := func(timeout time.Duration) error {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
 		_, err := journal.Append(ctx, []byte("v"))
 		return err
@@ -106,8 +106,8 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	if a, b := acknowledged(p, time.Minute), acknowledged(off, time.Minute); a != partitions || b != partitions {
 		t.Fatalf("%d and %d partitions of %d work", a, b, partitions)
 	}
-	mustNot(t, commit(time.Minute))
-	mustNot(t, k.KillBroker(1))
+	noError(t, commit(time.Minute))
+	noError(t, k.KillBroker(1))
 	if n := acknowledged(p, 5*time.Second); n != 0 {
 		t.Errorf("one replica of two acknowledged in %d partitions", n)
 	}
@@ -117,5 +117,5 @@ func TestOneReplicaOfTwoAcknowledgesNothing(t *testing.T) {
 	if n := acknowledged(off, 30*time.Second); n == 0 {
 		t.Error("with acks=1, the remaining replica should have acknowledged")
 	}
-	mustNot(t, k.KillBroker(0)) // a clean shutdown would wait for the dead broker
+	noError(t, k.KillBroker(0)) // a clean shutdown would wait for the dead broker
 }

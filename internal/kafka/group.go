@@ -64,7 +64,7 @@ type Group struct {
 	resumed atomic.Bool
 	// mismatchSince is the time when the group first rejected this member's assignment strategy, or
 	// zero.
-	refused time.Time
+	mismatchSince time.Time
 	// membership is the group metadata at the last assignment, or nil while the member has no
 	// partitions.
 	membership atomic.Pointer[kafka.ConsumerGroupMetadata]
@@ -72,7 +72,7 @@ type Group struct {
 	// mu guards closed and calls.
 	mu sync.Mutex
 	// closed is set once the consumer is about to be closed.
-	left bool
+	closed bool
 	// calls is the number of library calls in progress.
 	calls int
 }
@@ -85,7 +85,7 @@ var errLeft = errors.New("this member has left its group")
 func (g *Group) enter() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.left {
+	if g.closed {
 		return errLeft
 	}
 	g.calls++
@@ -104,7 +104,7 @@ func (g *Group) exit() {
 func (g *Group) endCalls() {
 	for end := time.Now().Add(time.Second); ; time.Sleep(time.Millisecond) {
 		g.mu.Lock()
-		g.left = true
+		g.closed = true
 		n := g.calls
 		g.mu.Unlock()
 		if n == 0 || time.Now().After(end) {
@@ -173,10 +173,10 @@ func (g *Group) rebalance(_ *kafka.Consumer, event kafka.Event) error {
 		if meta, err := g.c.GetConsumerGroupMetadata(); err == nil {
 			g.membership.Store(meta)
 		}
-		g.refused = time.Time{}
-		g.listener.Assigned(ourPartitions(e.Partitions))
+		g.mismatchSince = time.Time{}
+		g.listener.Assigned(fromKafkaPartitions(e.Partitions))
 	case kafka.RevokedPartitions:
-		tps := ourPartitions(e.Partitions)
+		tps := fromKafkaPartitions(e.Partitions)
 		if len(g.owned) > 0 {
 			g.listener.Revoked(tps, g.c.AssignmentLost())
 		}
@@ -212,7 +212,7 @@ func (g *Group) unassign(tps []kafka.TopicPartition) error {
 	return g.c.Unassign()
 }
 
-func ourPartitions(in []kafka.TopicPartition) []record.TopicPartition {
+func fromKafkaPartitions(in []kafka.TopicPartition) []record.TopicPartition {
 	out := make([]record.TopicPartition, len(in))
 	for i, tp := range in {
 		out[i] = record.TopicPartition{Topic: *tp.Topic, Partition: tp.Partition}
@@ -220,7 +220,7 @@ func ourPartitions(in []kafka.TopicPartition) []record.TopicPartition {
 	return out
 }
 
-func theirPartitions(in []record.TopicPartition) []kafka.TopicPartition {
+func toKafkaPartitions(in []record.TopicPartition) []kafka.TopicPartition {
 	out := make([]kafka.TopicPartition, len(in))
 	for i := range in {
 		out[i] = kafka.TopicPartition{Topic: &in[i].Topic, Partition: in[i].Partition}
@@ -284,7 +284,7 @@ func (g *Group) Poll(ctx context.Context, maximum int, wait time.Duration) ([]re
 				return records, txn.Errorf(errcode.InvalidArgument, "kafka: the brokers rejected a session timeout of %v; it must be between their group.min.session.timeout.ms and group.max.session.timeout.ms (6 s and 30 min by default)", g.group.SessionTimeout)
 			}
 			if e.Code() == kafka.ErrInconsistentGroupProtocol {
-				if err := g.differs(); err != nil {
+				if err := g.protocolMismatch(); err != nil {
 					return records, err
 				}
 			}
@@ -306,7 +306,7 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 		if err := g.enter(); err != nil {
 			return nil, fmt.Errorf("kafka: committed offsets: %w", err)
 		}
-		got, err := g.c.Committed(theirPartitions(tps), int(min(timeout(ctx), time.Second).Milliseconds()))
+		got, err := g.c.Committed(toKafkaPartitions(tps), int(min(timeout(ctx), time.Second).Milliseconds()))
 		g.exit()
 		for _, tp := range got {
 			err = cmp.Or(err, tp.Error)
@@ -325,7 +325,7 @@ func (g *Group) Committed(ctx context.Context, tps []record.TopicPartition) (map
 
 // Start seeks an assigned partition to offset and resumes it.
 func (g *Group) Start(tp record.TopicPartition, offset int64) error {
-	at := theirPartitions([]record.TopicPartition{tp})
+	at := toKafkaPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(offset)
 	for deadline := time.Now().Add(5 * time.Second); ; {
 		results, err := g.c.SeekPartitions(at)
@@ -337,8 +337,8 @@ func (g *Group) Start(tp record.TopicPartition, offset int64) error {
 		}
 		// Seeking fails briefly after a partition is assigned.
 		e, ok := errors.AsType[kafka.Error](err)
-		young := ok && (e.Code() == kafka.ErrState || e.Code() == kafka.ErrPrevInProgress)
-		if !young || time.Now().After(deadline) {
+		transient := ok && (e.Code() == kafka.ErrState || e.Code() == kafka.ErrPrevInProgress)
+		if !transient || time.Now().After(deadline) {
 			return fmt.Errorf("kafka: seek %s[%d]: %w", tp.Topic, tp.Partition, err)
 		}
 		time.Sleep(time.Millisecond)
@@ -350,7 +350,7 @@ func (g *Group) Pause(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
-	if err := g.c.Pause(theirPartitions(tps)); err != nil {
+	if err := g.c.Pause(toKafkaPartitions(tps)); err != nil {
 		return fmt.Errorf("kafka: pause: %w", err)
 	}
 	return nil
@@ -361,7 +361,7 @@ func (g *Group) Resume(tps ...record.TopicPartition) error {
 	if len(tps) == 0 {
 		return nil
 	}
-	if err := g.c.Resume(theirPartitions(tps)); err != nil {
+	if err := g.c.Resume(toKafkaPartitions(tps)); err != nil {
 		return fmt.Errorf("kafka: resume: %w", err)
 	}
 	g.resumed.Store(true)
@@ -377,9 +377,9 @@ func (g *Group) wake() {
 	_ = g.c.SetSaslCredentials(user, password) // a failure only delays the fetch
 }
 
-func positions(asked []record.TopicPartition, got []kafka.TopicPartition) map[record.TopicPartition]Position {
+func positions(requested []record.TopicPartition, got []kafka.TopicPartition) map[record.TopicPartition]Position {
 	out := map[record.TopicPartition]Position{}
-	for _, tp := range asked {
+	for _, tp := range requested {
 		out[tp] = Position{Offset: -1}
 	}
 	for _, tp := range got {
@@ -412,11 +412,11 @@ func (g *Group) Commit(at map[record.TopicPartition]Position) error {
 		defer g.exit()
 		done <- g.commit(tps)
 	}()
-	patience := time.NewTimer(g.group.SessionTimeout)
-	defer patience.Stop()
+	timer := time.NewTimer(g.group.SessionTimeout)
+	defer timer.Stop()
 	select {
 	case err = <-done:
-	case <-patience.C:
+	case <-timer.C:
 		err = errors.New("the group coordinator did not respond")
 	}
 	if err != nil {
@@ -461,7 +461,7 @@ func (g *Group) Close() error {
 	}
 	g.closing = true
 	if len(g.owned) > 0 {
-		g.listener.Revoked(ourPartitions(g.owned), false)
+		g.listener.Revoked(fromKafkaPartitions(g.owned), false)
 		g.owned = nil
 	}
 	g.endCalls()
@@ -474,7 +474,7 @@ func (g *Group) Close() error {
 }
 
 // errCloseTimeout means that closing the consumer took longer than leaveGrace.
-var errNoReturn = errors.New("timed out waiting for the client library")
+var errCloseTimeout = errors.New("timed out waiting for the client library")
 
 // leaveGrace limits the time for leaving a group. Leaving normally takes well under a second, or a
 // few seconds if the brokers are unreachable.
@@ -496,6 +496,6 @@ func (g *Group) leave() error {
 		return err
 	case <-grace.C:
 		g.cfg.Logger.Error("closing a consumer timed out; abandoning it")
-		return errNoReturn
+		return errCloseTimeout
 	}
 }

@@ -25,7 +25,7 @@ import (
 
 func TestGroupStartsPaused(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	want := numbered(5)
 	for _, v := range want {
@@ -33,7 +33,7 @@ func TestGroupStartsPaused(t *testing.T) {
 	}
 	m := &member{}
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{Group: kafkatest.Name("g"), Topics: []string{b.topic}}, m))
-	defer func() { mustNot(t, m.Close()) }()
+	defer func() { noError(t, m.Close()) }()
 	poll := func() []record.Record {
 		return must[[]record.Record](t)(m.Poll(ctx, 100, 50*time.Millisecond))
 	}
@@ -49,46 +49,46 @@ func TestGroupStartsPaused(t *testing.T) {
 	}
 	take := func(n int) (values []string) {
 		for len(values) < n {
-			mustNot(t, ctx.Err())
+			noError(t, ctx.Err())
 			for _, r := range poll() {
 				values = append(values, string(r.Value))
 			}
 		}
 		return values
 	}
-	mustNot(t, m.Start(b.tp(0), 2))
+	noError(t, m.Start(b.tp(0), 2))
 	if got := take(3); !slices.Equal(got, want[2:]) {
 		t.Errorf("from offset 2: %q", got)
 	}
-	mustNot(t, m.Start(b.tp(0), 0)) // seek backward
+	noError(t, m.Start(b.tp(0), 0)) // seek backward
 	if got := take(5); !slices.Equal(got, want) {
 		t.Errorf("from offset 0: %q", got)
 	}
-	mustNot(t, m.Pause(b.tp(0)))
+	noError(t, m.Pause(b.tp(0)))
 	b.write(ctx, t, b.record(0, "paused"))
 	for range 10 {
 		if got := poll(); len(got) > 0 {
 			t.Fatalf("%d records while paused", len(got))
 		}
 	}
-	mustNot(t, m.Resume(b.tp(0)))
+	noError(t, m.Resume(b.tp(0)))
 	if got := take(1); got[0] != "paused" {
 		t.Errorf("after Resume: %q", got)
 	}
 }
 
 // withBothProtocols runs a test with eager and with cooperative rebalancing.
-func inBothWays(t *testing.T, test func(t *testing.T, cooperative bool)) {
+func withBothProtocols(t *testing.T, test func(t *testing.T, cooperative bool)) {
 	for name, cooperative := range map[string]bool{"eager": false, "cooperative": true} {
 		t.Run(name, func(t *testing.T) { test(t, cooperative) })
 	}
 }
 
-func TestGroupTakeover(t *testing.T) { inBothWays(t, groupTakeover) }
+func TestGroupTakeover(t *testing.T) { withBothProtocols(t, groupTakeover) }
 
 func groupTakeover(t *testing.T, cooperative bool) {
 	const partitions, perPartition = 4, 50
-	b := newBed(t, partitions)
+	b := newFixture(t, partitions)
 	b.cooperative = cooperative
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
@@ -112,7 +112,7 @@ func groupTakeover(t *testing.T, cooperative bool) {
 	}
 	before := len(second.got())
 	first.stop()
-	mustNot(t, first.Close())
+	noError(t, first.Close())
 	await(ctx, t, "the second owns all", func() bool { return len(second.owns()) == partitions })
 	await(ctx, t, "all is read again", func() bool { return len(second.got())-before >= again*perPartition })
 	last := map[int32]string{}
@@ -125,10 +125,10 @@ func groupTakeover(t *testing.T, cooperative bool) {
 }
 
 // A member can be closed before it has polled its assignment.
-func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
+func TestCloseWithPendingAssignment(t *testing.T) {
 	t.Parallel()
-	inBothWays(t, func(t *testing.T, cooperative bool) {
-		b := newBed(t, 2)
+	withBothProtocols(t, func(t *testing.T, cooperative bool) {
+		b := newFixture(t, 2)
 		b.cooperative = cooperative
 		// The second member is never polled, so it takes part in one rebalance only. The first must not
 		// miss that one because its session expired on a busy machine.
@@ -141,7 +141,7 @@ func TestCloseWithAnAssignmentOnItsWay(t *testing.T) {
 			Group: group, Topics: []string{b.topic}, SessionTimeout: 2 * time.Second, Cooperative: cooperative,
 		}, &member{}))
 		await(ctx, t, "they share", func() bool { return len(first.owns()) == 1 })
-		mustNot(t, second.Close())
+		noError(t, second.Close())
 		await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == 2 })
 	})
 }
@@ -159,7 +159,7 @@ func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 			if evict && testing.Short() {
 				t.Skip("takes more than 10 s")
 			}
-			b := newBed(t, 3)
+			b := newFixture(t, 3)
 			ctx := within(t, 2*time.Minute)
 			group := kafkatest.Name("g")
 			b.cfg.ClientID = "waiting"
@@ -180,7 +180,7 @@ func TestMemberOutwaitsTheRebalanceTimeout(t *testing.T) {
 }
 
 // evict removes the members with a client id from a group.
-func (b *bed) evict(ctx context.Context, t *testing.T, group, clientID string) {
+func (b *fixture) evict(ctx context.Context, t *testing.T, group, clientID string) {
 	t.Helper()
 	client := must[*kgo.Client](t)(kgo.NewClient(kgo.SeedBrokers(b.cfg.Bootstrap)))
 	defer client.Close()
@@ -195,9 +195,9 @@ func (b *bed) evict(ctx context.Context, t *testing.T, group, clientID string) {
 
 // A member whose revocation takes longer than the session timeout delays the rebalance. The members
 // that wait for it must not be evicted.
-func TestMembersWaitForOneThatIsBusy(t *testing.T) {
+func TestRebalanceWaitsForSlowRevocation(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 3)
+	b := newFixture(t, 3)
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
 	members := []*member{b.join(t, group, true), b.join(t, group, true)}
@@ -212,9 +212,9 @@ func TestMembersWaitForOneThatIsBusy(t *testing.T) {
 }
 
 // A member that is killed while it joins does not keep any partitions.
-func TestMemberThatEndsWhileItJoins(t *testing.T) {
+func TestMemberKilledWhileJoiningIsRemoved(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 2)
+	b := newFixture(t, 2)
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
 	first := b.join(t, group, true)
@@ -246,7 +246,7 @@ func TestMemberThatEndsWhileItJoins(t *testing.T) {
 func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	t.Parallel()
 	const partitions = 4
-	b := newBed(t, partitions)
+	b := newFixture(t, partitions)
 	b.cooperative = true
 	ctx := within(t, 2*time.Minute)
 	group := kafkatest.Name("g")
@@ -254,7 +254,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	await(ctx, t, "the first owns all", func() bool { return len(first.owns()) == partitions })
 	commit := func(tp record.TopicPartition, offset int64) {
 		t.Helper()
-		mustNot(t, first.CommitOffsets(map[record.TopicPartition]int64{tp: offset}))
+		noError(t, first.CommitOffsets(map[record.TopicPartition]int64{tp: offset}))
 	}
 	commit(b.tp(0), 1)
 	second := b.join(t, group, true)
@@ -262,7 +262,7 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	kept := first.owns()
 	commit(kept[0], 2)
 	second.stop()
-	mustNot(t, second.Close())
+	noError(t, second.Close())
 	await(ctx, t, "the first owns all again", func() bool { return len(first.owns()) == partitions })
 	commit(kept[1], 3)
 	for _, tp := range kept {
@@ -275,9 +275,9 @@ func TestCooperativeMemberKeepsPartitions(t *testing.T) {
 	}
 }
 
-func TestMembersThatDiffer(t *testing.T) {
+func TestMismatchedRebalanceProtocolIsReported(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("g")
 	first := b.join(t, group, true)
@@ -285,14 +285,14 @@ func TestMembersThatDiffer(t *testing.T) {
 	other := must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
 		Group: group, Topics: []string{b.topic}, SessionTimeout: time.Second, Cooperative: true,
 	}, &member{}))
-	defer func() { mustNot(t, other.Close()) }()
+	defer func() { noError(t, other.Close()) }()
 	for {
 		_, err := other.Poll(ctx, 1, 50*time.Millisecond)
 		if e, ok := errors.AsType[*txn.Error](err); ok && e.Code == errcode.FailedPrecondition && strings.Contains(e.Message, group) {
 			break
 		}
-		mustNot(t, err)
-		mustNot(t, ctx.Err())
+		noError(t, err)
+		noError(t, ctx.Err())
 	}
 	if len(first.owns()) != 1 {
 		t.Error("the first lost its partition")
@@ -302,15 +302,15 @@ func TestMembersThatDiffer(t *testing.T) {
 // The metadata of a position is visible to both the member and an Admin.
 func TestPositions(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 3)
+	b := newFixture(t, 3)
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("g")
 	m := b.join(t, group, true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 3 })
-	mustNot(t, m.Commit(nil))
-	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)}}))
-	mustNot(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
-	mustNot(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
+	noError(t, m.Commit(nil))
+	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "first"}, b.tp(1): {Offset: 4, Metadata: strings.Repeat("é", 1000)}}))
+	noError(t, m.CommitOffsets(map[record.TopicPartition]int64{b.tp(1): 5}))
+	noError(t, m.Commit(map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}}))
 	tps := []record.TopicPartition{b.tp(0), b.tp(1), b.tp(2)}
 	want := map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: 3, Metadata: "second"}, b.tp(1): {Offset: 5}, b.tp(2): {Offset: -1}}
 	if got := must[map[record.TopicPartition]kafka.Position](t)(m.Committed(ctx, tps)); !maps.Equal(got, want) {
@@ -325,13 +325,13 @@ func TestPositions(t *testing.T) {
 }
 
 // A replaced member cannot commit, even if it has not noticed that it was replaced.
-func TestPositionsOfAFormerOwnerAreRefused(t *testing.T) {
+func TestCommitByFormerOwnerIsRejected(t *testing.T) {
 	t.Parallel()
-	inBothWays(t, positionsOfAFormerOwnerAreRefused)
+	withBothProtocols(t, commitByFormerOwnerIsRejected)
 }
 
-func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
-	b := newBed(t, 1)
+func commitByFormerOwnerIsRejected(t *testing.T, cooperative bool) {
+	b := newFixture(t, 1)
 	b.cooperative = cooperative
 	ctx := within(t, time.Minute)
 	group := kafkatest.Name("group")
@@ -340,10 +340,10 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	short.cfg.Extra = map[string]string{"max.poll.interval.ms": "2000"}
 	first := short.join(t, group, true)
 	await(ctx, t, "the first member owns the partition", func() bool { return len(first.owns()) == 1 })
-	at := func(offset int64, note string) map[record.TopicPartition]kafka.Position {
-		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: note}}
+	at := func(offset int64, metadata string) map[record.TopicPartition]kafka.Position {
+		return map[record.TopicPartition]kafka.Position{b.tp(0): {Offset: offset, Metadata: metadata}}
 	}
-	mustNot(t, first.Commit(at(5, "first")))
+	noError(t, first.Commit(at(5, "first")))
 	first.stop() // stops polling, so it does not learn that it lost the partition
 	second := b.join(t, group, true)
 	await(ctx, t, "the second member owns the partition", func() bool { return len(second.owns()) == 1 })
@@ -353,10 +353,10 @@ func positionsOfAFormerOwnerAreRefused(t *testing.T, cooperative bool) {
 	if got := must[map[record.TopicPartition]kafka.Position](t)(second.Committed(ctx, []record.TopicPartition{b.tp(0)})); !maps.Equal(got, at(5, "first")) {
 		t.Errorf("committed %v, want the owner's position", got)
 	}
-	mustNot(t, second.Commit(at(7, "second")))
+	noError(t, second.Commit(at(7, "second")))
 	// The commit must also fail when the group is empty.
 	second.stop()
-	mustNot(t, second.Close())
+	noError(t, second.Close())
 	if err := first.Commit(at(8, "zombie")); err == nil {
 		t.Error("a member that lost its partition has changed its position once the group was empty")
 	}
@@ -372,7 +372,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	links := devbroker.NewLinks()
 	broker := must[*devbroker.Embedded](t)(devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Links: links}))
 	defer broker.Close()
-	b := &bed{cfg: kafka.Config{Bootstrap: broker.Bootstrap(), Extra: map[string]string{"socket.timeout.ms": "1000"}}, topic: "t"}
+	b := &fixture{cfg: kafka.Config{Bootstrap: broker.Bootstrap(), Extra: map[string]string{"socket.timeout.ms": "1000"}}, topic: "t"}
 	ctx := within(t, time.Minute)
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	must[[]string](t)(admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: b.topic, Partitions: 1, Replication: 1}}))
@@ -380,7 +380,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	m := b.join(t, "g", true)
 	await(ctx, t, "assigned", func() bool { return len(m.owns()) == 1 })
 	commit := func(offset int64) error { return m.CommitOffsets(map[record.TopicPartition]int64{b.tp(0): offset}) }
-	mustNot(t, commit(1))
+	noError(t, commit(1))
 	links.Hold("")
 	if err := commit(2); err == nil {
 		t.Error("committed without brokers")
@@ -388,7 +388,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 	links.Release("")
 	await(ctx, t, "a commit", func() bool { return commit(3) == nil })
 	m.stop()
-	mustNot(t, m.Close())
+	noError(t, m.Close())
 	if err := commit(4); err == nil {
 		t.Error("committed after Close")
 	}
@@ -399,7 +399,7 @@ func TestCommitWithoutBrokers(t *testing.T) {
 
 func TestAdmin(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 3)
+	b := newFixture(t, 3)
 	ctx := within(t, time.Minute)
 	if n := must[map[string]int](t)(b.admin.Topics(ctx))[b.topic]; n != 3 {
 		t.Errorf("%d partitions", n)
@@ -423,11 +423,11 @@ func TestAdmin(t *testing.T) {
 
 func TestSendAndItsErrors(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	b.cfg.MaxMessageBytes = 100_000
 	p := must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
 	ctx := within(t, time.Minute)
-	mustNot(t, p.Send(ctx, b.topic, 0, []byte("k"), []byte("sent")))
+	noError(t, p.Send(ctx, b.topic, 0, []byte("k"), []byte("sent")))
 	err := p.Send(ctx, b.topic, 0, nil, []byte(strings.Repeat("x", 200_000)))
 	if e, ok := errors.AsType[*txn.Error](err); !ok || e.Code != errcode.InvalidArgument || e.Details[errdetail.Outcome] != "" {
 		t.Errorf("too large: %v", err)

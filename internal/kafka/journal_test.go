@@ -13,15 +13,15 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-func (b *bed) claim(ctx context.Context, t testing.TB) *journal.Journal {
+func (b *fixture) acquire(ctx context.Context, t testing.TB) *journal.Journal {
 	t.Helper()
 	return must[*journal.Journal](t)(journal.Acquire(ctx, b.cfg, b.p, b.tp(0)))
 }
 
 // committed fences a writer and returns its committed values from an offset on.
-func (b *bed) left(ctx context.Context, t testing.TB, writer uint64, from int64) (values []string) {
+func (b *fixture) committed(ctx context.Context, t testing.TB, writer uint64, from int64) (values []string) {
 	t.Helper()
-	mustNot(t, journal.Read(ctx, b.cfg, b.p, b.tp(0), writer, from, func(value []byte) error {
+	noError(t, journal.Read(ctx, b.cfg, b.p, b.tp(0), writer, from, func(value []byte) error {
 		values = append(values, string(value))
 		return nil
 	}))
@@ -39,15 +39,15 @@ func wantLost(t testing.TB, j *journal.Journal, value string) {
 // and do not affect the new writer.
 func TestJournalHasOneWriter(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
-	a := b.claim(ctx, t)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
+	a := b.acquire(ctx, t)
 	began := a.Next()
 	for i, v := range []string{"a1", "a2"} {
 		if at := must[int64](t)(a.Append(ctx, []byte(v))); at != began+int64(i) || a.Next() != at+1 {
 			t.Errorf("%s is at %d, and the next one at %d", v, at, a.Next())
 		}
 	}
-	c := b.claim(ctx, t)
+	c := b.acquire(ctx, t)
 	second := c.Next()
 	if a.Writer() == 0 || a.Writer() == c.Writer() {
 		t.Errorf("writers %d and %d", a.Writer(), c.Writer())
@@ -57,76 +57,76 @@ func TestJournalHasOneWriter(t *testing.T) {
 	wantLost(t, a, "later")
 	must[int64](t)(c.Append(ctx, []byte("c2")))
 	for range 2 { // Read fences the writer, and is repeatable
-		if got := b.left(ctx, t, a.Writer(), began); !slices.Equal(got, []string{"a1", "a2"}) {
+		if got := b.committed(ctx, t, a.Writer(), began); !slices.Equal(got, []string{"a1", "a2"}) {
 			t.Errorf("the first writer committed %q", got)
 		}
 	}
-	if got := b.left(ctx, t, a.Writer(), began+1); !slices.Equal(got, []string{"a2"}) {
+	if got := b.committed(ctx, t, a.Writer(), began+1); !slices.Equal(got, []string{"a2"}) {
 		t.Errorf("the first writer committed %q after its first record", got)
 	}
 	must[int64](t)(c.Append(ctx, []byte("c3")))
-	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
+	if got := b.committed(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
 		t.Errorf("the second writer committed %q", got)
 	}
 	wantLost(t, c, "c4")
-	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
+	if got := b.committed(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
 		t.Errorf("the second writer committed %q after it was sealed", got)
 	}
 }
 
 // A process can be frozen for so long that the record that fenced it is deleted before it appends
 // again.
-func TestEndOfTheWriterIsDeleted(t *testing.T) {
+func TestAppendFailsAfterFenceIsDeleted(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	defer admin.Close()
 	for _, end := range []func(*journal.Journal) int64{
 		func(frozen *journal.Journal) int64 {
-			b.left(ctx, t, frozen.Writer(), frozen.Next())
+			b.committed(ctx, t, frozen.Writer(), frozen.Next())
 			return frozen.Next() + 1
 		},
 		func(*journal.Journal) int64 {
-			heir := b.claim(ctx, t)
+			heir := b.acquire(ctx, t)
 			must[int64](t)(heir.Append(ctx, []byte("heir")))
 			return heir.Next()
 		},
 	} {
-		frozen := b.claim(ctx, t)
+		frozen := b.acquire(ctx, t)
 		must[int64](t)(frozen.Append(ctx, []byte("frozen")))
-		mustNot(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): end(frozen)}))
+		noError(t, admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): end(frozen)}))
 		wantLost(t, frozen, "late")
 	}
 }
 
 // A seal for a previous writer does not affect the current writer.
-func TestForeignSeal(t *testing.T) {
+func TestSealOfPreviousWriterIsIgnored(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
-	a := b.claim(ctx, t)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
+	a := b.acquire(ctx, t)
 	must[int64](t)(a.Append(ctx, []byte("a1")))
-	c := b.claim(ctx, t)
+	c := b.acquire(ctx, t)
 	second := c.Next()
 	must[int64](t)(c.Append(ctx, []byte("c1")))
 	// Start after the acquisition, like a reader that fetched the end offset before it.
 	before := c.Next()
-	if got := b.left(ctx, t, a.Writer(), before); len(got) > 0 {
+	if got := b.committed(ctx, t, a.Writer(), before); len(got) > 0 {
 		t.Errorf("the first writer committed %q after it was fenced", got)
 	}
 	if at := must[int64](t)(c.Append(ctx, []byte("c2"))); at != before+1 {
 		t.Fatalf("the record is at %d; there should be one seal before it, at %d", at, before)
 	}
 	must[int64](t)(c.Append(ctx, []byte("c3")))
-	if got := b.left(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
+	if got := b.committed(ctx, t, c.Writer(), second); !slices.Equal(got, []string{"c1", "c2", "c3"}) {
 		t.Errorf("the second writer committed %q", got)
 	}
 }
 
 // An append whose response is lost may have been committed, so the writer must stop.
-func TestAppendWithoutAnswer(t *testing.T) {
+func TestAppendWithLostResponseStopsWriter(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, time.Minute)
-	j := b.claim(ctx, t)
+	b, ctx := newFixture(t, 1), within(t, time.Minute)
+	j := b.acquire(ctx, t)
 	gone, cancel := context.WithCancel(ctx)
 	cancel()
 	if _, err := j.Append(gone, []byte("unknown")); !errors.Is(err, journal.ErrLost) {
@@ -136,11 +136,11 @@ func TestAppendWithoutAnswer(t *testing.T) {
 }
 
 // Whenever the takeover happens, Read returns exactly the acknowledged records, in order.
-func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
+func TestReadJournalReturnsAcknowledgedRecords(t *testing.T) {
 	t.Parallel()
-	b, ctx := newBed(t, 1), within(t, 2*time.Minute)
+	b, ctx := newFixture(t, 1), within(t, 2*time.Minute)
 	for round := range 10 {
-		j := b.claim(ctx, t)
+		j := b.acquire(ctx, t)
 		began := j.Next()
 		enough, done := make(chan struct{}), make(chan error, 1)
 		var acknowledged []string
@@ -158,7 +158,7 @@ func TestReadJournalReturnsWhatWasAcknowledged(t *testing.T) {
 			}
 		}()
 		<-enough
-		left := b.left(ctx, t, j.Writer(), began)
+		left := b.committed(ctx, t, j.Writer(), began)
 		if err := <-done; !errors.Is(err, journal.ErrLost) || ctx.Err() != nil {
 			t.Fatalf("the writer ended with %v", err)
 		}

@@ -68,11 +68,11 @@ func memberName(m *kafka.ConsumerGroupMetadata) string {
 // protocolMismatch handles a join that was rejected because the other members use a different
 // assignment strategy. They may be dead members whose sessions have not expired yet, so it returns
 // an error only after two session timeouts.
-func (g *Group) differs() error {
-	if g.refused.IsZero() {
-		g.refused = time.Now()
+func (g *Group) protocolMismatch() error {
+	if g.mismatchSince.IsZero() {
+		g.mismatchSince = time.Now()
 	}
-	if time.Since(g.refused) < 2*g.group.SessionTimeout {
+	if time.Since(g.mismatchSince) < 2*g.group.SessionTimeout {
 		return nil
 	}
 	return txn.Errorf(errcode.FailedPrecondition, "kafka: group %s: other members use a different rebalance protocol (eager or cooperative); start all members with the same setting", g.group.Group)

@@ -13,7 +13,7 @@ import (
 
 // headerSequence is the header that holds Record.Sequence as a varint, followed by Record.Writer as
 // eight bytes unless that is 0.
-const headerNumber = "n"
+const headerSequence = "n"
 
 // message converts r to the library's type. The result points to r.Topic.
 func message(r *record.Record) *kafka.Message {
@@ -26,7 +26,7 @@ func message(r *record.Record) *kafka.Message {
 		if r.Writer != 0 {
 			value = binary.BigEndian.AppendUint64(value, r.Writer)
 		}
-		m.Headers = append(m.Headers, kafka.Header{Key: headerNumber, Value: value})
+		m.Headers = append(m.Headers, kafka.Header{Key: headerSequence, Value: value})
 	}
 	for _, h := range r.Headers {
 		m.Headers = append(m.Headers, kafka.Header{Key: h.Key, Value: h.Value})
@@ -40,7 +40,7 @@ func recordOf(m *kafka.Message) record.Record {
 		Key: m.Key, Value: m.Value, Time: m.Timestamp,
 	}
 	for _, h := range m.Headers {
-		if h.Key == headerNumber {
+		if h.Key == headerSequence {
 			number, n := binary.Uvarint(h.Value)
 			if n > 0 {
 				r.Sequence = number

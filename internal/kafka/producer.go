@@ -21,10 +21,10 @@ import (
 type Producer struct {
 	cfg Config
 
-	mu     sync.Mutex
-	cur    *idempotent
-	closed bool
-	given  sync.WaitGroup // replaced producers that are still closing
+	mu      sync.Mutex
+	cur     *idempotent
+	closed  bool
+	closers sync.WaitGroup // replaced producers that are still closing
 }
 
 // idempotent wraps one librdkafka producer.
@@ -34,8 +34,8 @@ type idempotent struct {
 	done chan struct{}
 	wg   sync.WaitGroup
 
-	mu   sync.RWMutex
-	gone bool // set by close; enqueue then fails
+	mu     sync.RWMutex
+	closed bool // set by close; enqueue then fails
 
 	firstMu sync.Mutex
 	first   map[record.TopicPartition]*firstRecord // in flight or acknowledged
@@ -118,14 +118,14 @@ func (i *idempotent) enqueue(m *kafka.Message, sender reporter) error {
 	m.Opaque = sender
 	i.mu.RLock()
 	defer i.mu.RUnlock()
-	if i.gone {
+	if i.closed {
 		return errClosed
 	}
 	return i.p.Produce(m, nil)
 }
 
 // isBroken reports whether an error from produce means that the producer accepts no more records.
-func refuses(err error) bool {
+func isBroken(err error) bool {
 	e, ok := errors.AsType[kafka.Error](err)
 	return errors.Is(err, errClosed) || ok && (e.IsFatal() || e.Code() == kafka.ErrFatal)
 }
@@ -133,7 +133,7 @@ func refuses(err error) bool {
 // close waits up to 5 s for records in flight, and then closes the producer.
 func (i *idempotent) close() {
 	i.mu.Lock()
-	i.gone = true
+	i.closed = true
 	i.mu.Unlock()
 	i.p.Flush(5000)
 	i.abandon()
@@ -173,7 +173,7 @@ func (p *Producer) replace(broken *idempotent) (*idempotent, error) {
 		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
 	}
 	p.cur = fresh
-	p.given.Go(broken.close)
+	p.closers.Go(broken.close)
 	return fresh, nil
 }
 
@@ -192,7 +192,7 @@ func (p *Producer) send(ctx context.Context, r record.Record) error {
 	report := make(sendReport, 1)
 	m, topic := message(&r), r.Topic
 	err = cur.produce(ctx, m, report)
-	if refuses(err) {
+	if isBroken(err) {
 		// The record was never queued, so it is safe to send again.
 		if cur, err = p.replace(cur); err != nil {
 			return err
@@ -237,5 +237,5 @@ func (p *Producer) Close() {
 	if !was {
 		cur.close()
 	}
-	p.given.Wait()
+	p.closers.Wait()
 }

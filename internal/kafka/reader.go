@@ -124,10 +124,10 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 	}
 	defer func() { _ = r.c.Unassign() }()
 	var records []record.Record // the inner records of one message; usually just one
-	var trouble error           // more informative than the context's error
+	var lastErr error           // more informative than the context's error
 	for {
 		if err := ctx.Err(); err != nil {
-			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, trouble))
+			return 0, fmt.Errorf("kafka: read %s[%d] to %d at %s: %w", tp.Topic, tp.Partition, end, r.cfg.Bootstrap, errors.Join(err, lastErr))
 		}
 		switch e := r.c.Poll(100).(type) {
 		case *kafka.Message:
@@ -152,7 +152,7 @@ func (r *Reader) ReadUntil(ctx context.Context, tp record.TopicPartition, from, 
 			if e.IsFatal() || IsDenied(e) {
 				return 0, fmt.Errorf("kafka: read %s[%d]: %w", tp.Topic, tp.Partition, denied(e))
 			}
-			trouble = e
+			lastErr = e
 			r.cfg.Logger.Debug("reader", "error", e)
 		}
 	}
@@ -169,7 +169,7 @@ func firstOffset(from int64) int64 {
 }
 
 func assign(c *kafka.Consumer, tp record.TopicPartition, from int64) error {
-	at := theirPartitions([]record.TopicPartition{tp})
+	at := toKafkaPartitions([]record.TopicPartition{tp})
 	at[0].Offset = kafka.Offset(from)
 	if err := c.Assign(at); err != nil {
 		return fmt.Errorf("kafka: assign %s[%d]: %w", tp.Topic, tp.Partition, err)

@@ -43,7 +43,7 @@ func (r *Reader) FollowMany(ctx context.Context, from, until map[record.TopicPar
 }
 
 // multiRead is the state of a read of several partitions with one consumer.
-type reading struct {
+type multiRead struct {
 	r *Reader
 	c *kafka.Consumer
 	// left holds the end offsets not yet reached. It is nil for an unbounded read.
@@ -51,7 +51,7 @@ type reading struct {
 }
 
 func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicPartition]int64, gather time.Duration, fn func([]record.Record) error) error {
-	g := &reading{r: r, left: maps.Clone(until)}
+	g := &multiRead{r: r, left: maps.Clone(until)}
 	for tp, offset := range from {
 		g.reached(tp, offset)
 	}
@@ -92,16 +92,16 @@ func (r *Reader) readMany(ctx context.Context, from, until map[record.TopicParti
 	return nil
 }
 
-func (g *reading) reached(tp record.TopicPartition, position int64) {
+func (g *multiRead) reached(tp record.TopicPartition, position int64) {
 	if end, ok := g.left[tp]; ok && position >= end {
 		delete(g.left, tp)
 	}
 }
 
-func (g *reading) done() bool { return g.left != nil && len(g.left) == 0 }
+func (g *multiRead) done() bool { return g.left != nil && len(g.left) == 0 }
 
 // batch waits for a record, and returns it with all others that arrive within gather.
-func (g *reading) batch(gather time.Duration) (batch []record.Record, err error) {
+func (g *multiRead) batch(gather time.Duration) (batch []record.Record, err error) {
 	wait, deadline := 100*time.Millisecond, time.Time{}
 	for len(batch) < liveRecords && !g.done() {
 		switch e := g.c.Poll(int(wait.Milliseconds())).(type) {

@@ -13,7 +13,7 @@ import (
 
 func TestReadToEnds(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	if got, next := b.values(ctx, t, kafka.OffsetBeginning); got != nil || next != 0 {
 		t.Errorf("an empty partition: %q to %d", got, next)
@@ -39,11 +39,11 @@ func TestReadToEnds(t *testing.T) {
 		done <- err
 	}()
 	b.write(ctx, t, b.record(0, "d"))
-	if mustNot(t, <-done); !slices.Equal(got, []string{"c", "d"}) {
+	if noError(t, <-done); !slices.Equal(got, []string{"c", "d"}) {
 		t.Errorf("past 4: %q", got)
 	}
 	// Delete all records.
-	mustNot(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 4}))
+	noError(t, b.admin.DeleteRecordsBefore(ctx, map[record.TopicPartition]int64{b.tp(0): 4}))
 	if got, next := b.values(ctx, t, 2); got != nil || next != 4 {
 		t.Errorf("all records deleted: %q to %d", got, next)
 	}
@@ -52,9 +52,9 @@ func TestReadToEnds(t *testing.T) {
 	}
 }
 
-func TestReadToPassesOnErrors(t *testing.T) {
+func TestReadToReturnsErrors(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	b.fill(t, 3)
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
@@ -74,7 +74,7 @@ func TestReadToPassesOnErrors(t *testing.T) {
 
 func TestFollow(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, 1)
+	b := newFixture(t, 1)
 	ctx := within(t, time.Minute)
 	b.write(ctx, t, b.record(0, "past"))
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
@@ -97,6 +97,6 @@ func TestFollow(t *testing.T) {
 			}
 		}
 		stop()
-		mustNot(t, <-done)
+		noError(t, <-done)
 	}
 }

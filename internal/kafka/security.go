@@ -42,22 +42,22 @@ func (s Security) encrypts() bool { return s.CAFile != "" || s.CertFile != "" }
 
 // Validate returns an error that lists every invalid field. The error contains no secrets.
 func (s Security) Validate() error {
-	var faults []error
-	fault := func(format string, args ...any) { faults = append(faults, fmt.Errorf("security: "+format, args...)) }
+	var errs []error
+	errorf := func(format string, args ...any) { errs = append(errs, fmt.Errorf("security: "+format, args...)) }
 	if (s.CertFile == "") != (s.KeyFile == "") {
-		fault("a client certificate and its private key must be set together")
+		errorf("a client certificate and its private key must be set together")
 	}
 	switch {
 	case s.Username == "" && s.Password+s.PasswordFile+s.Mechanism != "":
-		fault("a password or mechanism is set without a user name")
+		errorf("a password or mechanism is set without a user name")
 	case s.Username == "":
 	case !s.encrypts():
-		fault("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q", systemCA)
+		errorf("SASL requires TLS, or credentials and data would be sent in the clear; set the CA file to the brokers' CA or to %q", systemCA)
 	case s.Password == "" && s.PasswordFile == "":
-		fault("user %q has no password", s.Username)
+		errorf("user %q has no password", s.Username)
 	}
 	if s.Mechanism != "" && !slices.Contains(mechanisms(), s.Mechanism) {
-		fault("unknown SASL mechanism %q; use one of %s", s.Mechanism, strings.Join(mechanisms(), ", "))
+		errorf("unknown SASL mechanism %q; use one of %s", s.Mechanism, strings.Join(mechanisms(), ", "))
 	}
 	files := []string{s.CertFile, s.KeyFile}
 	if s.CAFile != systemCA {
@@ -68,13 +68,13 @@ func (s Security) Validate() error {
 			continue
 		}
 		if _, err := os.Stat(f); err != nil {
-			fault("%w", err)
+			errorf("%w", err)
 		}
 	}
 	if _, err := s.password(); err != nil {
-		fault("%w", err)
+		errorf("%w", err)
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func (s Security) password() (string, error) {
@@ -141,24 +141,24 @@ func denied(err error) error {
 }
 
 // isAuthCode reports whether c means that authentication or the TLS handshake failed.
-func refused(c kafka.ErrorCode) bool {
+func isAuthCode(c kafka.ErrorCode) bool {
 	return c == kafka.ErrAuthentication || c == kafka.ErrSsl || c == kafka.ErrSaslAuthenticationFailed || c == kafka.ErrUnsupportedSaslMechanism
 }
 
 // recordAuthError saves an authentication error from the event stream. Without it, requests would
 // only report that the brokers are unreachable.
-func (a *Admin) notice(event kafka.Event) {
+func (a *Admin) recordAuthError(event kafka.Event) {
 	e, ok := event.(kafka.Error)
-	if !ok || !refused(e.Code()) {
+	if !ok || !isAuthCode(e.Code()) {
 		return
 	}
 	// The library uses the same codes for a connection that drops during the handshake.
 	if text := e.String(); strings.Contains(text, "Local: ") || strings.Contains(text, "isconnected") {
 		return
 	}
-	a.refusal.Store(&e)
+	a.authErr.Store(&e)
 }
 
-func (a *Admin) notLetIn(e kafka.Error) error {
+func (a *Admin) authError(e kafka.Error) error {
 	return txn.Errorf(errcode.Unauthenticated, "authentication or TLS verification failed for the brokers at %s: %w; see kafka.security", a.cfg.Bootstrap, e)
 }

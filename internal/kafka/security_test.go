@@ -12,13 +12,13 @@ import (
 )
 
 // Validate rejects insecure or unusable settings without revealing secrets.
-func TestSecurityRefused(t *testing.T) {
+func TestSecurityRejectsInvalidSettings(t *testing.T) {
 	t.Parallel()
 	ca := must[*devtls.Authority](t)(devtls.New(t.TempDir()))
 	client := must[devtls.Files](t)(ca.Client("me"))
 	empty, full := filepath.Join(t.TempDir(), "empty"), filepath.Join(t.TempDir(), "full")
-	mustNot(t, os.WriteFile(empty, []byte("\n"), 0o600))
-	mustNot(t, os.WriteFile(full, []byte("swordfish\n"), 0o600))
+	noError(t, os.WriteFile(empty, []byte("\n"), 0o600))
+	noError(t, os.WriteFile(full, []byte("swordfish\n"), 0o600))
 	good := kafka.Security{CAFile: ca.CertFile, CertFile: client.Cert, KeyFile: client.Key, Username: "me", PasswordFile: full}
 	for name, c := range map[string]struct {
 		change func(*kafka.Security)
@@ -51,7 +51,7 @@ func TestSecurityRefused(t *testing.T) {
 	admin.Close()
 }
 
-func TestACLsRefused(t *testing.T) {
+func TestCreateACLsRejectsInvalidACLs(t *testing.T) {
 	t.Parallel()
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: "127.0.0.1:1"}))
 	defer admin.Close()
@@ -60,7 +60,7 @@ func TestACLsRefused(t *testing.T) {
 			t.Errorf("%+v: %v", acl, err)
 		}
 	}
-	mustNot(t, admin.CreateACLs(t.Context(), nil))
+	noError(t, admin.CreateACLs(t.Context(), nil))
 }
 
 // The library accepts ACLs for topics, groups and transactional ids.
@@ -71,6 +71,6 @@ func TestACLsOfEveryKind(t *testing.T) {
 	admin := must[*kafka.Admin](t)(kafka.NewAdmin(kafka.Config{Bootstrap: broker.Bootstrap()}))
 	defer admin.Close()
 	for _, resource := range []string{"topic", "group", "transactional-id"} {
-		mustNot(t, admin.CreateACLs(t.Context(), []kafka.ACL{{Principal: "User:storage", Resource: resource, Name: "rkcy.", Prefix: true, Operation: "Write"}}))
+		noError(t, admin.CreateACLs(t.Context(), []kafka.ACL{{Principal: "User:storage", Resource: resource, Name: "rkcy.", Prefix: true, Operation: "Write"}}))
 	}
 }

@@ -84,7 +84,7 @@ func Reject(v *rkcyv1.Visit, err *txn.Error) Transition {
 	}
 	return Transition{
 		Resolve:  v.GetParticipants(),
-		Response: response(v, &rkcyv1.Response{Error: withDetails(err.ToProto(), kept(v))}),
+		Response: response(v, &rkcyv1.Response{Error: withDetails(err.ToProto(), keptDetails(v))}),
 	}
 }
 

@@ -36,8 +36,8 @@ func TestAdvance(t *testing.T) {
 	}
 
 	last := Advance(first.Next, results, &rkcyv1.Participant{Topic: "b"}, true)
-	wantAnswer := &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 9, Results: results, Attempts: 3}
-	if !proto.Equal(last.Response, wantAnswer) || !last.Commit || last.Next != nil || len(last.Resolve) != 1 {
+	wantResponse := &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 9, Results: results, Attempts: 3}
+	if !proto.Equal(last.Response, wantResponse) || !last.Commit || last.Next != nil || len(last.Resolve) != 1 {
 		t.Errorf("after the last visit: %+v", last)
 	}
 }
@@ -54,7 +54,7 @@ func TestAdvanceDoesNotShareParticipants(t *testing.T) {
 	}
 }
 
-func TestRefuse(t *testing.T) {
+func TestRejectAbortsIsolatedTransaction(t *testing.T) {
 	v := goodVisit()
 	got := Reject(v, txn.Errorf(errcode.NotFound, "no"))
 	if got.Commit || got.Next != nil || got.Restart != nil || len(got.Resolve) != 1 ||

@@ -21,8 +21,8 @@ func parseSteps(text string) []*rkcyv1.Step {
 	var steps []*rkcyv1.Step
 	for f := range strings.FieldsSeq(text) {
 		key, inputs, _ := strings.Cut(f, "<")
-		key, outside := strings.CutSuffix(key, "!")
-		s := &rkcyv1.Step{Concern: "c", Key: key, Command: "Do", External: outside}
+		key, external := strings.CutSuffix(key, "!")
+		s := &rkcyv1.Step{Concern: "c", Key: key, Command: "Do", External: external}
 		for from := range strings.SplitSeq(inputs, ",") {
 			var n uint32
 			if _, err := fmt.Sscan(from, &n); err == nil {

@@ -88,15 +88,15 @@ func AdvanceUndo(v *rkcyv1.Visit) Transition {
 		return Transition{Next: next}
 	}
 	return Transition{Response: response(v, &rkcyv1.Response{
-		Error: undone(v, map[string]string{errdetail.Saga: errdetail.SagaCompensated}),
+		Error: sagaError(v, map[string]string{errdetail.Saga: errdetail.SagaCompensated}),
 	})}
 }
 
 // Stuck returns the response for a saga whose compensation has failed too often. The saga stays at
 // its current visit.
-func Stuck(v *rkcyv1.Visit, refusal *txn.Error) Transition {
+func Stuck(v *rkcyv1.Visit, cause *txn.Error) Transition {
 	return Transition{Response: response(v, &rkcyv1.Response{
-		Error: undone(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: refusal.Error()}),
+		Error: sagaError(v, map[string]string{errdetail.Saga: errdetail.SagaStuck, errdetail.CompensationError: cause.Error()}),
 	})}
 }
 
@@ -107,9 +107,9 @@ func atStep(v *rkcyv1.Visit, err *txn.Error) *txn.Error {
 	return err.With(errdetail.Step, strconv.Itoa(int(steps[max(at, 0)])+1))
 }
 
-// undone returns the error that made a saga fail, with additional details.
-func undone(v *rkcyv1.Visit, details map[string]string) *rkcyv1.Error {
-	maps.Copy(details, kept(v))
+// sagaError returns the error that made a saga fail, with additional details.
+func sagaError(v *rkcyv1.Visit, details map[string]string) *rkcyv1.Error {
+	maps.Copy(details, keptDetails(v))
 	return withDetails(proto.CloneOf(v.GetUndo()), details)
 }
 
@@ -122,9 +122,9 @@ func withDetails(e *rkcyv1.Error, details map[string]string) *rkcyv1.Error {
 	return e
 }
 
-// kept returns the errdetail.Kept detail, which lists the steps of a saga that took effect and have
+// keptDetails returns the errdetail.Kept detail, which lists the steps of a saga that took effect and have
 // no compensation. It returns nil if there are none.
-func kept(v *rkcyv1.Visit) map[string]string {
+func keptDetails(v *rkcyv1.Visit) map[string]string {
 	if !txnplan.IsSaga(v.GetTxn()) {
 		return nil
 	}

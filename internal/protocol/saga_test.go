@@ -30,7 +30,7 @@ func sagaOf(t *testing.T) *rkcyv1.Transaction {
 	return saga
 }
 
-func TestSagaRefusesWhatItCannotUndo(t *testing.T) {
+func TestSagaRejectsStepWithoutCompensation(t *testing.T) {
 	b := txn.Saga()
 	txn.Add(b, txntest.Thing("take", "a"))
 	txn.Add(b, txntest.Thing(txn.CommandUpdate, "a"))
@@ -50,7 +50,7 @@ func TestSagaRefusesWhatItCannotUndo(t *testing.T) {
 }
 
 // An external call extends the deadline, and is allowed only in a saga.
-func TestSagaCallsExternal(t *testing.T) {
+func TestExternalCallExtendsSagaDeadline(t *testing.T) {
 	build := func(b *txn.Builder, timeout time.Duration) (*rkcyv1.Transaction, error) {
 		txn.Add(b, txntest.Thing("pay", "a").CompensatedBy("refund").External(time.Minute))
 		txn.Add(b, txntest.Thing("tell", "a").WithoutCompensation().External(time.Hour))
@@ -66,7 +66,7 @@ func TestSagaCallsExternal(t *testing.T) {
 	}
 }
 
-func TestSagaGoesBackInReverse(t *testing.T) {
+func TestSagaCompensatesInReverseOrder(t *testing.T) {
 	saga := sagaOf(t)
 	results := []*rkcyv1.StepResult{{Value: []byte("r0")}, {Value: []byte("r1")}, {}, {}}
 	v := &rkcyv1.Visit{Txn: saga, Attempt: 1, Visit: 2, Results: results}
@@ -104,7 +104,7 @@ func TestSagaGoesBackInReverse(t *testing.T) {
 	}
 }
 
-func TestSagaWithNothingToUndoIsAnswered(t *testing.T) {
+func TestSagaWithNothingToUndoEndsImmediately(t *testing.T) {
 	saga := sagaOf(t)
 	if first := Reject(&rkcyv1.Visit{Txn: saga, Attempt: 1}, txn.Errorf(errcode.NotFound, "x")); first.Next != nil || first.Response.GetError().GetCode() != errcode.NotFound {
 		t.Fatalf("got %v", first)

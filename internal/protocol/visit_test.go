@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func TestErrorTravels(t *testing.T) {
+func TestErrorRoundTrip(t *testing.T) {
 	for c := range rkcyv1.Code_name {
 		e := txn.Errorf(errcode.Code(c), "message").With("a", "b")
 		raw, err := proto.Marshal(e.ToProto())
@@ -35,7 +35,7 @@ func TestErrorTravels(t *testing.T) {
 }
 
 // An error with invalid UTF-8 or huge contents is still serializable and small.
-func TestErrorTravelsWhateverIsInIt(t *testing.T) {
+func TestErrorIsSanitizedAndTruncated(t *testing.T) {
 	e := txn.Errorf(errcode.Internal, "%s", "\xff"+strings.Repeat("é", 1<<20))
 	for i := range 1000 {
 		e = e.With(fmt.Sprint("key\xff", i), strings.Repeat("\xc3", 1<<12))

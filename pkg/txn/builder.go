@@ -35,7 +35,7 @@ type Builder struct {
 	about        *instanceName
 	precondition *Precondition
 	versions     map[instanceName]uint64 // see Unchanged
-	faults       []error
+	errs         []error
 	used         bool
 }
 
@@ -57,8 +57,8 @@ func put[K comparable, V any](m *map[K]V, key K, value V) {
 	(*m)[key] = value
 }
 
-func (b *Builder) fault(format string, args ...any) {
-	b.faults = append(b.faults, fmt.Errorf(format, args...))
+func (b *Builder) errorf(format string, args ...any) {
+	b.errs = append(b.errs, fmt.Errorf(format, args...))
 }
 
 // NotBefore delays the transaction: no step runs before at, which has millisecond resolution and
@@ -109,7 +109,7 @@ func (b *Builder) KeyFrom(ctx context.Context, keys Keys) (string, error) {
 // Handle refers to a step in a Builder. Use it to read the step's result or to bind it to a later
 // step.
 type Handle[R proto.Message] struct {
-	of        *Builder
+	builder   *Builder
 	index     int
 	newResult func() R
 }
@@ -117,7 +117,7 @@ type Handle[R proto.Message] struct {
 // Add appends a step to b and returns its handle.
 func Add[R proto.Message](b *Builder, s TypedStep[R]) *Handle[R] {
 	b.steps = append(b.steps, s.Step)
-	return &Handle[R]{of: b, index: len(b.steps) - 1, newResult: s.newResult}
+	return &Handle[R]{builder: b, index: len(b.steps) - 1, newResult: s.newResult}
 }
 
 // AddStep appends an untyped step. Its result is available through Result.Raw.
@@ -129,12 +129,12 @@ func (b *Builder) AddStep(s Step) {
 // step's payload. A path consists of field names separated by dots; an empty path means the whole
 // message. If a path is invalid or the types differ, Build returns an error.
 func Bind[A, B proto.Message](b *Builder, from *Handle[A], fromPath string, to *Handle[B], toPath string) {
-	if from.of != b || to.of != b {
-		b.faults = append(b.faults, errors.New("bind: a step belongs to another builder"))
+	if from.builder != b || to.builder != b {
+		b.errs = append(b.errs, errors.New("bind: a step belongs to another builder"))
 		return
 	}
 	if err := b.bind(from.index, from.newResult().ProtoReflect().Descriptor(), fromPath, to.index, toPath); err != nil {
-		b.faults = append(b.faults, fmt.Errorf("bind step %d to step %d: %w", from.index, to.index, err))
+		b.errs = append(b.errs, fmt.Errorf("bind step %d to step %d: %w", from.index, to.index, err))
 	}
 }
 
@@ -171,10 +171,10 @@ func (b *Builder) bind(from int, src protoreflect.MessageDescriptor, fromPath st
 // because it stays locked from its visit until the transaction ends.
 func After[A, B proto.Message](b *Builder, step *Handle[B], earlier *Handle[A]) {
 	switch {
-	case earlier.of != b || step.of != b:
-		b.fault("after: a step belongs to another builder")
+	case earlier.builder != b || step.builder != b:
+		b.errorf("after: a step belongs to another builder")
 	case earlier.index >= step.index:
-		b.fault("step %d cannot run after step %d, which was not added before it", step.index, earlier.index)
+		b.errorf("step %d cannot run after step %d, which was not added before it", step.index, earlier.index)
 	default:
 		put(&b.after, step.index, append(b.after[step.index], uint32(earlier.index))) //nolint:gosec // < MaxSteps
 	}
@@ -190,19 +190,19 @@ func (b *Builder) Len() int { return len(b.steps) }
 // now. Build extends it by the delay set with NotBefore, and by the retry time of external calls
 // (see TotalTimeout).
 func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo) (*rkcyv1.Transaction, error) {
-	faults := b.faults
+	errs := b.errs
 	if b.used {
-		faults = append(faults, errors.New("the builder was already used; create a new one for each transaction"))
+		errs = append(errs, errors.New("the builder was already used; create a new one for each transaction"))
 	}
 	b.used = true
 	if len(b.steps) == 0 {
-		faults = append(faults, errors.New("the transaction has no steps"))
+		errs = append(errs, errors.New("the transaction has no steps"))
 	}
 	if len(b.steps) > txnplan.MaxSteps {
 		return nil, Errorf(errcode.InvalidArgument, "the transaction has %d steps; at most %d are allowed", len(b.steps), txnplan.MaxSteps)
 	}
 	if timeout := deadline.Sub(now); timeout > MaxTimeout {
-		faults = append(faults, fmt.Errorf("the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), MaxTimeout))
+		errs = append(errs, fmt.Errorf("the deadline is %v after the start; at most %v are allowed", timeout.Round(time.Second), MaxTimeout))
 	}
 	delay := b.Delay(now)
 	t := &rkcyv1.Transaction{
@@ -220,17 +220,17 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 	steps := make([]rkcyv1.Step, len(b.steps))
 	for i, s := range b.steps {
 		if s.Within > 0 && !txnplan.IsSaga(t) {
-			faults = append(faults, fmt.Errorf("step %d (%s %s) is an external call, which cannot be rolled back or run under a lock; "+
+			errs = append(errs, fmt.Errorf("step %d (%s %s) is an external call, which cannot be rolled back or run under a lock; "+
 				"build the transaction with txn.Saga() instead of txn.New()", i, s.Concern, s.Command))
 		}
 		if txnplan.IsSaga(t) {
 			if err := checkCompensation(s); err != nil {
-				faults = append(faults, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
+				errs = append(errs, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
 			}
 		}
 		payload, err := encodePayload(s)
 		if err != nil {
-			faults = append(faults, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
+			errs = append(errs, fmt.Errorf("step %d (%s %s): %w", i, s.Concern, s.Command, err))
 			continue
 		}
 		t.Steps[i], steps[i] = &steps[i], rkcyv1.Step{
@@ -242,13 +242,13 @@ func (b *Builder) Build(id ID, now, deadline time.Time, replyTo *rkcyv1.ReplyTo)
 			t.Steps[i].Compensation, t.Steps[i].CompensateWithResult = s.Compensation, s.CompensateWithResult
 		}
 	}
-	if len(faults) == 0 {
+	if len(errs) == 0 {
 		if err := b.require(t); err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		}
 	}
-	if len(faults) > 0 {
-		return nil, Errorf(errcode.InvalidArgument, "%w", errors.Join(faults...))
+	if len(errs) > 0 {
+		return nil, Errorf(errcode.InvalidArgument, "%w", errors.Join(errs...))
 	}
 	t.Visits = txnplan.Visits(t.GetSteps(), b.after, b.Router)
 	return t, nil
@@ -288,8 +288,8 @@ func encodePayload(s Step) ([]byte, error) {
 // a string or a value of the field's enum; it is nil for "set" and "not set". A field without
 // presence is set if it is not zero. If the condition is invalid, Build returns an error.
 func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], path, op string, value any) {
-	if from.of != b || step.of != b {
-		b.fault("skip: a step belongs to another builder")
+	if from.builder != b || step.builder != b {
+		b.errorf("skip: a step belongs to another builder")
 		return
 	}
 	c := &rkcyv1.Condition{FromStep: uint32(from.index), FromPath: path, Operator: txnplan.Operators[op]} //nolint:gosec // < MaxSteps
@@ -302,21 +302,21 @@ func SkipWhen[A, B proto.Message](b *Builder, step *Handle[B], from *Handle[A], 
 	}
 	src := from.newResult().ProtoReflect().Descriptor()
 	if from.index >= step.index {
-		b.fault("skip step %d: a condition can only use the results of earlier steps", step.index)
+		b.errorf("skip step %d: a condition can only use the results of earlier steps", step.index)
 		return
 	}
 	c.FromType = string(src.FullName())
 	fd, err := txnplan.FieldAt(src, path)
 	switch {
 	case err != nil:
-		b.fault("skip step %d: result of step %d: %w", step.index, from.index, err)
+		b.errorf("skip step %d: result of step %d: %w", step.index, from.index, err)
 		return
 	case fd == nil:
-		b.fault("skip step %d: the path is empty; a condition must name a field", step.index)
+		b.errorf("skip step %d: the path is empty; a condition must name a field", step.index)
 		return
 	}
 	if _, err := txnplan.Compare(fd, fd.Default(), c); err != nil {
-		b.fault("skip step %d: %w", step.index, err)
+		b.errorf("skip step %d: %w", step.index, err)
 		return
 	}
 	put(&b.conditions, step.index, append(b.conditions[step.index], c))

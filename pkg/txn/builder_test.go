@@ -17,7 +17,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func TestBuildRefuses(t *testing.T) {
+func TestBuildRejectsInvalidSteps(t *testing.T) {
 	add := func(s txn.Step) func(*txn.Builder) { return func(b *txn.Builder) { b.AddStep(s) } }
 	with := func(change func(*txn.Step)) func(*txn.Builder) {
 		s := txn.Step{Concern: "thing", Key: "k", Command: "Do", Payload: &rkcyv1.Visit{}}
@@ -102,7 +102,7 @@ func TestBuildRefuses(t *testing.T) {
 	}
 }
 
-func TestBuildReportsEveryFault(t *testing.T) {
+func TestBuildReportsEveryError(t *testing.T) {
 	b := txn.New()
 	b.AddStep(txn.Step{Concern: "thing", Key: "", Command: "Do"})
 	b.AddStep(txn.Step{Concern: "", Key: "k", Command: "Do"})
@@ -116,7 +116,7 @@ func TestBuildReportsEveryFault(t *testing.T) {
 	}
 }
 
-func TestBuildOnce(t *testing.T) {
+func TestBuilderCannotBeReused(t *testing.T) {
 	b := txn.New()
 	txn.Add(b, txntest.VisitStep("k"))
 	if _, err := txntest.Build(b); err != nil {
@@ -173,7 +173,7 @@ func TestBuildCarriesSteps(t *testing.T) {
 }
 
 // Unknown fields sent by a client are dropped from every payload, since they cannot be stored.
-func TestPayloadsHaveKnownFieldsOnly(t *testing.T) {
+func TestPayloadsDropUnknownFields(t *testing.T) {
 	in := &rkcyv1.Participant{Topic: "t"}
 	in.ProtoReflect().SetUnknown(protowire.AppendVarint(protowire.AppendTag(nil, 1000, protowire.VarintType), 1))
 	want, err := proto.Marshal(&rkcyv1.Participant{Topic: "t"})

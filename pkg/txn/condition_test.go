@@ -78,7 +78,7 @@ func TestNotBefore(t *testing.T) {
 	}
 }
 
-func TestSkippedIsTold(t *testing.T) {
+func TestHandleReportsSkippedStep(t *testing.T) {
 	b := txn.New()
 	first, second, third := txn.Add(b, txntest.Thing("look", "z")), txn.Add(b, txntest.Thing("take", "a")), txn.Add(b, txntest.Thing("take", "b"))
 	r := b.NewResult(txn.NewID(), []*rkcyv1.StepResult{{}, {Skipped: true}})

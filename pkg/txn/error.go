@@ -42,7 +42,7 @@ func Errorf(code errcode.Code, format string, args ...any) *Error {
 // tables. Redact then keeps the code, the details and the part of the message before the cause, and
 // adds a new id as errdetail.ErrorID. The caller should log err with that id. If id is empty,
 // nothing was removed.
-func Redact(err error) (told *Error, id string) {
+func Redact(err error) (redacted *Error, id string) {
 	e := AsError(err)
 	if e == nil || e.cause == nil || e.Details[errdetail.ErrorID] != "" {
 		return e, ""
@@ -53,26 +53,26 @@ func Redact(err error) (told *Error, id string) {
 		return e, "" // the client needs the full message to correct its request
 	}
 	id = NewID().String()
-	told = e.With(errdetail.ErrorID, id)
-	told.cause = nil
-	told.Message = sentence(e)
-	return told, id
+	redacted = e.With(errdetail.ErrorID, id)
+	redacted.cause = nil
+	redacted.Message = messageBeforeCause(e)
+	return redacted, id
 }
 
-// sentence returns the part of e's message that precedes the text of its cause, or a generic
+// messageBeforeCause returns the part of e's message that precedes the text of its cause, or a generic
 // message if that part is empty.
-func sentence(e *Error) string {
+func messageBeforeCause(e *Error) string {
 	end := len(e.Message)
 	for _, cause := range causes(e.cause) {
 		if at := strings.Index(e.Message, cause.Error()); at >= 0 {
 			end = min(end, at)
 		}
 	}
-	if said := strings.TrimRight(e.Message[:end], " :;,(\""); said != "" {
-		return said
+	if prefix := strings.TrimRight(e.Message[:end], " :;,(\""); prefix != "" {
+		return prefix
 	}
 	if inner, ok := errors.AsType[*Error](e.cause); ok && inner != nil {
-		return sentence(inner)
+		return messageBeforeCause(inner)
 	}
 	switch e.Code {
 	case errcode.Unavailable:
@@ -167,7 +167,7 @@ const (
 // ToProto converts e to the form stored in records. It replaces invalid UTF-8, truncates the
 // message to 8 KiB and each detail to 1 KiB, and keeps at most 64 details.
 func (e *Error) ToProto() *rkcyv1.Error {
-	p := &rkcyv1.Error{Code: e.Code, Message: cut(e.Message, maxErrorMessage)}
+	p := &rkcyv1.Error{Code: e.Code, Message: truncate(e.Message, maxErrorMessage)}
 	for _, k := range slices.Sorted(maps.Keys(e.Details)) {
 		if p.Details == nil {
 			p.Details = map[string]string{}
@@ -175,13 +175,13 @@ func (e *Error) ToProto() *rkcyv1.Error {
 		if len(p.Details) == maxErrorDetails {
 			break
 		}
-		p.Details[cut(k, maxErrorDetail)] = cut(e.Details[k], maxErrorDetail)
+		p.Details[truncate(k, maxErrorDetail)] = truncate(e.Details[k], maxErrorDetail)
 	}
 	return p
 }
 
-// cut truncates s to n bytes plus an ellipsis if it is longer, and replaces invalid UTF-8.
-func cut(s string, n int) string {
+// truncate truncates s to n bytes plus an ellipsis if it is longer, and replaces invalid UTF-8.
+func truncate(s string, n int) string {
 	if len(s) > n {
 		for n > 0 && !utf8.RuneStart(s[n]) {
 			n--

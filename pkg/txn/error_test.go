@@ -55,7 +55,7 @@ func TestErrorChain(t *testing.T) {
 }
 
 // Clients see the message up to the cause. The cause itself is only logged.
-func TestWithhold(t *testing.T) {
+func TestRedactRemovesCause(t *testing.T) {
 	secret := errors.New("failed to connect to `user=app`: 10.0.0.1:5432")
 	for name, c := range map[string]struct {
 		err  error
@@ -72,22 +72,22 @@ func TestWithhold(t *testing.T) {
 		"no cause":                 {txn.Errorf(errcode.Unavailable, "the edge is shutting down"), ""},
 		"from a record":            {protocol.ErrorFromProto(txn.Errorf(errcode.Unavailable, "away").ToProto()), ""},
 	} {
-		told, id := txn.Redact(c.err)
+		redacted, id := txn.Redact(c.err)
 		if c.want == "" {
-			if id != "" || told != txn.AsError(c.err) {
-				t.Errorf("%s: %v", name, told)
+			if id != "" || redacted != txn.AsError(c.err) {
+				t.Errorf("%s: %v", name, redacted)
 			}
 			continue
 		}
-		if id == "" || told.Details[errdetail.ErrorID] != id || told.Message != c.want || told.Code != txn.CodeOf(c.err) || errors.Is(told, secret) {
-			t.Errorf("%s: %v, want %q", name, told, c.want)
+		if id == "" || redacted.Details[errdetail.ErrorID] != id || redacted.Message != c.want || redacted.Code != txn.CodeOf(c.err) || errors.Is(redacted, secret) {
+			t.Errorf("%s: %v, want %q", name, redacted, c.want)
 		}
-		if again, other := txn.Redact(told); other != "" || again != told {
+		if again, other := txn.Redact(redacted); other != "" || again != redacted {
 			t.Errorf("%s: redacted twice: %v", name, again)
 		}
 	}
-	if told, id := txn.Redact(nil); told != nil || id != "" {
-		t.Errorf("nil became %v", told)
+	if redacted, id := txn.Redact(nil); redacted != nil || id != "" {
+		t.Errorf("nil became %v", redacted)
 	}
 }
 

@@ -24,9 +24,9 @@ func move(key string) txn.TypedStep[*rkcyv1.Participant] {
 }
 
 // failingRunner is a Runner for which no instance exists.
-type echo struct{}
+type failingRunner struct{}
 
-func (echo) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
+func (failingRunner) Run(_ context.Context, b *txn.Builder) (*txn.Result, error) {
 	if b.Len() == 0 {
 		return nil, txn.Errorf(errcode.InvalidArgument, "the transaction has no steps")
 	}
@@ -84,7 +84,7 @@ func ExampleBind() {
 }
 
 func ExampleDo() {
-	_, err := txn.Do(context.Background(), echo{}, read("north"))
+	_, err := txn.Do(context.Background(), failingRunner{}, read("north"))
 	fmt.Println(txn.CodeOf(err) == errcode.NotFound)
 	var e *txn.Error
 	if errors.As(err, &e) {

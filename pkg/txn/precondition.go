@@ -19,8 +19,8 @@ type Precondition = rkcyv1.Precondition
 // version, and Require applies to it. If a transaction visits only one instance, that instance is
 // its subject by default.
 func About[R proto.Message](b *Builder, step *Handle[R]) {
-	if step.of != b {
-		b.fault("about: the step belongs to another builder")
+	if step.builder != b {
+		b.errorf("about: the step belongs to another builder")
 		return
 	}
 	s := b.steps[step.index]
@@ -40,8 +40,8 @@ func (b *Builder) Require(p *Precondition) { b.precondition = p }
 // earlier read. Otherwise the transaction aborts as described for Require. Unchanged can be called
 // for several instances.
 func Unchanged[R proto.Message](b *Builder, step *Handle[R], version uint64) {
-	if step.of != b {
-		b.fault("unchanged: the step belongs to another builder")
+	if step.builder != b {
+		b.errorf("unchanged: the step belongs to another builder")
 		return
 	}
 	if b.versions == nil {
@@ -84,7 +84,7 @@ func (b *Builder) ReadOnly() bool {
 // 0 if that instance does not exist, if b has no subject, or if r is the result of another builder.
 func (r *Result) SubjectVersion(b *Builder) uint64 {
 	_, last, ok := b.Subject()
-	if !ok || r.of != b || last >= len(r.Steps) {
+	if !ok || r.builder != b || last >= len(r.Steps) {
 		return 0
 	}
 	return r.Steps[last].GetVersion()

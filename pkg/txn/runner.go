@@ -68,12 +68,12 @@ type Result struct {
 	// Handle.Result to decode one.
 	Steps []*rkcyv1.StepResult
 
-	of *Builder
+	builder *Builder
 }
 
 // NewResult returns a Result that the handles of b accept. It is for implementations of Runner.
 func (b *Builder) NewResult(id ID, steps []*rkcyv1.StepResult) *Result {
-	return &Result{ID: id, Attempts: 1, Steps: steps, of: b}
+	return &Result{ID: id, Attempts: 1, Steps: steps, builder: b}
 }
 
 // Raw returns the serialized result of step i.
@@ -87,7 +87,7 @@ func (h *Handle[R]) step(r *Result) (*rkcyv1.StepResult, error) {
 	switch {
 	case r == nil:
 		return nil, Errorf(errcode.Internal, "the result for step %d is nil; check the error of Run first", h.index)
-	case r.of != h.of:
+	case r.builder != h.builder:
 		return nil, Errorf(errcode.Internal, "step %d does not belong to transaction %v; use the result of the builder that the step was added to", h.index, r.ID)
 	case h.index >= len(r.Steps):
 		return nil, Errorf(errcode.Internal, "the response has no result for step %d", h.index)

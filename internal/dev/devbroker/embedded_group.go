@@ -136,10 +136,10 @@ type joinConn struct {
 	in   *bufio.Reader
 	left int // unread bytes of the current request
 
-	mu       sync.Mutex
-	number   uint32        // correlation id of the last JoinGroup request
-	answered chan struct{} // closed when its response is written; nil if none is pending
-	overdue  *time.Timer   // disconnects the client if that request gets no response
+	mu            sync.Mutex
+	correlationID uint32        // correlation id of the last JoinGroup request
+	joinDone      chan struct{} // closed when its response is written; nil if none is pending
+	overdue       *time.Timer   // disconnects the client if that request gets no response
 
 	once   sync.Once
 	closed chan struct{}
@@ -156,7 +156,7 @@ func (c *joinConn) Read(p []byte) (int, error) {
 		c.left = 4 + int(binary.BigEndian.Uint32(head))
 		if binary.BigEndian.Uint16(head[4:]) == uint16(kmsg.JoinGroup) {
 			c.mu.Lock()
-			c.number, c.answered = binary.BigEndian.Uint32(head[8:]), make(chan struct{})
+			c.correlationID, c.joinDone = binary.BigEndian.Uint32(head[8:]), make(chan struct{})
 			c.stopTimer()
 			c.overdue = time.AfterFunc(longSession, func() { _ = c.Conn.Close() })
 			c.mu.Unlock()
@@ -173,11 +173,11 @@ func (c *joinConn) Read(p []byte) (int, error) {
 // ended returns err once no JoinGroup request is pending.
 func (c *joinConn) ended(err error) error {
 	c.mu.Lock()
-	answered := c.answered
+	joinDone := c.joinDone
 	c.mu.Unlock()
-	if answered != nil {
+	if joinDone != nil {
 		select {
-		case <-answered:
+		case <-joinDone:
 		case <-c.closed:
 		case <-time.After(joinEnd):
 		}
@@ -189,9 +189,9 @@ func (c *joinConn) ended(err error) error {
 // correlation id.
 func (c *joinConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
-	if c.answered != nil && binary.BigEndian.Uint32(p[4:]) == c.number {
-		close(c.answered)
-		c.answered = nil
+	if c.joinDone != nil && binary.BigEndian.Uint32(p[4:]) == c.correlationID {
+		close(c.joinDone)
+		c.joinDone = nil
 		c.stopTimer()
 	}
 	c.mu.Unlock()

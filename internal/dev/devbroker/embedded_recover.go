@@ -26,7 +26,7 @@ import (
 // It depends on the file formats of the kfake version pinned in go.mod.
 func recoverEmbedded(dir string) error {
 	for _, name := range []string{"groups.log", "pids.log"} {
-		if err := cut(filepath.Join(dir, name), validLog); err != nil {
+		if err := truncateInvalid(filepath.Join(dir, name), validLog); err != nil {
 			return err
 		}
 	}
@@ -35,7 +35,7 @@ func recoverEmbedded(dir string) error {
 		return err
 	}
 	for _, path := range indexes {
-		if err := cut(path, func(raw []byte) int { return len(raw) - len(raw)%indexEntry }); err != nil {
+		if err := truncateInvalid(path, func(raw []byte) int { return len(raw) - len(raw)%indexEntry }); err != nil {
 			return err
 		}
 	}
@@ -71,14 +71,14 @@ func recoverSequences(dir string) error {
 	// Segment names are offsets without leading zeros, so shorter names come first.
 	slices.SortStableFunc(segments, func(a, b string) int { return len(a) - len(b) })
 	type key struct {
-		folder   string
-		producer int64
+		partitionDir string
+		producer     int64
 	}
 	all := map[key]sequences{}
 	for _, path := range segments {
-		folder := filepath.Base(filepath.Dir(path))
-		dash := strings.LastIndexByte(folder, '-')
-		partition, err := strconv.Atoi(folder[dash+1:])
+		partitionDir := filepath.Base(filepath.Dir(path))
+		dash := strings.LastIndexByte(partitionDir, '-')
+		partition, err := strconv.Atoi(partitionDir[dash+1:])
 		if err != nil {
 			return fmt.Errorf("%s is not in a partition directory: %w", path, err)
 		}
@@ -91,14 +91,14 @@ func recoverSequences(dir string) error {
 			if b.ProducerID < 0 || b.Attributes&transactional != 0 {
 				continue
 			}
-			s := all[key{folder, b.ProducerID}]
+			s := all[key{partitionDir, b.ProducerID}]
 			if !s.Seen || s.Epoch != b.ProducerEpoch {
-				s = sequences{Producer: b.ProducerID, Topic: folder[:dash], Partition: partition, Epoch: b.ProducerEpoch, Seen: true}
+				s = sequences{Producer: b.ProducerID, Topic: partitionDir[:dash], Partition: partition, Epoch: b.ProducerEpoch, Seen: true}
 			}
 			s.Next = int32((int64(b.FirstSequence) + int64(b.NumRecords)) % math.MaxInt32)
 			s.Ring[s.At] = sequence{b.FirstSequence, s.Next, b.FirstOffset}
 			s.At, s.Count = (s.At+1)%len(s.Ring), min(s.Count+1, len(s.Ring))
-			all[key{folder, b.ProducerID}] = s
+			all[key{partitionDir, b.ProducerID}] = s
 		}
 	}
 	raw, err := json.Marshal(map[string]any{"version": 1, "windows": slices.Collect(maps.Values(all))})
@@ -125,7 +125,7 @@ func batches(raw []byte) iter.Seq[*kmsg.RecordBatch] {
 const indexEntry = 15
 
 // truncateInvalid truncates a file to the length returned by valid. It ignores a missing file.
-func cut(path string, valid func([]byte) int) error {
+func truncateInvalid(path string, valid func([]byte) int) error {
 	raw, err := os.ReadFile(path) //nolint:gosec // in the data directory
 	if errors.Is(err, os.ErrNotExist) {
 		return nil

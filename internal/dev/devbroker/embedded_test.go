@@ -34,7 +34,7 @@ func TestHelperEmbedded(t *testing.T) {
 		return
 	}
 	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir, Addr: os.Getenv("RKCY_DEVBROKER_ADDR")})
-	mustNot(t, err)
+	noError(t, err)
 	fmt.Println("ready " + b.Bootstrap())
 	_, _ = io.Copy(io.Discard, os.Stdin) // until the parent closes it
 	b.Close()
@@ -54,10 +54,10 @@ func startEmbedded(ctx context.Context, t *testing.T, dir, addr string) *embedde
 	cmd.Env = append(os.Environ(), "RKCY_DEVBROKER_EMBEDDED="+dir, "RKCY_DEVBROKER_ADDR="+addr)
 	cmd.Stderr = os.Stderr
 	stdin, err := cmd.StdinPipe()
-	mustNot(t, err)
+	noError(t, err)
 	out, err := cmd.StdoutPipe()
-	mustNot(t, err)
-	mustNot(t, cmd.Start())
+	noError(t, err)
+	noError(t, cmd.Start())
 	line, err := bufio.NewReader(out).ReadString('\n')
 	at, ok := strings.CutPrefix(strings.TrimSpace(line), "ready ")
 	if !ok {
@@ -89,10 +89,10 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	cfg := kafka.Config{Bootstrap: b.addr, SendTimeout: 5 * time.Second}
 	owner := &listener{}
 	group, err := kafka.NewGroup(cfg, kafka.GroupConfig{Group: "g", Topics: []string{"input"}, SessionTimeout: time.Second}, owner)
-	mustNot(t, err)
+	noError(t, err)
 	defer func() { _ = group.Close() }()
 	producer, err := kafka.NewProducer(cfg)
-	mustNot(t, err)
+	noError(t, err)
 	defer producer.Close()
 
 	acknowledged := map[string]bool{}
@@ -120,15 +120,15 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 	for round := range 4 {
 		for owner.assigned == 0 {
 			_, err := group.Poll(ctx, 10, 50*time.Millisecond)
-			mustNot(t, err)
-			mustNot(t, ctx.Err())
+			noError(t, err)
+			noError(t, ctx.Err())
 		}
 		var killed atomic.Bool
 		victim, enough := b, len(acknowledged)+5
 		for failed := false; !failed; {
-			mustNot(t, ctx.Err())
+			noError(t, ctx.Err())
 			_, err := group.Poll(ctx, 10, 0)
-			mustNot(t, err)
+			noError(t, err)
 			n++
 			value := strconv.Itoa(n)
 			attempt, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -156,10 +156,10 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 					t.Fatalf("no file %s: %v", pattern, err)
 				}
 				f, err := os.OpenFile(files[len(files)-1], os.O_APPEND|os.O_WRONLY, 0o600)
-				mustNot(t, err)
+				noError(t, err)
 				_, err = f.WriteString("torn in the middle of a wri")
-				mustNot(t, err)
-				mustNot(t, f.Close())
+				noError(t, err)
+				noError(t, f.Close())
 			}
 		}
 		b = startEmbedded(ctx, t, dir, b.addr)
@@ -181,10 +181,10 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 			}
 		}
 		admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: b.addr})
-		mustNot(t, err)
+		noError(t, err)
 		defer admin.Close()
 		got, err := admin.GroupOffsets(ctx, "g", []record.TopicPartition{input})
-		mustNot(t, err)
+		noError(t, err)
 		if got[input] < highest {
 			t.Errorf("group offset %d, acknowledged was %d", got[input], highest)
 		}
@@ -197,7 +197,7 @@ func TestEmbeddedLosesNothingWhenKilled(t *testing.T) {
 
 // A producer resends a batch whose acknowledgement was lost in the crash. The restarted broker must
 // deduplicate it.
-func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
+func TestEmbeddedDeduplicatesAfterKill(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	dir := t.TempDir()
 	b := startEmbedded(ctx, t, dir, "127.0.0.1:0")
@@ -205,10 +205,10 @@ func TestEmbeddedKnowsRepeatsWhenKilled(t *testing.T) {
 	create(ctx, t, b.addr, topic, 1)
 	ask := func(request kmsg.Request) kmsg.Response {
 		client, err := kgo.NewClient(kgo.SeedBrokers(b.addr), kgo.MaxVersions(kversion.V3_0_0()))
-		mustNot(t, err)
+		noError(t, err)
 		defer client.Close()
 		response, err := client.SeedBrokers()[0].Request(ctx, request)
-		mustNot(t, err)
+		noError(t, err)
 		return response
 	}
 	producer := ask(kmsg.NewPtrInitProducerIDRequest()).(*kmsg.InitProducerIDResponse)
@@ -246,10 +246,10 @@ type listener struct{ assigned int }
 func (l *listener) Assigned(tps []record.TopicPartition)  { l.assigned = len(tps) }
 func (l *listener) Revoked([]record.TopicPartition, bool) { l.assigned = 0 }
 
-func TestEmbeddedSaysWhatIsInUse(t *testing.T) {
+func TestEmbeddedReportsPortOrDirectoryInUse(t *testing.T) {
 	dir := t.TempDir()
 	b, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{DataDir: dir})
-	mustNot(t, err)
+	noError(t, err)
 	defer b.Close()
 	if _, err := devbroker.StartEmbedded(t.Context(), devbroker.EmbeddedConfig{Addr: b.Bootstrap()}); err == nil || !strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("port: %v", err)

@@ -70,17 +70,17 @@ func (c KafkaConfig) WithDefaults() KafkaConfig {
 
 // Validate returns an error that lists every invalid field.
 func (c KafkaConfig) Validate() error {
-	var faults []error
+	var errs []error
 	if err := loopback(c.Addr); err != nil {
-		faults = append(faults, err)
+		errs = append(errs, err)
 	}
 	if c.Brokers < 1 {
-		faults = append(faults, fmt.Errorf("%d brokers; at least 1 is required", c.Brokers))
+		errs = append(errs, fmt.Errorf("%d brokers; at least 1 is required", c.Brokers))
 	}
 	if c.HeapMB < 128 {
-		faults = append(faults, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))
+		errs = append(errs, fmt.Errorf("a heap of %d MiB is too small; a broker needs at least 128", c.HeapMB))
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("kafka: %w", err)
 	}
 	return nil

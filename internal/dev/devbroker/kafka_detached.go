@@ -27,8 +27,8 @@ func StartDetachedKafka(ctx context.Context, cfg KafkaConfig) (running DetachedK
 	if cfg.DataDir == "" {
 		return DetachedKafka{}, false, errors.New("kafka: a detached cluster needs a data directory")
 	}
-	if there, ok := FindDetachedKafka(cfg.DataDir); ok {
-		return there, false, nil
+	if existing, ok := FindDetachedKafka(cfg.DataDir); ok {
+		return existing, false, nil
 	}
 	cfg.detached = true
 	k, err := StartKafka(ctx, cfg)

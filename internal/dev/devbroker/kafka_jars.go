@@ -57,28 +57,28 @@ func (s sums) verify(dir string) error {
 	if err != nil {
 		return err
 	}
-	var faults []error
+	var errs []error
 	seen := map[string]bool{}
 	for _, e := range entries {
 		want, ok := s[e.Name()]
 		if !ok {
-			faults = append(faults, fmt.Errorf("%s is not on the list", e.Name()))
+			errs = append(errs, fmt.Errorf("%s is not on the list", e.Name()))
 			continue
 		}
 		seen[e.Name()] = true
 		got, err := fileSum(filepath.Join(dir, e.Name()))
 		if err != nil {
-			faults = append(faults, err)
+			errs = append(errs, err)
 		} else if got != want {
-			faults = append(faults, fmt.Errorf("%s has SHA-256 %s, want %s", e.Name(), got, want))
+			errs = append(errs, fmt.Errorf("%s has SHA-256 %s, want %s", e.Name(), got, want))
 		}
 	}
 	for name := range s {
 		if !seen[name] {
-			faults = append(faults, fmt.Errorf("%s is missing", name))
+			errs = append(errs, fmt.Errorf("%s is missing", name))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 func fileSum(path string) (string, error) {
@@ -149,7 +149,7 @@ func downloadJars(ctx context.Context, dir string, want sums) error {
 		return fmt.Errorf("kafka: the downloaded jars are not the expected ones: %w", err)
 	}
 	if err := os.Rename(jars, dir); err != nil {
-		if _, there := os.Stat(dir); there != nil {
+		if _, statErr := os.Stat(dir); statErr != nil {
 			return fmt.Errorf("kafka: %w", err)
 		}
 	}

@@ -35,7 +35,7 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-func mustNot(t *testing.T, err error) {
+func noError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -46,17 +46,17 @@ func mustNot(t *testing.T, err error) {
 func create(ctx context.Context, t *testing.T, bootstrap, topic string, replication int) {
 	t.Helper()
 	admin, err := kafka.NewAdmin(kafka.Config{Bootstrap: bootstrap})
-	mustNot(t, err)
+	noError(t, err)
 	defer admin.Close()
 	_, err = admin.EnsureTopics(ctx, []kafka.TopicSpec{{Name: topic, Partitions: 1, Replication: replication}})
-	mustNot(t, err)
+	noError(t, err)
 }
 
 // write appends one record, retrying if necessary, and returns its offset.
 func write(ctx context.Context, t *testing.T, bootstrap, topic, value string) int64 {
 	t.Helper()
 	p, err := kafka.NewProducer(kafka.Config{Bootstrap: bootstrap})
-	mustNot(t, err)
+	noError(t, err)
 	defer p.Close()
 	for {
 		last, err := p.Deliver(ctx, []record.Record{{Topic: topic, Value: []byte(value)}}).Wait(ctx)
@@ -80,7 +80,7 @@ func read(ctx context.Context, t *testing.T, bootstrap, topic string) []string {
 	cfg, tp := kafka.Config{Bootstrap: bootstrap}, record.TopicPartition{Topic: topic}
 	end := write(ctx, t, bootstrap, topic, proof)
 	r, err := kafka.NewReader(cfg)
-	mustNot(t, err)
+	noError(t, err)
 	defer r.Close()
 	var out []string
 	_, err = r.ReadUntil(ctx, tp, kafka.OffsetBeginning, end, func(rec record.Record) error {
@@ -89,22 +89,22 @@ func read(ctx context.Context, t *testing.T, bootstrap, topic string) []string {
 		}
 		return nil
 	})
-	mustNot(t, err)
+	noError(t, err)
 	return out
 }
 
-func TestKafkaKeepsDataOverKillAndRestart(t *testing.T) {
+func TestKafkaKeepsDataAcrossRestarts(t *testing.T) {
 	needKafka(t)
 	ctx := within(t, 3*time.Minute)
 	cfg := devbroker.KafkaConfig{DataDir: t.TempDir()}
 	k, err := devbroker.StartKafka(ctx, cfg)
-	mustNot(t, err)
+	noError(t, err)
 	t.Cleanup(func() { _ = k.Close() })
 	create(ctx, t, k.Bootstrap(), "kept", 1)
 	write(ctx, t, k.Bootstrap(), "kept", "one")
 
-	mustNot(t, k.KillBroker(0))
-	mustNot(t, k.StartBroker(ctx, 0))
+	noError(t, k.KillBroker(0))
+	noError(t, k.StartBroker(ctx, 0))
 	write(ctx, t, k.Bootstrap(), "kept", "two")
 
 	// Starting on a port that is in use fails with a clear error.
@@ -118,46 +118,46 @@ func TestKafkaKeepsDataOverKillAndRestart(t *testing.T) {
 		t.Errorf("start in a directory in use: %v", err)
 	}
 
-	mustNot(t, k.Close())
-	mustNot(t, k.Close())                        // closing twice is harmless
+	noError(t, k.Close())
+	noError(t, k.Close())                        // closing twice is harmless
 	again, err := devbroker.StartKafka(ctx, cfg) // restarts on different ports
-	mustNot(t, err)
+	noError(t, err)
 	k = again
-	defer func() { mustNot(t, k.Close()) }()
+	defer func() { noError(t, k.Close()) }()
 	if got := strings.Join(read(ctx, t, k.Bootstrap(), "kept"), " "); got != "one two" {
 		t.Errorf("read %q", got)
 	}
 	// Close must also stop a paused broker.
-	mustNot(t, k.PauseBroker(0))
+	noError(t, k.PauseBroker(0))
 }
 
-func TestKafkaClusterSurvivesABroker(t *testing.T) {
+func TestKafkaClusterSurvivesBrokerFailure(t *testing.T) {
 	needKafka(t)
 	ctx := within(t, 4*time.Minute)
 	k, err := devbroker.StartKafka(ctx, devbroker.KafkaConfig{Brokers: 3, HeapMB: 256})
-	mustNot(t, err)
+	noError(t, err)
 	dir := k.DataDir()
 	defer func() {
-		mustNot(t, k.Close())
+		noError(t, k.Close())
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the temporary directory still exists: %v", err)
 		}
 	}()
 	create(ctx, t, k.Bootstrap(), "kept", 3)
 	write(ctx, t, k.Bootstrap(), "kept", "one")
-	mustNot(t, k.KillBroker(1))
+	noError(t, k.KillBroker(1))
 	write(ctx, t, k.Bootstrap(), "kept", "two")
-	mustNot(t, k.StartBroker(ctx, 1))
-	mustNot(t, k.PauseBroker(2))
+	noError(t, k.StartBroker(ctx, 1))
+	noError(t, k.PauseBroker(2))
 	write(ctx, t, k.Bootstrap(), "kept", "three")
-	mustNot(t, k.ResumeBroker(2))
+	noError(t, k.ResumeBroker(2))
 	// A write with an unknown outcome was retried, so it may appear twice.
 	if got := strings.Join(slices.Compact(read(ctx, t, k.Bootstrap(), "kept")), " "); got != "one two three" {
 		t.Errorf("read %q", got)
 	}
 }
 
-func TestKafkaFailureCarriesTheLog(t *testing.T) {
+func TestKafkaStartErrorIncludesLog(t *testing.T) {
 	needKafka(t)
 	_, err := devbroker.StartKafka(within(t, time.Minute), devbroker.KafkaConfig{
 		Properties: map[string]string{"num.io.threads": "zero"},
@@ -176,7 +176,7 @@ func TestKafkaStartEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestKafkaConfigFaults(t *testing.T) {
+func TestKafkaRejectsInvalidConfig(t *testing.T) {
 	_, err := devbroker.StartKafka(t.Context(), devbroker.KafkaConfig{Addr: "0.0.0.0:9092", Brokers: -1, HeapMB: 1})
 	for _, want := range []string{"loopback", "-1 brokers", "heap"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -193,9 +193,9 @@ func TestHelperParent(t *testing.T) {
 		return
 	}
 	k, err := devbroker.StartKafka(within(t, time.Minute), devbroker.KafkaConfig{DataDir: dir})
-	mustNot(t, err)
-	mustNot(t, os.WriteFile(filepath.Join(dir, "ready.tmp"), []byte(k.Bootstrap()), 0o600))
-	mustNot(t, os.Rename(filepath.Join(dir, "ready.tmp"), filepath.Join(dir, "ready")))
+	noError(t, err)
+	noError(t, os.WriteFile(filepath.Join(dir, "ready.tmp"), []byte(k.Bootstrap()), 0o600))
+	noError(t, os.Rename(filepath.Join(dir, "ready.tmp"), filepath.Join(dir, "ready")))
 	select {}
 }
 
@@ -205,14 +205,14 @@ func TestKafkaDiesWithItsParent(t *testing.T) {
 	dir := t.TempDir()
 	parent := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestHelperParent$")
 	parent.Env = append(os.Environ(), "RKCY_DEVBROKER_PARENT="+dir)
-	mustNot(t, parent.Start())
+	noError(t, parent.Start())
 	var addr []byte
 	await(ctx, t, "the broker is ready", func() bool {
 		var err error
 		addr, err = os.ReadFile(filepath.Join(dir, "ready"))
 		return err == nil
 	})
-	mustNot(t, parent.Process.Signal(syscall.SIGKILL))
+	noError(t, parent.Process.Signal(syscall.SIGKILL))
 	_ = parent.Wait()
 	await(ctx, t, "the broker is gone", func() bool {
 		c, err := net.Dial("tcp", string(addr))

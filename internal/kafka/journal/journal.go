@@ -42,9 +42,9 @@ var ErrLost = errors.New("kafka: the journal belongs to another writer, or a rec
 
 // Kinds of journal records. A record's key consists of its kind followed by the writer id.
 const (
-	journalClaim  = 'c'
-	journalSeal   = 's'
-	journalRecord = 'r'
+	journalAcquire = 'c'
+	journalSeal    = 's'
+	journalRecord  = 'r'
 )
 
 func journalKey(kind byte, writer uint64) []byte {
@@ -58,15 +58,15 @@ func parseJournalKey(key []byte) (kind byte, writer uint64) {
 	return key[0], binary.BigEndian.Uint64(key[1:])
 }
 
-// ends reports whether a record with the given kind and writer id (by) fences writer.
-func ends(writer uint64, kind byte, by uint64) bool {
-	return kind == journalClaim && by != writer || kind == journalSeal && by == writer
+// fences reports whether a record with the given kind and writer id (by) fences writer.
+func fences(writer uint64, kind byte, by uint64) bool {
+	return kind == journalAcquire && by != writer || kind == journalSeal && by == writer
 }
 
 // Acquire makes the caller the only writer of a partition, fencing all earlier writers.
 func Acquire(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.TopicPartition) (*Journal, error) {
 	j := &Journal{cfg: cfg, p: p, tp: tp, writer: writerid.Journal()}
-	at, err := appendOne(ctx, p, tp, journalKey(journalClaim, j.writer), nil)
+	at, err := appendOne(ctx, p, tp, journalKey(journalAcquire, j.writer), nil)
 	if err != nil {
 		return nil, fmt.Errorf("kafka: acquire journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
@@ -95,7 +95,7 @@ func (j *Journal) Next() int64 { return j.next.Load() }
 func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 	at, err := appendOne(ctx, j.p, j.tp, journalKey(journalRecord, j.writer), value)
 	if err == nil && at != j.next.Load() && !failpoint.Off(failpoint.JournalOrder) {
-		err = j.undisturbed(ctx, at)
+		err = j.checkGap(ctx, at)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", ErrLost, err)
@@ -108,7 +108,7 @@ func (j *Journal) Append(ctx context.Context, value []byte) (int64, error) {
 // fence the writer. Seals for earlier writers and their late records are harmless. A deleted record
 // is an error: retention keeps everything that the current writer's partitions need, so this writer
 // must have been frozen and replaced.
-func (j *Journal) undisturbed(ctx context.Context, before int64) error {
+func (j *Journal) checkGap(ctx context.Context, before int64) error {
 	next := j.next.Load()
 	if before < next {
 		return fmt.Errorf("%s[%d] has lost records: the next offset was %d, but a record was appended at %d", j.tp.Topic, j.tp.Partition, next, before)
@@ -120,7 +120,7 @@ func (j *Journal) undisturbed(ctx context.Context, before int64) error {
 	defer r.Close()
 	_, err = r.ReadUntil(ctx, j.tp, next, before, func(r record.Record) error {
 		// A record with this writer's id comes from an append whose response was lost.
-		if kind, by := parseJournalKey(r.Key); ends(j.writer, kind, by) || by == j.writer {
+		if kind, by := parseJournalKey(r.Key); fences(j.writer, kind, by) || by == j.writer {
 			return fmt.Errorf("%s[%d] has a record at %d that fences this writer", r.Topic, r.Partition, r.Offset)
 		}
 		if r.Offset == next {
@@ -143,13 +143,13 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		return err
 	}
 	defer r.Close()
-	over, want := false, from
+	fenced, want := false, from
 	missing := func() error {
 		return txn.Errorf(errcode.DataLoss, "journal %s[%d] no longer has offset %d, so committed transactions may be missing; "+
 			"records were deleted or the topic was recreated: see the runbook partition-stalled", tp.Topic, tp.Partition, want)
 	}
 	read := func(r record.Record) error {
-		if over {
+		if fenced {
 			return nil
 		}
 		if r.Offset != want {
@@ -157,15 +157,15 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		}
 		want++
 		switch kind, by := parseJournalKey(r.Key); {
-		case ends(writer, kind, by):
-			over = true
+		case fences(writer, kind, by):
+			fenced = true
 		case kind == journalRecord && by == writer:
 			return fn(r.Value)
 		}
 		return nil
 	}
 	next, err := r.ReadTo(ctx, tp, from, read)
-	if err != nil || over || failpoint.Off(failpoint.JournalSeal) {
+	if err != nil || fenced || failpoint.Off(failpoint.JournalSeal) {
 		return err
 	}
 	if want < next {
@@ -178,7 +178,7 @@ func Read(ctx context.Context, cfg kafka.Config, p *kafka.Producer, tp record.To
 		return fmt.Errorf("kafka: seal journal %s[%d]: %w", tp.Topic, tp.Partition, err)
 	}
 	_, err = r.ReadUntil(ctx, tp, want, sealed+1, read)
-	if err == nil && !over {
+	if err == nil && !fenced {
 		return missing()
 	}
 	return err

@@ -87,23 +87,23 @@ func (c Config) WithDefaults() Config {
 
 // Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Router == nil {
-		faults = append(faults, errors.New("router is missing"))
+		errs = append(errs, errors.New("router is missing"))
 	}
 	if c.Sender == nil {
-		faults = append(faults, errors.New("sender is missing"))
+		errs = append(errs, errors.New("sender is missing"))
 	}
 	if c.MaxInFlight < 0 || c.MaxPerInstance < 0 || c.DefaultTimeout < 0 {
-		faults = append(faults, errors.New("MaxInFlight, MaxPerInstance and DefaultTimeout must not be negative"))
+		errs = append(errs, errors.New("MaxInFlight, MaxPerInstance and DefaultTimeout must not be negative"))
 	}
 	if c.DefaultTimeout > txn.MaxTimeout {
-		faults = append(faults, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
+		errs = append(errs, fmt.Errorf("DefaultTimeout is %v; at most %v is allowed", c.DefaultTimeout, txn.MaxTimeout))
 	}
 	if c.MaxBytes < 0 || c.MaxBytes > txnplan.MaxRecordBytes/2 {
-		faults = append(faults, fmt.Errorf("MaxBytes is %d; at most %d is allowed", c.MaxBytes, txnplan.MaxRecordBytes/2))
+		errs = append(errs, fmt.Errorf("MaxBytes is %d; at most %d is allowed", c.MaxBytes, txnplan.MaxRecordBytes/2))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
 // Client submits transactions and delivers their responses to the waiting callers. It is safe for
@@ -115,10 +115,10 @@ type Client struct {
 
 	mu      sync.Mutex
 	waiting map[txn.ID]chan *rkcyv1.Response
-	wanted  map[uint64]int // number of in-flight writers, by instance hash
+	writers map[uint64]int // number of in-flight writers, by instance hash
 	closed  bool
 	// readEpoch is the highest read epoch seen in a response. New transactions are stamped with it.
-	cut atomic.Uint64
+	readEpoch atomic.Uint64
 }
 
 // New returns a client.
@@ -127,7 +127,7 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("transaction client: %w", err)
 	}
-	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, wanted: map[uint64]int{}, seed: maphash.MakeSeed()}, nil
+	return &Client{cfg: cfg, waiting: map[txn.ID]chan *rkcyv1.Response{}, writers: map[uint64]int{}, seed: maphash.MakeSeed()}, nil
 }
 
 type instance struct {
@@ -135,8 +135,8 @@ type instance struct {
 	hash         uint64
 }
 
-// prepared is a transaction that is ready to be submitted.
-type prepared struct {
+// submission is a transaction that is ready to be submitted.
+type submission struct {
 	id    txn.ID
 	first firstRecord
 	// changes lists the instances that the transaction may write.
@@ -169,7 +169,7 @@ func (c *Client) build(ctx context.Context, b *txn.Builder, waits bool) (context
 	if err == nil {
 		t.Headers = txnctx.TraceHeaders(ctx)
 		txnctx.SetOrigin(ctx, t)
-		noteID(ctx, id)
+		setSpanTxnID(ctx, id)
 	}
 	return ctx, cancel, t, err
 }
@@ -186,7 +186,7 @@ func (c *Client) changedBy(t *rkcyv1.Transaction) []instance {
 }
 
 // send appends the record that starts the transaction.
-func (c *Client) send(ctx context.Context, p prepared) error {
+func (c *Client) send(ctx context.Context, p submission) error {
 	r := p.first
 	if c.cfg.OnSubmit != nil {
 		c.cfg.OnSubmit(p.id)
@@ -227,17 +227,17 @@ func (c *Client) RunFor(ctx context.Context, b *txn.Builder, wait time.Duration)
 		id, err := c.Submit(ctx, b)
 		return nil, id, err
 	}
-	enough := time.NewTimer(wait)
-	defer enough.Stop()
-	return c.run(ctx, b, waitMode{until: enough.C, accept: true})
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	return c.run(ctx, b, waitMode{until: timer.C, accept: true})
 }
 
 // TryFor is like RunFor with a positive wait, but an outage makes the transaction fail as with Run.
 // It is for callers that retry with an idempotency key until they have a result.
 func (c *Client) TryFor(ctx context.Context, b *txn.Builder, wait time.Duration) (*txn.Result, error) {
-	enough := time.NewTimer(wait)
-	defer enough.Stop()
-	result, _, err := c.run(ctx, b, waitMode{until: enough.C})
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	result, _, err := c.run(ctx, b, waitMode{until: timer.C})
 	return result, err
 }
 
@@ -295,7 +295,7 @@ func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode
 	if err != nil {
 		return nil, err
 	}
-	p := prepared{id: txn.ID(t.GetId()), first: first}
+	p := submission{id: txn.ID(t.GetId()), first: first}
 	var response <-chan *rkcyv1.Response
 	if !w.never {
 		p.changes = c.changedBy(t)
@@ -308,7 +308,7 @@ func (c *Client) exchange(ctx context.Context, t *rkcyv1.Transaction, w waitMode
 		return nil, err
 	}
 	if !t.GetIdempotency().GetProbe() {
-		tellSubmitted(ctx, p.id)
+		notifySubmitted(ctx, p.id)
 	}
 	if w.never {
 		return nil, nil //nolint:nilnil // no response yet
@@ -358,7 +358,7 @@ func (c *Client) firstRecord(t *rkcyv1.Transaction) (r firstRecord, err error) {
 	for _, s := range t.GetSteps() {
 		size += 16 + len(s.GetConcern()) + len(s.GetKey()) + len(s.GetCommand()) + len(s.GetPayload())
 	}
-	r.value, err = wire.AppendFirstVisit(make([]byte, 0, size), t, c.cut.Load())
+	r.value, err = wire.AppendFirstVisit(make([]byte, 0, size), t, c.readEpoch.Load())
 	if err != nil {
 		return r, txn.Errorf(errcode.InvalidArgument, "transaction: %w", err)
 	}
@@ -384,7 +384,7 @@ func unknownOutcome(ctx context.Context, id txn.ID) error {
 		With(errdetail.TxnID, id.String()).With(errdetail.Outcome, errdetail.OutcomeUnknown)
 }
 
-func (c *Client) enter(p prepared) (<-chan *rkcyv1.Response, error) {
+func (c *Client) enter(p submission) (<-chan *rkcyv1.Response, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -394,26 +394,26 @@ func (c *Client) enter(p prepared) (<-chan *rkcyv1.Response, error) {
 		return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight; try again later", c.cfg.MaxInFlight)
 	}
 	for _, i := range p.changes {
-		if n := c.wanted[i.hash]; n >= c.cfg.MaxPerInstance {
+		if n := c.writers[i.hash]; n >= c.cfg.MaxPerInstance {
 			return nil, txn.Errorf(errcode.ResourceExhausted, "this edge has reached its limit of %d transactions in flight that write %s %q; nothing was submitted, try again later",
 				n, i.concern, i.key).With(errdetail.Concern, i.concern).With(errdetail.Key, i.key)
 		}
 	}
 	for _, i := range p.changes {
-		c.wanted[i.hash]++
+		c.writers[i.hash]++
 	}
-	answer := make(chan *rkcyv1.Response, 1)
-	c.waiting[p.id] = answer
-	return answer, nil
+	response := make(chan *rkcyv1.Response, 1)
+	c.waiting[p.id] = response
+	return response, nil
 }
 
-func (c *Client) leave(p prepared) {
+func (c *Client) leave(p submission) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.waiting, p.id)
 	for _, i := range p.changes {
-		if c.wanted[i.hash]--; c.wanted[i.hash] == 0 {
-			delete(c.wanted, i.hash)
+		if c.writers[i.hash]--; c.writers[i.hash] == 0 {
+			delete(c.writers, i.hash)
 		}
 	}
 }
@@ -441,16 +441,16 @@ func (c *Client) Deliver(value []byte) error {
 		return fmt.Errorf("response record: %w", err)
 	}
 	r.Txn = nil // only the history needs it
-	for known := c.cut.Load(); r.GetReadEpoch() > known && !c.cut.CompareAndSwap(known, r.GetReadEpoch()); known = c.cut.Load() {
+	for known := c.readEpoch.Load(); r.GetReadEpoch() > known && !c.readEpoch.CompareAndSwap(known, r.GetReadEpoch()); known = c.readEpoch.Load() {
 	}
 	if c.cfg.OnResponse != nil && r.GetPartition() == nil {
 		c.cfg.OnResponse(r)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if answer, ok := c.waiting[id]; ok {
+	if response, ok := c.waiting[id]; ok {
 		select {
-		case answer <- r:
+		case response <- r:
 		default: // duplicate response
 		}
 	}
@@ -463,9 +463,9 @@ func (c *Client) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
-	for _, answer := range c.waiting {
+	for _, response := range c.waiting {
 		select {
-		case answer <- nil:
+		case response <- nil:
 		default:
 		}
 	}
@@ -479,22 +479,22 @@ type Sender interface {
 	Send(ctx context.Context, topic string, partition int32, key, value []byte) error
 }
 
-type submittedInContext struct{}
+type submittedKey struct{}
 
 // WithSubmitted returns a context in which a Client calls fn with the id of each transaction, after
 // the transaction is in the log and before waiting for its outcome. fn must not block.
 func WithSubmitted(ctx context.Context, fn func(txn.ID)) context.Context {
-	return context.WithValue(ctx, submittedInContext{}, fn)
+	return context.WithValue(ctx, submittedKey{}, fn)
 }
 
-func tellSubmitted(ctx context.Context, id txn.ID) {
-	if fn, ok := ctx.Value(submittedInContext{}).(func(txn.ID)); ok {
+func notifySubmitted(ctx context.Context, id txn.ID) {
+	if fn, ok := ctx.Value(submittedKey{}).(func(txn.ID)); ok {
 		fn(id)
 	}
 }
 
 // setSpanTxnID adds the transaction id to the span in ctx.
-func noteID(ctx context.Context, id txn.ID) {
+func setSpanTxnID(ctx context.Context, id txn.ID) {
 	if span := trace.SpanFromContext(ctx); span.IsRecording() {
 		span.SetAttributes(attribute.String("txn.id", id.String()))
 	}

@@ -23,9 +23,9 @@ import (
 
 // fakeLog is a Sender that records each visit and passes it to respond.
 type fakeLog struct {
-	mu     sync.Mutex
-	sent   []*rkcyv1.Visit
-	answer func(ctx context.Context, v *rkcyv1.Visit) error
+	mu      sync.Mutex
+	sent    []*rkcyv1.Visit
+	respond func(ctx context.Context, v *rkcyv1.Visit) error
 }
 
 func (l *fakeLog) Send(ctx context.Context, topic string, partition int32, key, value []byte) error {
@@ -39,8 +39,8 @@ func (l *fakeLog) Send(ctx context.Context, topic string, partition int32, key, 
 	l.mu.Lock()
 	l.sent = append(l.sent, r.GetVisit())
 	l.mu.Unlock()
-	if l.answer != nil {
-		return l.answer(ctx, r.GetVisit())
+	if l.respond != nil {
+		return l.respond(ctx, r.GetVisit())
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func TestClientRun(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		id := v.GetTxn().GetId()
 		deliver(t, c, &rkcyv1.Response{TxnId: id, Edge: 8, Error: &rkcyv1.Error{Code: errcode.NotFound}}) // for another edge
 		other := txn.NewID()
@@ -131,10 +131,10 @@ func TestClientRun(t *testing.T) {
 }
 
 // A hot instance cannot use up the client's in-flight limit.
-func TestWantedInstance(t *testing.T) {
+func TestClientLimitsWritersPerInstance(t *testing.T) {
 	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxInFlight = 80 })
 	sent := make(chan struct{}, 1)
-	log.answer = func(context.Context, *rkcyv1.Visit) error { sent <- struct{}{}; return nil }
+	log.respond = func(context.Context, *rkcyv1.Visit) error { sent <- struct{}{}; return nil }
 	run := func(access rkcyv1.Access) error {
 		b := txn.New()
 		b.AddStep(txn.Step{Concern: "thing", Key: "k", Command: "Do", Access: access})
@@ -163,7 +163,7 @@ func TestWantedInstance(t *testing.T) {
 	<-sent
 }
 
-func TestClientRefusals(t *testing.T) {
+func TestClientRejectsInvalidTransactions(t *testing.T) {
 	c, log := newTestClient(t, func(cfg *Config) { cfg.MaxBytes = 1000 })
 	run := func(steps ...txn.Step) error {
 		b := txn.New()
@@ -188,16 +188,16 @@ func TestClientRefusals(t *testing.T) {
 	if len(log.sent) != 0 || c.InFlight() != 0 {
 		t.Errorf("%d were sent, %d wait", len(log.sent), c.InFlight())
 	}
-	log.answer = func(context.Context, *rkcyv1.Visit) error { return txn.Errorf(errcode.Unavailable, "brokers away") }
+	log.respond = func(context.Context, *rkcyv1.Visit) error { return txn.Errorf(errcode.Unavailable, "brokers away") }
 	err := run(txntest.VisitStep("k").Step)
 	if txn.CodeOf(err) != errcode.Unavailable || isUnknown(err) || txn.AsError(err).Details[errdetail.TxnID] == "" {
 		t.Errorf("send failed: %v", err)
 	}
 }
 
-func TestClientAnswersWithErrors(t *testing.T) {
+func TestClientReturnsErrorResponses(t *testing.T) {
 	c, log := newTestClient(t, nil)
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: txn.Errorf(errcode.FailedPrecondition, "poor").With("a", "b").ToProto()})
 		return nil
 	}
@@ -207,7 +207,7 @@ func TestClientAnswersWithErrors(t *testing.T) {
 	if txn.CodeOf(err) != errcode.FailedPrecondition || e.Message != "poor" || e.Details["a"] != "b" || e.Details[errdetail.TxnID] == "" || isUnknown(err) {
 		t.Errorf("%v", err)
 	}
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7})
 		return nil
 	}
@@ -247,12 +247,12 @@ func TestClientDeadlines(t *testing.T) {
 			t.Errorf("the deadline of the context became %v", d)
 		}
 		stop, cancel := context.WithCancel(t.Context())
-		log.answer = func(context.Context, *rkcyv1.Visit) error { cancel(); return nil }
+		log.respond = func(context.Context, *rkcyv1.Visit) error { cancel(); return nil }
 		b, _ = oneStep()
 		if _, err := c.Run(stop, b); txn.CodeOf(err) != errcode.Cancelled || !isUnknown(err) {
 			t.Errorf("cancelled while it ran: %v", err)
 		}
-		log.answer = func(ctx context.Context, _ *rkcyv1.Visit) error { <-ctx.Done(); return ctx.Err() }
+		log.respond = func(ctx context.Context, _ *rkcyv1.Visit) error { <-ctx.Done(); return ctx.Err() }
 		soon, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		b, _ = oneStep()
@@ -261,7 +261,7 @@ func TestClientDeadlines(t *testing.T) {
 		}
 		// Without a deadline, the default timeout applies, and the client waits slightly longer
 		// than the processors.
-		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 			go func() {
 				time.Sleep(31 * time.Second) // synctest's fake clock
 				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Error: &rkcyv1.Error{Code: errcode.DeadlineExceeded}})
@@ -275,7 +275,7 @@ func TestClientDeadlines(t *testing.T) {
 		if d := sentDeadline(); d != 30*time.Second {
 			t.Errorf("the default deadline is %v", d)
 		}
-		log.answer = nil
+		log.respond = nil
 		far, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		b, _ = oneStep()
@@ -333,7 +333,7 @@ func TestClientDelays(t *testing.T) {
 		if result, id, err := c.RunFor(minute, delayed(months), time.Second); result != nil || id == (txn.ID{}) || err != nil {
 			t.Errorf("waited for a second: %v, %v, %v", result, id, err)
 		}
-		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 			go func() {
 				time.Sleep(months + time.Second) // synctest's fake clock
 				deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
@@ -384,7 +384,7 @@ func TestClientLimitAndClose(t *testing.T) {
 	})
 }
 
-func TestDeliverRefusesNonsense(t *testing.T) {
+func TestDeliverRejectsMalformedResponses(t *testing.T) {
 	c, _ := newTestClient(t, nil)
 	if c.Deliver([]byte{0xff}) == nil {
 		t.Error("Deliver accepted malformed bytes")
@@ -459,7 +459,7 @@ func TestSubmit(t *testing.T) {
 }
 
 // Without a deadline, Run waits for the whole retry time of a saga's external calls.
-func TestClientWaitsForOtherServices(t *testing.T) {
+func TestClientWaitsForExternalCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newTestClient(t, nil)
 		b, start := txn.Saga(), time.Now()
@@ -486,7 +486,7 @@ func TestClientRunFor(t *testing.T) {
 				t.Error("the wait changed the transaction's deadline")
 			}
 		}
-		log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+		log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 			deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{Version: 4}}})
 			return nil
 		}
@@ -511,7 +511,7 @@ func (tenPartitions) Route(concern, key string) (string, int32, error) {
 func (tenPartitions) IdempotencyCoordinator() string { return "thing" }
 
 // A large transaction is sorted by partition, and a small one only by key.
-func TestLargePlanGoesByPartition(t *testing.T) {
+func TestLargePlanIsSortedByPartition(t *testing.T) {
 	for _, n := range []int{txnplan.ManyVisits, 1000} {
 		b, log := txn.New(), &fakeLog{}
 		for i := range n {
@@ -548,20 +548,20 @@ func (a anywhere) Send(ctx context.Context, _ string, _ int32, _, value []byte) 
 // if the send fails.
 func TestWithSubmitted(t *testing.T) {
 	c, log := newTestClient(t, nil)
-	var told []txn.ID
+	var reported []txn.ID
 	ctx, cancel := context.WithCancel(t.Context())
 	ctx = WithSubmitted(ctx, func(id txn.ID) {
-		told = append(told, id)
+		reported = append(reported, id)
 		cancel() // the caller stops waiting, but already has the id
 	})
 	b, _ := oneStep()
 	if _, err := c.Run(ctx, b); txn.CodeOf(err) != errcode.Cancelled {
 		t.Errorf("got %v", err)
 	}
-	if len(told) != 1 || len(log.sent) != 1 || told[0] != txn.ID(log.sent[0].GetTxn().GetId()) {
-		t.Errorf("reported %v, sent %v", told, log.sent)
+	if len(reported) != 1 || len(log.sent) != 1 || reported[0] != txn.ID(log.sent[0].GetTxn().GetId()) {
+		t.Errorf("reported %v, sent %v", reported, log.sent)
 	}
-	log.answer = func(context.Context, *rkcyv1.Visit) error { return errors.New("away") }
+	log.respond = func(context.Context, *rkcyv1.Visit) error { return errors.New("away") }
 	b, _ = oneStep()
 	if _, err := c.Run(WithSubmitted(t.Context(), func(txn.ID) { t.Error("the callback ran although the send failed") }), b); err == nil {
 		t.Error("Run succeeded although the send failed")
@@ -570,7 +570,7 @@ func TestWithSubmitted(t *testing.T) {
 
 func TestOnlyUnawaitedTransactionsAreAccepted(t *testing.T) {
 	c, log := newTestClient(t, nil)
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Results: []*rkcyv1.StepResult{{}}})
 		return nil
 	}

@@ -54,12 +54,12 @@ func ExplainedBy(ctx context.Context, err error) error {
 	}
 	e.Lock()
 	defer e.Unlock()
-	refused, ok := errors.AsType[*txn.Error](err)
-	if len(e.Plans) == 0 || err != nil && !ok || ok && refused.Details[errdetail.Plan] != "" {
+	rejection, ok := errors.AsType[*txn.Error](err)
+	if len(e.Plans) == 0 || err != nil && !ok || ok && rejection.Details[errdetail.Plan] != "" {
 		return err
 	}
 	if ok {
-		e.Plans = append(e.Plans, fmt.Sprintf("the request is rejected: %q\n", refused.Message))
+		e.Plans = append(e.Plans, fmt.Sprintf("the request is rejected: %q\n", rejection.Message))
 	}
 	return plansError(e)
 }
@@ -122,7 +122,7 @@ func visitEffect(v *rkcyv1.Visit) string {
 func stepNotes(s *rkcyv1.Step) string {
 	var notes []string
 	for _, in := range s.GetInputs() {
-		notes = append(notes, fmt.Sprintf("%s from step %d", whole(in.GetToPath(), "payload"), in.GetFromStep()))
+		notes = append(notes, fmt.Sprintf("%s from step %d", pathOr(in.GetToPath(), "payload"), in.GetFromStep()))
 	}
 	for _, c := range s.GetSkipWhen() {
 		notes = append(notes, fmt.Sprintf("skipped when %s of step %d is %s %s", c.GetFromPath(), c.GetFromStep(),
@@ -140,7 +140,7 @@ func stepNotes(s *rkcyv1.Step) string {
 	return " (" + strings.Join(notes, "; ") + ")"
 }
 
-func whole(path, what string) string {
+func pathOr(path, what string) string {
 	if path == "" {
 		return what
 	}

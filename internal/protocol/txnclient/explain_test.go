@@ -15,7 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-func TestExplained(t *testing.T) {
+func TestExplainDescribesVisits(t *testing.T) {
 	b := txn.New()
 	a := txn.Add(b, txntest.Thing("take", "a"))
 	c := txn.Add(b, txntest.Thing("give", "c"))
@@ -78,7 +78,7 @@ func TestPlanCannotBeForged(t *testing.T) {
 
 // A request may read before it decides what to write, so read-only transactions run. The error
 // includes the plans of all transactions.
-func TestExplainRunsWhatReads(t *testing.T) {
+func TestExplainRunsReadOnlyTransactions(t *testing.T) {
 	c, log := newTestClient(t, nil)
 	ctx, err := txn.WithIdempotency(txn.WithExplain(t.Context()), "key", nil)
 	if err != nil {
@@ -87,7 +87,7 @@ func TestExplainRunsWhatReads(t *testing.T) {
 	if err := ExplainedBy(ctx, nil); err != nil {
 		t.Errorf("nothing was run, but: %v", err)
 	}
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		if v.GetTxn().GetIdempotency() != nil {
 			t.Error("an explained request used its idempotency key")
 		}

@@ -27,14 +27,14 @@ func TestIdempotencyKeysAreChecked(t *testing.T) {
 }
 
 // coordinatorLog is a Sender that records the visits and their record keys.
-type homeLog struct {
+type coordinatorLog struct {
 	keys   []string
 	visits []*rkcyv1.Visit
 	// respond receives the responses to probes. Probes are not recorded.
 	respond func(*rkcyv1.Response)
 }
 
-func (l *homeLog) Send(_ context.Context, _ string, _ int32, key, value []byte) error {
+func (l *coordinatorLog) Send(_ context.Context, _ string, _ int32, key, value []byte) error {
 	r := &rkcyv1.ProcessRecord{}
 	if err := proto.Unmarshal(value, r); err != nil {
 		return err
@@ -48,8 +48,8 @@ func (l *homeLog) Send(_ context.Context, _ string, _ int32, key, value []byte) 
 	return nil
 }
 
-func TestClaims(t *testing.T) {
-	log := &homeLog{}
+func TestIdempotencyRecordsOfKeyedRequests(t *testing.T) {
+	log := &coordinatorLog{}
 	c, _ := newTestClient(t, func(cfg *Config) { cfg.Sender = log })
 	log.respond = func(r *rkcyv1.Response) { deliver(t, c, r) }
 	submit := func(ctx context.Context, key string) {
@@ -78,34 +78,34 @@ func TestClaims(t *testing.T) {
 	submit(given, "k9")
 	submit(t.Context(), "k1")
 
-	claim := func(i int) *rkcyv1.Idempotency { return log.visits[i].GetTxn().GetIdempotency() }
-	if log.keys[0] != protocol.CoordinatorKey("K") || !log.visits[0].GetCheckIdempotency() || claim(0).GetKey() != "K" || claim(0).GetCoordinator().GetTopic() != "things" {
+	record := func(i int) *rkcyv1.Idempotency { return log.visits[i].GetTxn().GetIdempotency() }
+	if log.keys[0] != protocol.CoordinatorKey("K") || !log.visits[0].GetCheckIdempotency() || record(0).GetKey() != "K" || record(0).GetCoordinator().GetTopic() != "things" {
 		t.Errorf("first: %q %v", log.keys[0], log.visits[0])
 	}
 	if err := protocol.CheckVisit(log.visits[0]); err != nil {
 		t.Error(err)
 	}
-	if claim(1).GetKey() != "K#2" {
-		t.Errorf("the second transaction of a request has key %q", claim(1).GetKey())
+	if record(1).GetKey() != "K#2" {
+		t.Errorf("the second transaction of a request has key %q", record(1).GetKey())
 	}
-	if claim(2).GetKey() != "K" || !bytes.Equal(claim(2).GetFingerprint(), claim(0).GetFingerprint()) {
+	if record(2).GetKey() != "K" || !bytes.Equal(record(2).GetFingerprint(), record(0).GetFingerprint()) {
 		t.Error("the retry has a different key or fingerprint")
 	}
-	if bytes.Equal(claim(0).GetFingerprint(), claim(1).GetFingerprint()) {
+	if bytes.Equal(record(0).GetFingerprint(), record(1).GetFingerprint()) {
 		t.Error("different steps have the same fingerprint")
 	}
-	if string(claim(3).GetFingerprint()) != "print" {
+	if string(record(3).GetFingerprint()) != "print" {
 		t.Error("the fingerprint that was given is not used")
 	}
-	if log.visits[4].GetCheckIdempotency() || claim(4) != nil || log.keys[4] != "k1" {
+	if log.visits[4].GetCheckIdempotency() || record(4) != nil || log.keys[4] != "k1" {
 		t.Error("a transaction without a key has an idempotency record")
 	}
 }
 
-func TestRepeatHasTheFirstId(t *testing.T) {
+func TestRetryReturnsOriginalID(t *testing.T) {
 	first := txn.NewID()
 	c, log := newTestClient(t, nil)
-	log.answer = func(_ context.Context, v *rkcyv1.Visit) error {
+	log.respond = func(_ context.Context, v *rkcyv1.Visit) error {
 		deliver(t, c, &rkcyv1.Response{TxnId: v.GetTxn().GetId(), Edge: 7, Attempts: 1, OriginalTxnId: first[:], Results: []*rkcyv1.StepResult{{}}})
 		return nil
 	}

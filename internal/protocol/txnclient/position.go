@@ -18,25 +18,25 @@ import (
 // If readEpoch is not 0, all transactions that the worker decides from then on belong to that read
 // epoch or a later one. The error has errcode.Aborted if the partition was replaced by
 // repartitioning.
-func (c *Client) Position(ctx context.Context, topic string, partition int32, cut uint64) (*rkcyv1.Response, error) {
+func (c *Client) Position(ctx context.Context, topic string, partition int32, readEpoch uint64) (*rkcyv1.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.DefaultTimeout)
 	defer cancel()
 	id := txn.NewID()
-	ask := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, ReadEpoch: cut}
-	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: ask}})
+	request := &rkcyv1.PositionRequest{Id: id[:], ReplyTo: &rkcyv1.ReplyTo{Partition: c.cfg.ReplyPartition, Edge: c.cfg.EdgeID}, ReadEpoch: readEpoch}
+	value, err := proto.Marshal(&rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_PositionRequest{PositionRequest: request}})
 	if err != nil {
 		return nil, txn.Errorf(errcode.Internal, "position: %w", err)
 	}
-	answer, err := c.enter(prepared{id: id})
+	response, err := c.enter(submission{id: id})
 	if err != nil {
 		return nil, err
 	}
-	defer c.leave(prepared{id: id})
+	defer c.leave(submission{id: id})
 	if err := c.cfg.Sender.Send(ctx, topic, partition, id[:], value); err != nil {
 		return nil, err
 	}
 	select {
-	case r := <-answer:
+	case r := <-response:
 		switch at := r.GetPartition(); {
 		case r == nil:
 			return nil, txn.Errorf(errcode.Unavailable, "the edge is shutting down")
@@ -50,4 +50,4 @@ func (c *Client) Position(ctx context.Context, topic string, partition int32, cu
 }
 
 // NewReadEpoch returns a read epoch later than any that the client has seen.
-func (c *Client) NewReadEpoch() uint64 { return (c.cut.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients
+func (c *Client) NewReadEpoch() uint64 { return (c.readEpoch.Load()>>32+1)<<32 | uint64(rand.Uint32()) } //nolint:gosec // the random bits only break ties between clients

@@ -9,25 +9,25 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-type requestInContext struct{}
+type originKey struct{}
 
 // origin identifies the request that submitted a transaction. It is recorded in the history.
-type asked struct{ method, caller string }
+type origin struct{ method, caller string }
 
 // WithRequest returns a context whose transactions are attributed to a request. method is the short
 // name of the API method, and caller is empty if unknown. The history can be searched by both.
 func WithRequest(ctx context.Context, method, caller string) context.Context {
-	return context.WithValue(ctx, requestInContext{}, asked{method, caller})
+	return context.WithValue(ctx, originKey{}, origin{method, caller})
 }
 
 // SetOrigin copies the method and caller given to WithRequest into t.
 func SetOrigin(ctx context.Context, t *rkcyv1.Transaction) {
-	if r, ok := ctx.Value(requestInContext{}).(asked); ok {
+	if r, ok := ctx.Value(originKey{}).(origin); ok {
 		t.Request, t.Caller = r.method, r.caller
 	}
 }
 
-type explainInContext struct{}
+type explanationKey struct{}
 
 // Explanation collects the plans of a request's transactions.
 type Explanation struct {
@@ -37,12 +37,12 @@ type Explanation struct {
 
 // WithExplanation returns a context in which plans are collected.
 func WithExplanation(ctx context.Context) context.Context {
-	return context.WithValue(ctx, explainInContext{}, &Explanation{})
+	return context.WithValue(ctx, explanationKey{}, &Explanation{})
 }
 
 // ExplanationOf returns the Explanation in ctx, or nil if transactions should run normally.
 func ExplanationOf(ctx context.Context) *Explanation {
-	e, _ := ctx.Value(explainInContext{}).(*Explanation)
+	e, _ := ctx.Value(explanationKey{}).(*Explanation)
 	return e
 }
 

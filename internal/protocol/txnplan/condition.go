@@ -101,7 +101,7 @@ func orderOf(fd protoreflect.FieldDescriptor, v protoreflect.Value, text string)
 		return cmp.Compare(v.String(), text), nil
 	case protoreflect.BoolKind:
 		want, err := strconv.ParseBool(text)
-		return cmp.Compare(number(v.Bool()), number(want)), err
+		return cmp.Compare(boolToInt(v.Bool()), boolToInt(want)), err
 	case protoreflect.EnumKind:
 		want, err := strconv.ParseInt(text, 10, 32)
 		return cmp.Compare(int64(v.Enum()), want), err
@@ -123,7 +123,7 @@ func orderOf(fd protoreflect.FieldDescriptor, v protoreflect.Value, text string)
 	}
 }
 
-func number(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}

@@ -120,7 +120,7 @@ func TestApplyInputs(t *testing.T) {
 	}
 }
 
-func TestApplyInputsRefuses(t *testing.T) {
+func TestApplyInputsRejectsInvalidInputs(t *testing.T) {
 	visit := []*rkcyv1.StepResult{{}, nil}
 	for name, c := range map[string]struct {
 		in      *rkcyv1.Input

@@ -69,21 +69,21 @@ func Visits(steps []*rkcyv1.Step, after map[int][]uint32, router Locator) []*rkc
 		}
 		return false
 	}
-	outside := -1 // index of the latest external call, which all later steps must follow
+	external := -1 // index of the latest external call, which all later steps must follow
 	for i, s := range steps {
 		at := instance{s.GetConcern(), s.GetKey()}
 		// The step joins the latest visit to its instance, unless it needs a result from a visit
 		// that depends on that visit.
 		v, ok := latest[at]
 		sources := append(SourcesOf(s), after[i]...)
-		if outside >= 0 {
-			sources = append(sources, uint32(outside)) //nolint:gosec // < MaxSteps
+		if external >= 0 {
+			sources = append(sources, uint32(external)) //nolint:gosec // < MaxSteps
 		}
 		if s.GetExternal() {
-			for before := outside + 1; before < i; before++ {
+			for before := external + 1; before < i; before++ {
 				sources = append(sources, uint32(before)) //nolint:gosec // < MaxSteps
 			}
-			outside = i
+			external = i
 		}
 		alone := s.GetExternal() || ok && steps[visits[v].steps[0]].GetExternal()
 		if !ok || alone || slices.ContainsFunc(sources, func(from uint32) bool { return comesAfter(visitOf[from], v) }) {

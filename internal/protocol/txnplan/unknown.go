@@ -36,21 +36,21 @@ func eachMessage(m protoreflect.Message, visit func(protoreflect.Message) bool) 
 		if !m.Has(fd) {
 			continue
 		}
-		goOn := true
+		more := true
 		switch v := m.Get(fd); {
 		case fd.IsList():
-			for i := 0; i < v.List().Len() && goOn; i++ {
-				goOn = eachMessage(v.List().Get(i).Message(), visit)
+			for i := 0; i < v.List().Len() && more; i++ {
+				more = eachMessage(v.List().Get(i).Message(), visit)
 			}
 		case fd.IsMap():
 			v.Map().Range(func(_ protoreflect.MapKey, value protoreflect.Value) bool {
-				goOn = eachMessage(value.Message(), visit)
-				return goOn
+				more = eachMessage(value.Message(), visit)
+				return more
 			})
 		default:
-			goOn = eachMessage(v.Message(), visit)
+			more = eachMessage(v.Message(), visit)
 		}
-		if !goOn {
+		if !more {
 			return false
 		}
 	}

@@ -51,7 +51,7 @@ func TestUnknownField(t *testing.T) {
 }
 
 // Unknown fields are found in nested messages at any depth.
-func TestUnknownFieldsAnywhere(t *testing.T) {
+func TestUnknownFieldInNestedMessages(t *testing.T) {
 	newer := func(m proto.Message) { m.ProtoReflect().SetUnknown(unknownVarint(1000)) }
 	for name, where := range map[string]func(d *descriptorpb.FileDescriptorProto) proto.Message{
 		"field":          func(d *descriptorpb.FileDescriptorProto) proto.Message { return d.GetOptions() },

@@ -14,7 +14,7 @@ import (
 
 // Once accepts the first occurrence of each record in process, storage and dead-letter topics. The
 // zero value is ready to use.
-type Once struct{ had map[source]*numbers }
+type Once struct{ sources map[source]*history }
 
 // source identifies a stream of sequence numbers: one writer in one partition.
 type source struct {
@@ -23,7 +23,7 @@ type source struct {
 }
 
 // history holds the sequence numbers received from one source.
-type numbers struct {
+type history struct {
 	set Set
 	// last and offset identify the most recently accepted record. The inner records of an
 	// aggregated record can share both, and are not duplicates of each other.
@@ -36,14 +36,14 @@ func (o *Once) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
 	}
-	if o.had == nil {
-		o.had = map[source]*numbers{}
+	if o.sources == nil {
+		o.sources = map[source]*history{}
 	}
 	from := source{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Writer}
-	n := o.had[from]
+	n := o.sources[from]
 	if n == nil {
-		n = &numbers{}
-		o.had[from] = n
+		n = &history{}
+		o.sources[from] = n
 	}
 	if r.Sequence == n.last && r.Offset == n.offset {
 		return true
@@ -67,7 +67,7 @@ const maxRuns = 1024
 // Newest filters a storage topic for readers that need only the latest state of each instance. It
 // rejects a record if it has seen a higher sequence number for the same key. The zero value is
 // ready to use.
-type Newest struct{ number map[string]uint64 }
+type Newest struct{ sequences map[string]uint64 }
 
 // Take reports whether r is the newest record for its key so far. It accepts every record without a
 // sequence number.
@@ -75,13 +75,13 @@ func (n *Newest) Take(r *record.Record) bool {
 	if r.Sequence == 0 {
 		return true
 	}
-	if r.Sequence < n.number[string(r.Key)] {
+	if r.Sequence < n.sequences[string(r.Key)] {
 		return false
 	}
-	if n.number == nil {
-		n.number = map[string]uint64{}
+	if n.sequences == nil {
+		n.sequences = map[string]uint64{}
 	}
-	n.number[string(r.Key)] = r.Sequence
+	n.sequences[string(r.Key)] = r.Sequence
 	return true
 }
 
@@ -108,23 +108,23 @@ type part struct {
 // Replace passes r to s.Take and deletes the entries of live, indexed by record key, that r makes
 // obsolete. It reports whether r was accepted, in which case the caller should store its value.
 func Replace[T any](s *State, live map[string]T, r *record.Record) bool {
-	counts, ended := s.Take(r)
-	if counts {
+	accepted, ended := s.Take(r)
+	if accepted {
 		delete(live, string(r.Key))
 	}
 	if ended {
 		maps.DeleteFunc(live, func(key string, _ T) bool { return s.Ended(key) })
 	}
-	return counts
+	return accepted
 }
 
 // Take reports whether r is accepted and replaces the previous value of its key. If ended is true,
 // r completes a snapshot, and the caller must drop every key for which Ended returns true.
-func (s *State) Take(r *record.Record) (counts, ended bool) {
+func (s *State) Take(r *record.Record) (accepted, ended bool) {
 	if r.Sequence != 0 && r.Sequence < s.floor {
 		return false, false
 	}
-	counts = s.newest.Take(r)
+	accepted = s.newest.Take(r)
 	p := s.parts[r.Sequence]
 	switch {
 	case string(r.Key) == SnapshotKey && p == nil:
@@ -141,14 +141,14 @@ func (s *State) Take(r *record.Record) (counts, ended bool) {
 		p.seen[string(r.Key)] = true
 	}
 	if p == nil || len(p.seen) < p.records {
-		return counts, false
+		return accepted, false
 	}
 	s.floor = r.Sequence
 	maps.DeleteFunc(s.parts, func(stamp uint64, _ *part) bool { return stamp <= s.floor })
-	maps.DeleteFunc(s.newest.number, func(_ string, number uint64) bool { return number < s.floor })
-	return counts, true
+	maps.DeleteFunc(s.newest.sequences, func(_ string, number uint64) bool { return number < s.floor })
+	return accepted, true
 }
 
 // Ended reports whether key is absent from the last complete snapshot and has not been written
 // since.
-func (s *State) Ended(key string) bool { return s.floor == 0 || s.newest.number[key] < s.floor }
+func (s *State) Ended(key string) bool { return s.floor == 0 || s.newest.sequences[key] < s.floor }

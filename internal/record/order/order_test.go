@@ -39,7 +39,7 @@ func TestOnce(t *testing.T) {
 
 // Each sequence number is accepted once per writer and partition, in any order. Inner records that
 // share a sequence number and an offset are all accepted.
-func TestOnceOfMany(t *testing.T) {
+func TestOnceSeparatesWritersAndPartitions(t *testing.T) {
 	var o order.Once
 	type id struct {
 		partition int32

@@ -125,7 +125,7 @@ func AppendResponse(to []byte, r *rkcyv1.Response) ([]byte, error) {
 // AppendFirstVisit appends the ProcessRecord that starts a transaction. If the transaction has an
 // idempotency key, the record checks and stores the key. Errors are the same as
 // proto.Marshal's.
-func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, error) {
+func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, readEpoch uint64) ([]byte, error) {
 	w := Writer{Bytes: to}
 	visit := w.Begin(1)
 	txn := w.Begin(1)
@@ -135,7 +135,7 @@ func AppendFirstVisit(to []byte, t *rkcyv1.Transaction, cut uint64) ([]byte, err
 	if t.Idempotency != nil {
 		w.Number(6, 1)
 	}
-	w.Number(10, cut)
+	w.Number(10, readEpoch)
 	w.End(visit)
 	return w.Bytes, w.err
 }

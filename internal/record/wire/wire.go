@@ -120,17 +120,17 @@ func (s shape) knows(raw []byte) bool {
 
 // shapeOf returns the shape of a message type. begun holds the types already visited, since types
 // can be recursive.
-func shapeOf(d protoreflect.MessageDescriptor, begun map[protoreflect.MessageDescriptor]*shape) *shape {
-	if s := begun[d]; s != nil {
+func shapeOf(d protoreflect.MessageDescriptor, visited map[protoreflect.MessageDescriptor]*shape) *shape {
+	if s := visited[d]; s != nil {
 		return s
 	}
 	s := make(shape, maxShape)
-	begun[d] = &s
+	visited[d] = &s
 	for i := range d.Fields().Len() {
 		if fd := d.Fields().Get(i); fd.Number() < maxShape && fd.Kind() != protoreflect.GroupKind {
 			s[fd.Number()].tag = protowire.EncodeTag(fd.Number(), wireType(fd))
 			if fd.Message() != nil {
-				s[fd.Number()].nested = shapeOf(fd.Message(), begun)
+				s[fd.Number()].nested = shapeOf(fd.Message(), visited)
 			}
 		}
 	}

@@ -88,9 +88,9 @@ func mask(m protoreflect.Message, tree any) any {
 	}
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		name := fd.TextName()
-		at, there := fields[name]
+		at, present := fields[name]
 		switch {
-		case !there:
+		case !present:
 		case Field(fd):
 			fields[name] = maskOf(at)
 		case fd.IsMap():

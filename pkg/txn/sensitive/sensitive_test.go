@@ -115,7 +115,7 @@ func TestMasked(t *testing.T) {
 }
 
 // Masks reveal whether a value has changed.
-func TestMaskTellsValuesApart(t *testing.T) {
+func TestMasksOfDifferentValuesDiffer(t *testing.T) {
 	number := func(text string) any {
 		tree, err := sensitive.Masked(patient(t, text))
 		if err != nil {

@@ -27,7 +27,7 @@ func must[T any](t testing.TB) func(T, error) T {
 	}
 }
 
-func mustNot(t testing.TB, err error) {
+func noError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func within(t testing.TB, d time.Duration) context.Context {
 }
 
 // fixture is a broker connection with a topic for one test.
-type bed struct {
+type fixture struct {
 	cfg   kafka.Config
 	admin *kafka.Admin
 	p     *kafka.Producer
@@ -50,14 +50,14 @@ type bed struct {
 	cooperative bool
 }
 
-func newBed(t testing.TB, partitions int) *bed {
+func newFixture(t testing.TB, partitions int) *fixture {
 	t.Helper()
-	return newBedOn(t, kafkatest.Config(t), partitions)
+	return newFixtureOn(t, kafkatest.Config(t), partitions)
 }
 
-func newBedOn(t testing.TB, cfg kafka.Config, partitions int) *bed {
+func newFixtureOn(t testing.TB, cfg kafka.Config, partitions int) *fixture {
 	t.Helper()
-	b := &bed{cfg: cfg, topic: kafkatest.Name("stream")}
+	b := &fixture{cfg: cfg, topic: kafkatest.Name("stream")}
 	b.admin = must[*kafka.Admin](t)(kafka.NewAdmin(b.cfg))
 	t.Cleanup(b.admin.Close)
 	b.p = must[*kafka.Producer](t)(kafka.NewProducer(b.cfg))
@@ -66,23 +66,23 @@ func newBedOn(t testing.TB, cfg kafka.Config, partitions int) *bed {
 	return b
 }
 
-func (b *bed) tp(partition int32) record.TopicPartition {
+func (b *fixture) tp(partition int32) record.TopicPartition {
 	return record.TopicPartition{Topic: b.topic, Partition: partition}
 }
 
-func (b *bed) record(partition int32, value string) record.Record {
+func (b *fixture) record(partition int32, value string) record.Record {
 	return record.Record{Topic: b.topic, Partition: partition, Key: []byte("k"), Value: []byte(value)}
 }
 
 // write appends records and waits for their acknowledgement.
-func (b *bed) write(ctx context.Context, t testing.TB, records ...record.Record) {
+func (b *fixture) write(ctx context.Context, t testing.TB, records ...record.Record) {
 	t.Helper()
 	must[map[record.TopicPartition]int64](t)(b.p.Deliver(ctx, records).Wait(ctx))
 }
 
 // values reads partition 0 from an offset to its end, and returns the values
 // and the position.
-func (b *bed) values(ctx context.Context, t testing.TB, from int64) ([]string, int64) {
+func (b *fixture) values(ctx context.Context, t testing.TB, from int64) ([]string, int64) {
 	t.Helper()
 	r := must[*kafka.Reader](t)(kafka.NewReader(b.cfg))
 	defer r.Close()
@@ -94,7 +94,7 @@ func (b *bed) values(ctx context.Context, t testing.TB, from int64) ([]string, i
 	return out, next
 }
 
-func (b *bed) wantValues(ctx context.Context, t testing.TB, want ...string) {
+func (b *fixture) wantValues(ctx context.Context, t testing.TB, want ...string) {
 	t.Helper()
 	if got, _ := b.values(ctx, t, kafka.OffsetBeginning); !slices.Equal(got, want) {
 		t.Errorf("read %q, want %q", got, want)
@@ -154,7 +154,7 @@ func (m *member) got() []record.Record {
 }
 
 // join creates a member and polls it until stop is called or the test ends.
-func (b *bed) join(t testing.TB, group string, manual bool) *member {
+func (b *fixture) join(t testing.TB, group string, manual bool) *member {
 	t.Helper()
 	m := &member{manual: manual}
 	m.Group = must[*kafka.Group](t)(kafka.NewGroup(b.cfg, kafka.GroupConfig{
