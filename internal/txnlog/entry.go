@@ -1,0 +1,162 @@
+package txnlog
+
+import (
+	"fmt"
+	"time"
+
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Entry is what one record says about one transaction. An entry of a marker or a dead letter has
+// only an ID, a location and a time.
+type Entry struct {
+	// ID is zero if the record belongs to no transaction, such as an update about a child.
+	ID txn.ID
+	Location
+	Time time.Time
+
+	// Visit is the visit in a process record, or the suspended visit in a state record.
+	Visit    *rkcyv1.Visit
+	Change   *rkcyv1.Change
+	Response *rkcyv1.Response
+	// Wait is a state record that has become live.
+	Wait *Wait
+	// Released identifies a wait that has ended.
+	Released *WaitKey
+	// Broadcast is set for a cancel or a retry. Operators send those to every partition, whether or
+	// not the transaction exists.
+	Broadcast bool
+}
+
+// WaitKey identifies a state record.
+type WaitKey struct {
+	record.TopicPartition
+	Key string
+}
+
+// Wait is a live state record of a transaction: a lock, a suspended visit, or an idempotency record
+// that has no outcome yet.
+type Wait struct {
+	Key WaitKey
+	// ID is the transaction that waits.
+	ID txn.ID
+	// Concern is the Concern of the state topic.
+	Concern string
+	State   string
+	Record  *rkcyv1.StateRecord
+}
+
+// First reports whether e is the record that submitted the transaction: its first visit, or the
+// idempotency check that precedes it.
+func (e *Entry) First() bool {
+	v := e.Visit
+	return v != nil && e.Wait == nil && v.GetAttempt() == 1 && v.GetVisit() == 0 && v.GetUndo() == nil &&
+		(v.GetCheckIdempotency() || v.GetTxn().GetIdempotency().GetCoordinator() == nil)
+}
+
+// Decode decodes a record of a process, storage, dead-letter or response topic. The records of
+// state topics depend on each other, so they need a Decoder.
+func Decode(kind Kind, r *record.Record) (*Entry, error) {
+	e := &Entry{Location: LocationOf(r), Time: r.Time}
+	var id []byte
+	var err error
+	switch kind {
+	case KindProcess:
+		m := &rkcyv1.ProcessRecord{}
+		err = proto.Unmarshal(r.Value, m)
+		id, e.Visit, e.Broadcast = processID(m), m.GetVisit(), m.GetCancel() != nil || m.GetRetry() != nil
+	case KindStorage:
+		m := &rkcyv1.Change{}
+		if err = proto.Unmarshal(r.Value, m); m.GetIdempotency() == nil {
+			id, e.Change = m.GetTxnId(), m
+		}
+	case KindDeadLetter:
+		m := &rkcyv1.DeadLetter{}
+		err = proto.Unmarshal(r.Value, m)
+		id = m.GetTxnId()
+	case KindResponse:
+		m := &rkcyv1.Response{}
+		if err = proto.Unmarshal(r.Value, m); m.GetPartition() == nil { // not the response to a position request
+			id, e.Response = m.GetTxnId(), m
+		}
+	default:
+		err = fmt.Errorf("cannot decode topics of kind %d", kind)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("record at %s[%d]@%d: %w", r.Topic, r.Partition, r.Offset, err)
+	}
+	e.ID = idOf(id)
+	return e, nil
+}
+
+// processID returns the transaction ID in a process record, or nil.
+func processID(m *rkcyv1.ProcessRecord) []byte {
+	switch k := m.GetKind().(type) {
+	case *rkcyv1.ProcessRecord_Visit:
+		return k.Visit.GetTxn().GetId()
+	case *rkcyv1.ProcessRecord_Marker:
+		return k.Marker.GetTxnId()
+	case *rkcyv1.ProcessRecord_Outcome:
+		return k.Outcome.GetResponse().GetTxnId()
+	case *rkcyv1.ProcessRecord_Cancel:
+		return k.Cancel.GetTxnId()
+	case *rkcyv1.ProcessRecord_Retry:
+		return k.Retry.GetTxnId()
+	}
+	return nil
+}
+
+// idOf returns the zero ID if raw does not have the length of an ID.
+func idOf(raw []byte) txn.ID {
+	if len(raw) != len(txn.ID{}) {
+		return txn.ID{}
+	}
+	return txn.ID(raw)
+}
+
+// Field numbers on the path to the transaction ID in a process record.
+const (
+	fieldVisit = 1 // ProcessRecord.visit
+	fieldTxn   = 1 // Visit.txn
+	fieldID    = 1 // Transaction.id
+)
+
+// PeekID returns the transaction ID of a visit or a response without decoding the record. It
+// returns the zero ID for all other records.
+func PeekID(kind Kind, r *record.Record) txn.ID {
+	if kind == KindResponse {
+		return idOf(r.Key)
+	}
+	if kind != KindProcess {
+		return txn.ID{}
+	}
+	value := r.Value
+	for _, want := range []protowire.Number{fieldVisit, fieldTxn, fieldID} {
+		num, typ, n := protowire.ConsumeTag(value)
+		if n < 0 || num != want || typ != protowire.BytesType {
+			return txn.ID{}
+		}
+		value, _ = protowire.ConsumeBytes(value[n:]) // nil if it is truncated
+	}
+	return idOf(value)
+}
+
+// SuspendedState returns the state of a suspended visit.
+func SuspendedState(v *rkcyv1.SuspendedVisit) string {
+	switch {
+	case v.GetStuck():
+		return StateStuck
+	case v.GetCall() != nil:
+		return StateCalling
+	case v.GetDueMs() > 0:
+		return StateDelayed
+	case v.GetPlaceholder():
+		return StateRestarting
+	}
+	return StateWaiting
+}

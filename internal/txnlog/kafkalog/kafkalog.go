@@ -1,0 +1,170 @@
+// Package kafkalog implements txnlog.Log on a platform's Kafka topics.
+package kafkalog
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Config configures a Log.
+type Config struct {
+	Kafka kafka.Config
+	// Router provides the published configuration. Its owner keeps it up to date.
+	Router *topology.Router
+	// Batch makes Follow collect records for a moment before it delivers them, which saves CPU time
+	// at the cost of latency.
+	Batch bool
+}
+
+// Log implements txnlog.Log. Each read uses a consumer of its own. Errors have the code Unavailable,
+// unless the brokers deny access.
+type Log struct {
+	cfg   Config
+	admin *kafka.Admin
+
+	mu sync.Mutex
+	// layout is derived from published, and cached until the router has another configuration.
+	layout    *txnlog.Layout
+	published *rkcyv1.PlatformConfig
+}
+
+var _ txnlog.Log = (*Log)(nil)
+
+// Open returns a Log. The brokers need not be reachable yet. The caller must call Close.
+func Open(cfg Config) (*Log, error) {
+	admin, err := kafka.NewAdmin(cfg.Kafka)
+	if err != nil {
+		return nil, err
+	}
+	return &Log{cfg: cfg, admin: admin}, nil
+}
+
+// Close closes the admin client. No other method may be running.
+func (l *Log) Close() { l.admin.Close() }
+
+// Admin returns the Log's admin client, which is valid until Close.
+func (l *Log) Admin() *kafka.Admin { return l.admin }
+
+// Layout implements txnlog.Log.
+func (l *Log) Layout() *txnlog.Layout {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if p := l.cfg.Router.Config(); p != l.published {
+		l.published, l.layout = p, LayoutOf(p)
+	}
+	return l.layout
+}
+
+// LayoutOf returns the layout of a published configuration.
+func LayoutOf(p *rkcyv1.PlatformConfig) *txnlog.Layout {
+	names := topology.NewNames(p)
+	var topics []txnlog.Topic
+	for _, c := range p.GetConcerns() {
+		name, n := c.GetName(), c.GetPartitions()
+		topics = append(topics,
+			txnlog.Topic{Name: names.ProcessTopic(name), Kind: txnlog.KindProcess, Concern: name, Partitions: n},
+			txnlog.Topic{Name: names.StateTopic(name), Kind: txnlog.KindState, Concern: name, Partitions: n},
+			txnlog.Topic{Name: names.StorageTopic(name), Kind: txnlog.KindStorage, Concern: name, Partitions: n},
+			txnlog.Topic{Name: names.DeadLetterTopic(name), Kind: txnlog.KindDeadLetter, Concern: name, Partitions: 1})
+	}
+	return txnlog.NewLayout(append(topics, txnlog.Topic{Name: names.ResponseTopic(), Kind: txnlog.KindResponse, Partitions: p.GetEdgeSlots()})...)
+}
+
+// Changes returns the storage partition that has an instance's changes. It returns a txn.Error if
+// the Concern does not exist.
+func (l *Log) Changes(concern, key string) (record.TopicPartition, error) {
+	p := l.cfg.Router.Config()
+	c, err := topology.ConcernOf(p, concern)
+	if err != nil {
+		return record.TopicPartition{}, err
+	}
+	return record.TopicPartition{Topic: topology.NewNames(p).StorageTopic(concern), Partition: record.PartitionFor([]byte(key), c.GetPartitions())}, nil
+}
+
+// Start implements txnlog.Log.
+func (l *Log) Start(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	offsets, err := l.admin.LowWatermarks(ctx, tps)
+	return offsets, Unavailable(err)
+}
+
+// End implements txnlog.Log.
+func (l *Log) End(ctx context.Context, tps []record.TopicPartition) (txnlog.Offsets, error) {
+	offsets, err := l.admin.EndOffsets(ctx, tps)
+	return offsets, Unavailable(err)
+}
+
+// Since implements txnlog.Log.
+func (l *Log) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
+	offsets, err := l.admin.OffsetsSince(ctx, tps, at)
+	return offsets, Unavailable(err)
+}
+
+// Read implements txnlog.Log.
+func (l *Log) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	var callbackErr error
+	deliver := func(batch []record.Record) error {
+		callbackErr = fn(batch)
+		return callbackErr
+	}
+	var err error
+	if l.cfg.Batch {
+		err = l.readBatched(ctx, from, until, deliver)
+	} else {
+		err = l.cfg.Kafka.Live(ctx, from, until, deliver)
+	}
+	if callbackErr != nil {
+		return callbackErr
+	}
+	return Unavailable(err)
+}
+
+func (l *Log) readBatched(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
+	reader, err := kafka.NewReader(l.cfg.Kafka)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	return reader.FollowMany(ctx, from, until, fn)
+}
+
+// layoutInterval is the interval at which Follow checks for a new layout.
+const layoutInterval = 200 * time.Millisecond
+
+// Follow implements txnlog.Log.
+func (l *Log) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	watcher.Go(func() {
+		defer cancel()
+		tick := time.NewTicker(layoutInterval)
+		defer tick.Stop()
+		for l.Layout() == layout {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick.C:
+			}
+		}
+	})
+	return l.Read(ctx, from, nil, fn)
+}
+
+// Unavailable gives an error of the Kafka client the code Unavailable. It returns nil and
+// authorization errors unchanged, since a retry would not help.
+func Unavailable(err error) error {
+	if err == nil || kafka.IsDenied(err) {
+		return err
+	}
+	return txn.Errorf(errcode.Unavailable, "%w", err)
+}

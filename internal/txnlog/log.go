@@ -1,0 +1,102 @@
+package txnlog
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+)
+
+// ClockSkew is the largest tolerated difference between the clocks of edges and processors. A
+// search for a transaction starts this long before the timestamp in its ID.
+const ClockSkew = time.Minute
+
+// Offsets holds an offset for each of several partitions.
+type Offsets = map[record.TopicPartition]int64
+
+// Log provides access to a platform's topics. Its methods must be safe for concurrent use.
+type Log interface {
+	// Layout returns the current topics. It returns the same pointer until the platform's
+	// configuration changes.
+	Layout() *Layout
+	// Start returns the first offset that each partition still has.
+	Start(ctx context.Context, tps []record.TopicPartition) (Offsets, error)
+	// End returns the offset after the last record of each partition.
+	End(ctx context.Context, tps []record.TopicPartition) (Offsets, error)
+	// Since returns the offset of each partition's first record with a timestamp at or after at, or
+	// its end if there is none.
+	Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (Offsets, error)
+	// Read calls fn with batches of records, in order within each partition, until every partition
+	// has reached its offset in until. The batches may include later records. An offset in from
+	// that has been deleted stands for the start. Read returns nil if ctx is done.
+	Read(ctx context.Context, from, until Offsets, fn func([]record.Record) error) error
+	// Follow is like Read, but waits for new records. It returns nil as soon as the current Layout
+	// differs from layout, which may be immediately.
+	Follow(ctx context.Context, layout *Layout, from Offsets, fn func([]record.Record) error) error
+}
+
+// Kind is the purpose of a topic.
+type Kind int
+
+// The kinds of topics that have records about transactions, in the order in which a transaction
+// passes through them.
+const (
+	KindProcess Kind = iota + 1
+	KindState
+	KindStorage
+	KindDeadLetter
+	KindResponse
+)
+
+// Topic describes a topic that has records about transactions.
+type Topic struct {
+	Name string
+	Kind Kind
+	// Concern is empty for the response topic.
+	Concern    string
+	Partitions int32
+}
+
+// Layout lists the topics of one version of a platform's configuration. It is immutable.
+type Layout struct {
+	topics []Topic
+	byName map[string]Topic
+}
+
+// NewLayout returns a layout with the given topics.
+func NewLayout(topics ...Topic) *Layout {
+	l := &Layout{topics: topics, byName: map[string]Topic{}}
+	for _, t := range topics {
+		l.byName[t.Name] = t
+	}
+	return l
+}
+
+// Topic returns the topic with the given name, or the zero Topic if there is none.
+func (l *Layout) Topic(name string) Topic { return l.byName[name] }
+
+// Partitions returns the partitions of all topics of the given kinds, or of all topics if no kind
+// is given.
+func (l *Layout) Partitions(kinds ...Kind) (tps []record.TopicPartition) {
+	for _, t := range l.topics {
+		if len(kinds) > 0 && !slices.Contains(kinds, t.Kind) {
+			continue
+		}
+		for p := range t.Partitions {
+			tps = append(tps, record.TopicPartition{Topic: t.Name, Partition: p})
+		}
+	}
+	return tps
+}
+
+// Location is the position of a record in the log. The records of an aggregated record share it.
+type Location struct {
+	record.TopicPartition
+	Offset int64
+}
+
+// LocationOf returns the location of r.
+func LocationOf(r *record.Record) Location {
+	return Location{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}
+}

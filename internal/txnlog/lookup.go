@@ -1,0 +1,118 @@
+package txnlog
+
+import (
+	"context"
+	"errors"
+	"maps"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// Lookup tracks one transaction. It remembers how far it has read the response topic. It is not
+// safe for concurrent use.
+type Lookup struct {
+	reader  Reader
+	id      txn.ID
+	outcome Outcome
+	// next holds the next offset of each response partition.
+	next Offsets
+}
+
+// Lookup reads the responses of a transaction that are in the log now.
+func (r Reader) Lookup(ctx context.Context, id txn.ID) (*Lookup, error) {
+	s, err := r.Since(ctx, r.Log.Layout().Partitions(KindResponse), id.Time().Add(-ClockSkew))
+	if err != nil {
+		return nil, err
+	}
+	l := &Lookup{reader: r, id: id}
+	return l, l.scan(ctx, s)
+}
+
+func (l *Lookup) scan(ctx context.Context, s Range) error {
+	err := l.reader.Scan(ctx, s, func(r *record.Record) error {
+		_, err := l.add(r)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	l.next = maps.Clone(s.From)
+	for tp, end := range s.Until {
+		l.next[tp] = max(l.next[tp], end)
+	}
+	return nil
+}
+
+// add applies a response record, and reports whether it has changed the outcome.
+func (l *Lookup) add(r *record.Record) (bool, error) {
+	e, err := decodeFor(l.id, KindResponse, r)
+	return e != nil && l.outcome.Add(e.Response, e.Time), err
+}
+
+// Outcome returns the outcome of the responses read so far.
+func (l *Lookup) Outcome() Outcome { return l.outcome }
+
+// Refresh reads the responses that have been written since the last read.
+func (l *Lookup) Refresh(ctx context.Context) error {
+	end, err := l.reader.Log.End(ctx, l.reader.Log.Layout().Partitions(KindResponse))
+	if err != nil {
+		return err
+	}
+	from := Offsets{}
+	for tp := range end {
+		from[tp] = l.next[tp] // a new partition starts at 0
+	}
+	return l.scan(ctx, Range{From: from, Until: end})
+}
+
+// Await follows the response topic until the outcome changes or ctx is done. It returns nil in both
+// cases.
+func (l *Lookup) Await(ctx context.Context) error {
+	for ctx.Err() == nil {
+		layout, from := l.reader.Log.Layout(), Offsets{}
+		for _, tp := range layout.Partitions(KindResponse) {
+			from[tp] = l.next[tp]
+		}
+		err := l.reader.Log.Follow(ctx, layout, from, l.addBatch)
+		if errors.Is(err, ErrStop) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addBatch applies response records, and returns ErrStop if they have changed the outcome.
+func (l *Lookup) addBatch(batch []record.Record) (stop error) {
+	for i := range batch {
+		r := &batch[i]
+		changed, err := l.add(r)
+		if err != nil {
+			return err
+		}
+		if l.next[LocationOf(r).TopicPartition] = r.Next(); changed {
+			stop = ErrStop
+		}
+	}
+	return stop
+}
+
+// Transaction combines the responses read so far with the transaction's current waits. It reads the
+// state topics only if the transaction has not ended.
+func (l *Lookup) Transaction(ctx context.Context) (*Transaction, error) {
+	t := &Transaction{ID: l.id, Outcome: l.outcome, Attempt: l.outcome.Response.GetAttempts()}
+	if t.Ended() {
+		return t, nil
+	}
+	waits, err := l.reader.WaitsOf(ctx, l.id)
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range waits {
+		t.Apply(&Entry{ID: l.id, Visit: w.Record.GetSuspendedVisit().GetVisit(), Wait: w})
+	}
+	return t, nil
+}

@@ -1,0 +1,139 @@
+package txnlog
+
+import (
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Rank orders the responses that carry the same transaction ID. There can be several: a response
+// may be resent, a stuck saga responds again after a retry, and a late duplicate of the request is
+// rejected under the same ID even if the original commits. The highest rank is the outcome.
+type Rank uint8
+
+// The ranks, from lowest to highest.
+const (
+	// RankNone means that there is no response.
+	RankNone Rank = iota
+	// RankRejected is an error of a first attempt that had no locks. It is usually the outcome, but
+	// it may also be the rejection of a duplicate.
+	RankRejected
+	// RankStuck is the error of a saga whose compensation keeps failing.
+	RankStuck
+	// RankAborted is an error that can only come from the transaction's own run.
+	RankAborted
+	// RankCommitted is a success.
+	RankCommitted
+)
+
+// RankOf returns the rank of a response, which may be nil.
+func RankOf(r *rkcyv1.Response) Rank {
+	if r == nil {
+		return RankNone
+	}
+	if r.GetError() == nil {
+		return RankCommitted
+	}
+	switch saga := r.GetError().GetDetails()[errdetail.Saga]; {
+	case saga == errdetail.SagaStuck:
+		return RankStuck
+	case saga != "" || r.GetAbortedLocks() || r.GetAttempts() > 1:
+		return RankAborted
+	}
+	return RankRejected
+}
+
+// Final reports whether a response of this rank ends the transaction.
+func (r Rank) Final() bool { return r != RankNone && r != RankStuck }
+
+// State returns the state that a response of this rank reports.
+func (r Rank) State() string {
+	switch r {
+	case RankCommitted:
+		return StateCommitted
+	case RankRejected, RankAborted:
+		return StateAborted
+	case RankStuck:
+		return StateStuck
+	default:
+		return StateUnknown
+	}
+}
+
+// Outcome reduces the responses of one transaction, in any order. The zero value has none.
+type Outcome struct {
+	// Response is the response with the highest rank, or nil. Of several with that rank it is the
+	// first, which the submitter received, but the last if the saga is stuck.
+	Response *rkcyv1.Response
+	// Time is when Response was written.
+	Time time.Time
+	// Decision is the part of the outcome that is certain enough to release locks.
+	Decision Decision
+}
+
+// Add applies a response that was written at the given time. It reports whether r has become
+// o.Response.
+func (o *Outcome) Add(r *rkcyv1.Response, at time.Time) bool {
+	rank, current := RankOf(r), o.Rank()
+	o.Decision.add(r, rank)
+	replace := rank > current
+	if rank == current {
+		replace = at.Before(o.Time)
+		if rank == RankStuck {
+			replace = at.After(o.Time)
+		}
+	}
+	if replace {
+		o.Response, o.Time = r, at
+	}
+	return replace
+}
+
+// Rank returns the rank of o.Response.
+func (o *Outcome) Rank() Rank { return RankOf(o.Response) }
+
+// Decision records which attempts of a transaction have provably committed or aborted. The zero
+// value proves nothing.
+type Decision struct {
+	// AbortedThrough is the highest attempt known to have ended without effect. An attempt starts
+	// only after the previous one has ended, so all lower attempts have aborted too.
+	AbortedThrough uint32
+	// Committed is the attempt that committed, or 0.
+	Committed uint32
+	// ReadEpoch is the read epoch of the commit.
+	ReadEpoch uint64
+	// Response is the response that ended the transaction, or nil if none is certain to have.
+	Response *rkcyv1.Response
+}
+
+func (d *Decision) add(r *rkcyv1.Response, rank Rank) {
+	attempt := r.GetAttempts()
+	switch {
+	case d.Committed > 0:
+	case isRepeat(r) || attempt == 0: // the transaction never ran
+	case rank == RankCommitted:
+		*d = Decision{AbortedThrough: attempt - 1, Committed: attempt, ReadEpoch: r.GetReadEpoch(), Response: r}
+	case rank == RankAborted && r.GetAbortedLocks():
+		d.AbortedThrough, d.Response = max(d.AbortedThrough, attempt), r
+	case rank == RankAborted:
+		d.AbortedThrough, d.Response = max(d.AbortedThrough, attempt-1), r
+	}
+}
+
+// Marker returns the marker for a lock of the given attempt, or nil if it is unknown how that
+// attempt ended.
+func (d Decision) Marker(id txn.ID, attempt uint32) *rkcyv1.Marker {
+	switch {
+	case attempt <= d.AbortedThrough:
+		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt}
+	case attempt == d.Committed:
+		return &rkcyv1.Marker{TxnId: id[:], Attempt: attempt, Commit: true, ReadEpoch: d.ReadEpoch}
+	}
+	return nil
+}
+
+// isRepeat reports whether r is a copy of the response to an earlier transaction with the same
+// idempotency key.
+func isRepeat(r *rkcyv1.Response) bool { return len(r.GetOriginalTxnId()) > 0 }

@@ -1,0 +1,226 @@
+package txnlog
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// Reader searches a Log for the records of transactions. It is safe for concurrent use.
+type Reader struct{ Log Log }
+
+// ErrStop, when returned by the callback of a scan, ends the scan without an error.
+var ErrStop = errors.New("txnlog: stop scanning")
+
+// Range is a range of offsets in each of several partitions. Until is exclusive.
+type Range struct{ From, Until Offsets }
+
+// offsetTimeout bounds the lookup of a Range.
+const offsetTimeout = 15 * time.Second
+
+// Since returns the range of records written from the given time until now. The zero time selects
+// all records.
+func (r Reader) Since(ctx context.Context, tps []record.TopicPartition, at time.Time) (s Range, err error) {
+	ctx, cancel := context.WithTimeout(ctx, offsetTimeout)
+	defer cancel()
+	if at.IsZero() {
+		s.From = Offsets{}
+		for _, tp := range tps {
+			s.From[tp] = 0
+		}
+	} else if s.From, err = r.Log.Since(ctx, tps, at); err != nil {
+		return s, err
+	}
+	s.Until, err = r.Log.End(ctx, tps)
+	return s, err
+}
+
+// Scan calls fn for each record in s, in order within each partition. Unlike Log.Read, it fails if
+// ctx is done before the end, so a nil error means that no record was missed.
+func (r Reader) Scan(ctx context.Context, s Range, fn func(*record.Record) error) error {
+	from, until := Offsets{}, Offsets{}
+	for tp, offset := range s.From {
+		if offset < s.Until[tp] {
+			from[tp], until[tp] = offset, s.Until[tp]
+		}
+	}
+	if len(from) == 0 {
+		return nil
+	}
+	err := r.Log.Read(ctx, from, until, func(batch []record.Record) error {
+		for i := range batch {
+			if at := LocationOf(&batch[i]); at.Offset >= s.Until[at.TopicPartition] {
+				continue
+			}
+			if err := fn(&batch[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, ErrStop):
+		return nil
+	case err == nil && ctx.Err() != nil:
+		return txn.Errorf(errcode.Unavailable, "reading the log: %w", ctx.Err())
+	}
+	return err
+}
+
+// Entries calls fn for each entry of transaction id in the topics of one kind, which must not be
+// KindState. Of the process topics it returns only visits. A malformed record of the transaction is
+// an error.
+func (r Reader) Entries(ctx context.Context, id txn.ID, kind Kind, fn func(*Entry) error) error {
+	s, err := r.Since(ctx, r.Log.Layout().Partitions(kind), id.Time().Add(-ClockSkew))
+	if err != nil {
+		return err
+	}
+	return r.Scan(ctx, s, func(in *record.Record) error {
+		e, err := decodeFor(id, kind, in)
+		if e == nil {
+			return err
+		}
+		return fn(e)
+	})
+}
+
+// decodeFor decodes a record if it belongs to transaction id, and otherwise returns nil.
+func decodeFor(id txn.ID, kind Kind, r *record.Record) (*Entry, error) {
+	candidate := PeekID(kind, r) == id
+	if kind != KindProcess && kind != KindResponse {
+		candidate = bytes.Contains(r.Value, id[:])
+	}
+	if !candidate {
+		return nil, nil //nolint:nilnil // as documented
+	}
+	e, err := Decode(kind, r)
+	if err != nil || e.ID != id {
+		return nil, err
+	}
+	return e, nil
+}
+
+// Outcomes returns an outcome for each of ids, from the responses written since the given time. The
+// zero time selects all responses.
+func (r Reader) Outcomes(ctx context.Context, ids []txn.ID, since time.Time) (map[txn.ID]*Outcome, error) {
+	outcomes := map[txn.ID]*Outcome{}
+	for _, id := range ids {
+		outcomes[id] = &Outcome{}
+	}
+	s, err := r.Since(ctx, r.Log.Layout().Partitions(KindResponse), since)
+	if err != nil {
+		return nil, err
+	}
+	return outcomes, r.Scan(ctx, s, func(in *record.Record) error {
+		id := PeekID(KindResponse, in)
+		if outcomes[id] == nil {
+			return nil
+		}
+		e, err := decodeFor(id, KindResponse, in)
+		if e != nil {
+			outcomes[id].Add(e.Response, e.Time)
+		}
+		return err
+	})
+}
+
+// ResponsesRetained reports whether the response topic still reaches back to the submission of a
+// transaction. If so, a missing response was never written.
+func (r Reader) ResponsesRetained(ctx context.Context, id txn.ID) (bool, error) {
+	tps := r.Log.Layout().Partitions(KindResponse)
+	since, err := r.Log.Since(ctx, tps, id.Time().Add(-ClockSkew))
+	if err != nil {
+		return false, err
+	}
+	start, err := r.Log.Start(ctx, tps)
+	if err != nil {
+		return false, err
+	}
+	return !slices.ContainsFunc(tps, func(tp record.TopicPartition) bool { return start[tp] > 0 && since[tp] <= start[tp] }), nil
+}
+
+// Waits calls convert for each wait in the state topics, and returns the results for those that are
+// still live, in no particular order. convert returns nil to omit a wait. If concern or key is not
+// empty, only the partitions of that Concern or key are read. They are read in full; snapshots keep
+// them short.
+func Waits[T any](ctx context.Context, r Reader, concern, key string, convert func(*Wait) *T) ([]*T, error) {
+	layout := r.Log.Layout()
+	tps := slices.DeleteFunc(layout.Partitions(KindState), func(tp record.TopicPartition) bool {
+		t := layout.Topic(tp.Topic)
+		return concern != "" && concern != t.Concern || key != "" && tp.Partition != record.PartitionFor([]byte(key), t.Partitions)
+	})
+	s, err := r.Since(ctx, tps, time.Time{})
+	if err != nil {
+		return nil, err
+	}
+	live := map[WaitKey][]*T{}
+	apply := func(e *Entry) {
+		if e.Released != nil {
+			delete(live, *e.Released)
+		} else if w := convert(e.Wait); w != nil {
+			live[e.Wait.Key] = append(live[e.Wait.Key], w)
+		}
+	}
+	decoder := NewDecoder(layout)
+	err = r.Scan(ctx, s, func(in *record.Record) error {
+		decoder.Decode(in, apply)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return slices.Concat(slices.Collect(maps.Values(live))...), nil
+}
+
+// WaitsOf returns the live waits of one transaction.
+func (r Reader) WaitsOf(ctx context.Context, id txn.ID) ([]*Wait, error) {
+	return Waits(ctx, r, "", "", func(w *Wait) *Wait {
+		if w.ID != id {
+			return nil
+		}
+		return w
+	})
+}
+
+// fetchGap is the largest distance between two offsets that Fetch reads in one range.
+const fetchGap = 500
+
+// Fetch calls fn for the records at the given locations. It skips records that have been deleted.
+func (r Reader) Fetch(ctx context.Context, locations []Location, fn func(*record.Record)) error {
+	wanted, left := map[Location]bool{}, map[record.TopicPartition][]int64{}
+	for _, l := range locations {
+		wanted[l], left[l.TopicPartition] = true, append(left[l.TopicPartition], l.Offset)
+	}
+	for len(left) > 0 {
+		// Read the next run of nearby offsets from every partition at once.
+		s := Range{From: Offsets{}, Until: Offsets{}}
+		for tp, offsets := range left {
+			slices.Sort(offsets)
+			n := 1
+			for n < len(offsets) && offsets[n]-offsets[n-1] < fetchGap {
+				n++
+			}
+			s.From[tp], s.Until[tp] = offsets[0], offsets[n-1]+1
+			if left[tp] = offsets[n:]; n == len(offsets) {
+				delete(left, tp)
+			}
+		}
+		err := r.Scan(ctx, s, func(in *record.Record) error {
+			if at := LocationOf(in); wanted[at] && at.Offset >= s.From[at.TopicPartition] {
+				fn(in)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

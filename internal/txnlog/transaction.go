@@ -1,0 +1,100 @@
+package txnlog
+
+import (
+	"slices"
+
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+)
+
+// States of a transaction, as the admin API reports them.
+const (
+	// StateUnknown means that no record of the transaction was found.
+	StateUnknown = "unknown"
+	// StateRunning means that the transaction has started and none of the other states applies.
+	StateRunning = "running"
+	// StateWaiting means that a visit is in the queue of a lock.
+	StateWaiting = "waiting"
+	// StateDelayed means that a visit waits for a timer.
+	StateDelayed = "delayed"
+	// StateCalling means that a visit waits for an external call.
+	StateCalling = "calling"
+	// StateStuck means that a saga's compensation keeps failing, and an operator must retry it.
+	StateStuck = "stuck"
+	// StateCommitted means that the transaction took effect.
+	StateCommitted = "committed"
+	// StateAborted means that the transaction ended with an error.
+	StateAborted = "aborted"
+)
+
+// Further states that only a Wait can have.
+const (
+	// StatePrepared is a lock that waits for its marker.
+	StatePrepared = "prepared"
+	// StateRestarting is a restart placeholder in the queue of a lock.
+	StateRestarting = "restarting"
+	// StateKeyRunning is the idempotency record of a transaction that has not ended.
+	StateKeyRunning = "key_running"
+	// StateKeyWaiting is a retry that waits at an idempotency record for the original's outcome.
+	StateKeyWaiting = "key_waiting"
+)
+
+// Transaction reduces the entries of one transaction to its state. The entries of a partition must
+// be applied in order, but the result does not depend on how partitions are interleaved.
+type Transaction struct {
+	ID txn.ID
+	// Attempt is the highest attempt seen in a visit or in the outcome.
+	Attempt uint32
+	Outcome Outcome
+	// Waits holds the transaction's live state records. It may be nil.
+	Waits map[WaitKey]*Wait
+	// started is set once an entry has been applied.
+	started bool
+}
+
+// Apply applies an entry of the transaction.
+func (t *Transaction) Apply(e *Entry) {
+	t.started = true
+	t.Attempt = max(t.Attempt, e.Visit.GetAttempt())
+	switch {
+	case e.Response != nil:
+		t.Outcome.Add(e.Response, e.Time)
+		t.Attempt = max(t.Attempt, e.Response.GetAttempts())
+	case e.Released != nil:
+		delete(t.Waits, *e.Released)
+	case e.Wait != nil:
+		if t.Waits == nil {
+			t.Waits = map[WaitKey]*Wait{}
+		}
+		t.Waits[e.Wait.Key] = e.Wait
+	}
+}
+
+// Ended reports whether the transaction has committed or aborted.
+func (t *Transaction) Ended() bool { return t.Outcome.Rank().Final() }
+
+// State returns the transaction's state.
+//
+// A final response takes precedence over waits, because state topics lag behind responses. A stuck
+// response does not: the saga may have been retried since, so it is stuck only while a state record
+// says so.
+func (t *Transaction) State() string {
+	rank := t.Outcome.Rank()
+	switch {
+	case rank.Final():
+		return rank.State()
+	case rank == RankStuck && isRepeat(t.Outcome.Response):
+		return StateStuck // a repeat has no state records and gets no second response
+	case rank == RankNone && !t.started:
+		return StateUnknown
+	}
+	precedence := []string{StateRunning, StateWaiting, StateDelayed, StateCalling, StateStuck}
+	highest := 0
+	for _, w := range t.Waits {
+		state := w.State
+		if state == StateRestarting {
+			state = StateWaiting
+		}
+		highest = max(highest, slices.Index(precedence, state))
+	}
+	return precedence[highest]
+}
