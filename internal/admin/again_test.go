@@ -73,7 +73,7 @@ func TestAgain(t *testing.T) {
 	if h, err = l.InstanceHistory(t.Context(), &adminv1.InstanceHistoryRequest{Concern: "thing", Key: "k", PageSize: 2}); err != nil || !slices.Equal(versions(h), []uint64{5, 4}) || h.GetNextPageToken() == "" || len(h.GetChanges()[1].GetChanges()) != 2 {
 		t.Errorf("a short history: %+v, %v", h, err)
 	}
-	if last, err := l.lastChange(t.Context(), "thing", "k", kafka.OffsetBeginning); err != nil || last.instance.GetVersion() != 5 || last.offset != 5 {
+	if last, err := l.feed.lastChange(t.Context(), "thing", "k", kafka.OffsetBeginning); err != nil || last.instance.GetVersion() != 5 || last.offset != 5 {
 		t.Errorf("the last change is %+v, %v", last, err)
 	}
 
@@ -100,7 +100,7 @@ func TestAgain(t *testing.T) {
 		t.Errorf("waiting: %+v, %v", waiting, err)
 	}
 	for n, want := range map[uint64]int{1: 0, 4: 1} {
-		if s, err := l.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: ids[n].String()}); err != nil || len(s.GetAt()) != want {
+		if s, err := (&TransactionService{Platform: l.Service}).GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: ids[n].String()}); err != nil || len(s.GetAt()) != want {
 			t.Errorf("transaction %d is at %v, %v", n, s.GetAt(), err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -14,16 +15,18 @@ const itemTimeout = 10 * time.Second
 
 // CancelTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) CancelTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
-	may := func(w *adminv1.WaitingTransaction) bool { return w.GetState() != StateStuck && w.GetReason() == "" }
-	return s.bulk(ctx, in, "cancel", may, s.cancel)
+	may := func(w *adminv1.WaitingTransaction) bool {
+		return w.GetState() != txnlog.StateStuck && w.GetReason() == ""
+	}
+	return s.bulk(ctx, in, "cancel", may, (*platformLog).cancel)
 }
 
 // RetryTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) RetryTransactions(ctx context.Context, in *adminv1.BulkRequest) (*adminv1.BulkResponse, error) {
-	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == StateStuck }, s.retry)
+	return s.bulk(ctx, in, "retry", func(w *adminv1.WaitingTransaction) bool { return w.GetState() == txnlog.StateStuck }, (*platformLog).retry)
 }
 
-func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action string, may func(*adminv1.WaitingTransaction) bool, do act) (*adminv1.BulkResponse, error) {
+func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action string, may func(*adminv1.WaitingTransaction) bool, do transactionFunc) (*adminv1.BulkResponse, error) {
 	if err := Check(in); err != nil {
 		return nil, err
 	}
@@ -45,11 +48,16 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 		if out.More = len(out.Items) == limit; out.More {
 			break
 		}
-		out.Items = append(out.Items, &adminv1.BulkItem{TxnId: w.GetTxnId(), State: stateOf(w)})
+		out.Items = append(out.Items, &adminv1.BulkItem{TxnId: w.GetTxnId(), State: statusState(w.GetState())})
 	}
 	if in.GetDryRun() || len(out.GetItems()) == 0 {
 		return out, nil
 	}
+	log, err := s.openLog()
+	if err != nil {
+		return nil, err
+	}
+	defer log.close()
 	op, err := s.Begin(ctx, in.GetReason(), action, fmt.Sprintf("%d transactions: %s", len(out.GetItems()), filterText(in.GetFilter())), nil)
 	if err != nil {
 		return nil, err
@@ -61,7 +69,7 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 			out.Items, out.More = out.Items[:i], true
 			break
 		}
-		if item.State, err = one(ctx, item.GetTxnId(), do); err != nil {
+		if item.State, err = log.bulkItem(ctx, item.GetTxnId(), do); err != nil {
 			failed++
 			item.Error = txn.AsError(err).ToProto()
 		}
@@ -69,25 +77,18 @@ func (s *Service) bulk(ctx context.Context, in *adminv1.BulkRequest, action stri
 	return out, s.End(ctx, op, fmt.Sprintf("%d done, %d failed", len(out.GetItems())-failed, failed))
 }
 
-// one acts on one of many. What does not end, in a partition that is paused say, does not
+// bulkItem acts on one of many. What does not end, in a partition that is paused say, does not
 // hold up the others: it was asked, and is told as what it is then.
-func one(ctx context.Context, id string, do act) (adminv1.TransactionStatus_State, error) {
+func (l *platformLog) bulkItem(ctx context.Context, id string, do transactionFunc) (adminv1.TransactionStatus_State, error) {
 	parsed, err := txn.ParseID(id)
 	if err != nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, itemTimeout)
 	defer cancel()
-	status, err := do(ctx, parsed)
-	return status.GetState(), err
-}
-
-func stateOf(w *adminv1.WaitingTransaction) adminv1.TransactionStatus_State {
-	switch w.GetState() {
-	case StateDelayed:
-		return adminv1.TransactionStatus_STATE_DELAYED
-	case StateStuck:
-		return adminv1.TransactionStatus_STATE_STUCK
+	t, err := do(l, ctx, parsed)
+	if err != nil {
+		return 0, err
 	}
-	return adminv1.TransactionStatus_STATE_RUNNING
+	return statusState(t.State()), nil
 }

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -34,18 +35,9 @@ const (
 	maxReason = 1000
 )
 
-// Further states of a transaction that the log tells of.
-const (
-	StateRunning   = "running"
-	StateCommitted = "committed"
-	StateAborted   = "aborted"
-	// StateUnknown is of one that the log has nothing of any more.
-	StateUnknown = "unknown"
-)
-
 // States returns those that a transaction in a list can have.
 func States() []string {
-	return []string{StateRunning, StateWaiting, StateDelayed, StateCalling, StateStuck, StateCommitted, StateAborted}
+	return []string{txnlog.StateRunning, txnlog.StateWaiting, txnlog.StateDelayed, txnlog.StateCalling, txnlog.StateStuck, txnlog.StateCommitted, txnlog.StateAborted}
 }
 
 // Kinds of topics whose records can be followed, and of those that can be purged.

@@ -43,7 +43,7 @@ func TestFeedWithin(t *testing.T) {
 		if err != nil || len(h.GetChanges()) != c.changes || h.GetIncomplete() != c.incomplete {
 			t.Errorf("%s: %v, %v", name, h, err)
 		}
-		last, err := l.lastChange(t.Context(), "thing", c.key, kafka.OffsetBeginning)
+		last, err := l.feed.lastChange(t.Context(), "thing", c.key, kafka.OffsetBeginning)
 		if err != nil || last.offset != c.offset {
 			t.Errorf("%s: the last change is %+v, %v", name, last, err)
 		}
@@ -51,7 +51,7 @@ func TestFeedWithin(t *testing.T) {
 	// From the watermark of a database on.
 	l.MaxFeed = 100
 	for from, want := range map[int64]int64{3: -1, 2: 2} {
-		if last, err := l.lastChange(t.Context(), "thing", "old", from); err != nil || last.offset != want {
+		if last, err := l.feed.lastChange(t.Context(), "thing", "old", from); err != nil || last.offset != want {
 			t.Errorf("from %d on: %+v, %v", from, last, err)
 		}
 	}

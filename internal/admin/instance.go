@@ -11,8 +11,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/jsonfield"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
-	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
-	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/sensitive"
@@ -20,20 +19,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// checkInstance refuses what cannot be an instance.
-func (s *Service) checkInstance(concern, key string) error {
-	if _, err := s.concern(concern); err != nil {
-		return err
-	}
-	if err := txnplan.CheckKey(key); err != nil {
-		return txn.Errorf(errcode.InvalidArgument, "%w", err)
-	}
-	return nil
-}
-
 // ListInstances implements adminv1.PlatformServiceServer.
 func (s *Service) ListInstances(ctx context.Context, in *adminv1.ListInstancesRequest) (*adminv1.ListInstancesResponse, error) {
-	if _, err := s.concern(in.GetConcern()); err != nil {
+	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
 	if s.List == nil {
@@ -87,12 +75,12 @@ func (t Types) searchable(concern, text string) error {
 // ShowInstance implements adminv1.PlatformServiceServer.
 func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequest) (*adminv1.InstanceView, error) {
 	concern, key := in.GetConcern(), in.GetKey()
-	if err := s.checkInstance(concern, key); err != nil {
+	if err := s.catalog.checkInstance(concern, key); err != nil {
 		return nil, err
 	}
 	// The watermark first, then the rows, then the feed: what a row has and the
 	// feed's part lacks cannot be.
-	from, err := s.watermark(ctx, concern, key)
+	from, err := s.feed.watermark(ctx, concern, key)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +104,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 	if !known {
 		from = kafka.OffsetBeginning
 	}
-	change, err := s.lastChange(ctx, concern, key, from)
+	change, err := s.feed.lastChange(ctx, concern, key, from)
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +128,7 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 		return nil, err
 	}
 	for _, w := range waiting {
-		if w.GetState() == StatePrepared {
+		if w.GetState() == txnlog.StatePrepared {
 			out.Holders = append(out.Holders, w)
 		} else {
 			out.Queue = append(out.Queue, w)
@@ -153,29 +141,6 @@ func (s *Service) ShowInstance(ctx context.Context, in *adminv1.ShowInstanceRequ
 		return nil, txn.Errorf(errcode.NotFound, "%s %q does not exist", concern, key)
 	}
 	return out, nil
-}
-
-// watermark returns how far the primary target has come in the partition of a key.
-func (s *Service) watermark(ctx context.Context, concern, key string) (int64, error) {
-	at := slices.IndexFunc(s.Databases, func(d Database) bool { return d.Primary })
-	if at < 0 {
-		return kafka.OffsetBeginning, nil
-	}
-	admin, err := kafka.NewAdmin(s.Log)
-	if err != nil {
-		return 0, err
-	}
-	defer admin.Close()
-	names := s.Router.Names()
-	tp := record.TopicPartition{Topic: names.StorageTopic(concern), Partition: record.PartitionFor([]byte(key), s.Router.Partitions(concern))}
-	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, s.Databases[at].Target), []record.TopicPartition{tp})
-	if err != nil {
-		return 0, unavailable(err)
-	}
-	if !positions[tp].IsGenuine() {
-		return kafka.OffsetBeginning, nil
-	}
-	return positions[tp].Offset, nil
 }
 
 // differences says in what a row differs from the committed state.

@@ -5,14 +5,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -23,7 +22,7 @@ func (s *Service) Pause(ctx context.Context, in *adminv1.PauseRequest) (*adminv1
 		return nil, err
 	}
 	scope := scopeOf(in.GetScope())
-	if err := s.checkScope(scope); err != nil {
+	if err := s.catalog.checkScope(scope); err != nil {
 		return nil, err
 	}
 	return s.pause(ctx, in.GetReason(), registry.ActionPause, scope)
@@ -84,50 +83,6 @@ func pauses(list []*rkcyv1.Operation) (out []*adminv1.PauseState) {
 	return out
 }
 
-func (s *Service) checkScope(scope *rkcyv1.PauseScope) error {
-	p := s.Router.Config()
-	if t := scope.GetTarget(); t != "" {
-		var known []string
-		for _, k := range p.GetConcerns() {
-			known = append(known, topology.Readers(p, k)...)
-		}
-		slices.Sort(known)
-		if known = slices.Compact(known); !slices.Contains(known, t) {
-			return txn.Errorf(errcode.InvalidArgument, "platform %s has no storage target or consumer %q%s; it has %s", p.GetName(), t,
-				suggest.Hint(t, known), strings.Join(known, ", "))
-		}
-		return nil
-	}
-	if name := scope.GetSchedule(); name != "" {
-		return checkNamed(p.GetName(), "schedule", p.GetSchedules(), name)
-	}
-	if name := scope.GetSource(); name != "" {
-		return checkNamed(p.GetName(), "source", p.GetSources(), name)
-	}
-	k, err := s.concern(scope.GetConcern())
-	if err != nil {
-		return err
-	}
-	if n := scope.GetPartition(); n >= k.GetPartitions() {
-		return txn.Errorf(errcode.InvalidArgument, "Concern %s has no partition %d; it has 0 to %d", k.GetName(), n, k.GetPartitions()-1)
-	}
-	return nil
-}
-
-// concern returns a Concern of the published version.
-func (s *Service) concern(name string) (*rkcyv1.ConcernConfig, error) {
-	p := s.Router.Config()
-	var known []string
-	for _, k := range p.GetConcerns() {
-		if k.GetName() == name {
-			return k, nil
-		}
-		known = append(known, k.GetName())
-	}
-	return nil, txn.Errorf(errcode.InvalidArgument, "platform %s has no Concern %q%s; it has %s", p.GetName(), name, suggest.Hint(name, known), strings.Join(known, ", ")).
-		With(errdetail.Concern, name)
-}
-
 // Skip implements adminv1.PlatformServiceServer.
 func (s *Service) Skip(ctx context.Context, in *adminv1.SkipRequest) (*adminv1.SkipResponse, error) {
 	if err := Check(in); err != nil {
@@ -161,7 +116,7 @@ func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.Skip
 		}
 		at, err := brokers.GroupPositions(ctx, names.StorageGroup(c.GetName(), name), partitionsOf(names.StorageTopic(c.GetName()), c.GetPartitions()))
 		if err != nil {
-			return nil, unavailable(err)
+			return nil, kafkalog.Unavailable(err)
 		}
 		for _, p := range at {
 			if note, _ := changehandler.ParseNote(p.Metadata); note.Failing > 0 {

@@ -25,13 +25,13 @@ func SplitProblem(problem string) (cause, remedy string) {
 }
 
 // command returns a command line of the application, quoted for use in a remedy.
-func (s *Service) command(args string) string {
-	return `"` + strings.TrimSpace(s.Program+" "+args) + `"`
+func (c *Config) command(args string) string {
+	return `"` + strings.TrimSpace(c.Program+" "+args) + `"`
 }
 
 // startRemedy returns the remedy for a role that is not running.
-func (s *Service) startRemedy(args string) string {
-	return fmt.Sprintf("start %s or %s; if it is running, read its log", s.command(args), s.command("run"))
+func (c *Config) startRemedy(args string) string {
+	return fmt.Sprintf("start %s or %s; if it is running, read its log", c.command(args), c.command("run"))
 }
 
 // stallProblems describes the stalls that live members have published. Several members can

@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -64,7 +65,7 @@ func (s *Service) purgeable(in *adminv1.PurgeRequest) ([]purgeable, error) {
 
 // Purge implements adminv1.PlatformServiceServer.
 func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1.PurgeResponse, error) {
-	if err := first(Check(in), s.checkConcern(in.GetConcern())); err != nil {
+	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	topics, err := s.purgeable(in)
@@ -81,7 +82,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	for _, t := range topics {
 		found, err := t.look(ctx, admin, time.Now())
 		if err != nil {
-			return nil, unavailable(err)
+			return nil, kafkalog.Unavailable(err)
 		}
 		for _, f := range found {
 			if f.GetTo() > f.GetFrom() {
@@ -105,7 +106,7 @@ func (s *Service) Purge(ctx context.Context, in *adminv1.PurgeRequest) (*adminv1
 	}
 	out.AuditId = op.GetId()
 	if err := admin.DeleteRecordsBefore(ctx, before); err != nil {
-		return nil, errors.Join(unavailable(err), s.End(ctx, op, "failed: "+err.Error()))
+		return nil, errors.Join(kafkalog.Unavailable(err), s.End(ctx, op, "failed: "+err.Error()))
 	}
 	return out, s.End(ctx, op, "done")
 }

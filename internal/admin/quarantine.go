@@ -11,6 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -27,7 +28,7 @@ const (
 
 // ListDeadLetters implements adminv1.PlatformServiceServer.
 func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLettersRequest) (*adminv1.ListDeadLettersResponse, error) {
-	if err := s.checkConcern(in.GetConcern()); err != nil {
+	if err := s.catalog.checkConcern(in.GetConcern()); err != nil {
 		return nil, err
 	}
 	_, newest, err := pageBounds(in.GetPageSize(), in.GetPageToken())
@@ -40,7 +41,12 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 			tps = append(tps, record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(c.GetName())})
 		}
 	}
-	from, until, err := s.span(ctx, tps, time.UnixMilli(in.GetSinceMs()))
+	log, err := s.openLog()
+	if err != nil {
+		return nil, err
+	}
+	defer log.close()
+	span, err := log.reader.Since(ctx, tps, time.UnixMilli(in.GetSinceMs()))
 	if err != nil {
 		return nil, err
 	}
@@ -50,8 +56,8 @@ func (s *Service) ListDeadLetters(ctx context.Context, in *adminv1.ListDeadLette
 	}
 	defer reader.Close()
 	var all []*adminv1.DeadLetter
-	for tp, begin := range from {
-		own, err := newestQuarantined(ctx, reader, NewDecoder(s.Types), tp, begin, until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
+	for tp, begin := range span.From {
+		own, err := newestQuarantined(ctx, reader, NewDecoder(s.Types), tp, begin, span.Until[tp], strings.ToLower(in.GetError()), newest+1) // whether there is a next page
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +117,7 @@ func newestQuarantined(ctx context.Context, reader *kafka.Reader, d *Decoder, tp
 			}
 			return nil
 		}); err != nil {
-			return nil, unavailable(err)
+			return nil, kafkalog.Unavailable(err)
 		}
 		if begin == from || len(list) >= newest {
 			return list, nil
@@ -124,7 +130,7 @@ func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRe
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	if _, err := s.concern(in.GetConcern()); err != nil {
+	if _, err := s.catalog.concern(in.GetConcern()); err != nil {
 		return nil, err
 	}
 	tp := record.TopicPartition{Topic: s.Router.Names().DeadLetterTopic(in.GetConcern())}
@@ -154,7 +160,7 @@ func (s *Service) GetDeadLetter(ctx context.Context, in *adminv1.GetDeadLetterRe
 	})
 	switch {
 	case err != nil && !errors.Is(err, errEnough):
-		return nil, unavailable(err)
+		return nil, kafkalog.Unavailable(err)
 	case found == nil:
 		return nil, txn.Errorf(errcode.NotFound, "the error topic of %s has no quarantined record at offset %d", in.GetConcern(), in.GetOffset())
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/engine/idempotency"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -176,6 +177,11 @@ func (d *Decoder) platformRecord(e *Record, r record.Record) {
 		e.What, e.Text = "fence", fmt.Sprintf("%d edges, by %s", len(k.Fence.GetEdges()), k.Fence.GetAuthor())
 	case *rkcyv1.PlatformRecord_Snapshot:
 		e.What, e.Text = "snapshot", "all that counts is repeated"
+	case *rkcyv1.PlatformRecord_RepartitionAbort:
+		e.What, e.Text = "repartition_abort", fmt.Sprintf("aborts repartitionings announced up to offset %d", k.RepartitionAbort.GetAnnouncement())
+	case *rkcyv1.PlatformRecord_ReaderStart:
+		e.What, e.Key = "reader_start", k.ReaderStart.GetGroup()
+		e.Text = fmt.Sprintf("has committed offsets in partitions %v of %s", k.ReaderStart.GetPartitions(), k.ReaderStart.GetTopic())
 	case *rkcyv1.PlatformRecord_Run:
 		e.What, e.Key, e.Text = "run", k.Run.GetSchedule(), fmt.Sprintf("%s, attempt %d", k.Run.GetId(), k.Run.GetAttempt())
 		if k.Run.GetEndedMs() > 0 {
@@ -329,7 +335,7 @@ func (d *Decoder) state(e *Record, r record.Record) {
 		e.Text = fmt.Sprintf("%s, attempt %d", accessText(k.Lock.GetAccess()), k.Lock.GetAttempt())
 	case *rkcyv1.StateRecord_SuspendedVisit:
 		d.visit(e, k.SuspendedVisit.GetVisit())
-		e.Key, e.What = k.SuspendedVisit.GetKey(), parkedState(k.SuspendedVisit)
+		e.Key, e.What = k.SuspendedVisit.GetKey(), txnlog.SuspendedState(k.SuspendedVisit)
 		if calls := CallsText(k.SuspendedVisit); calls != "" {
 			e.Text += ", " + calls
 		}
@@ -391,20 +397,6 @@ func (d *Decoder) quarantine(e *Record, m *rkcyv1.DeadLetter) {
 	}
 }
 
-func parkedState(p *rkcyv1.SuspendedVisit) string {
-	switch {
-	case p.GetStuck():
-		return StateStuck
-	case p.GetCall() != nil:
-		return StateCalling
-	case p.GetDueMs() > 0:
-		return StateDelayed
-	case p.GetPlaceholder():
-		return stateRestarting
-	}
-	return StateWaiting
-}
-
 func accessText(a rkcyv1.Access) string {
 	if a == rkcyv1.Access_ACCESS_READ {
 		return "shared"
@@ -418,7 +410,7 @@ func stateKeyText(key []byte) (text, id string) {
 	if len(key) == 0 {
 		return "", ""
 	}
-	kinds := map[byte]string{'h': "lock", 'p': StateWaiting, 'g': stateRestarting, 't': StateDelayed, 'i': "key_record", 'c': "cancel", 'r': "related"}
+	kinds := map[byte]string{'h': "lock", 'p': txnlog.StateWaiting, 'g': txnlog.StateRestarting, 't': txnlog.StateDelayed, 'i': "key_record", 'c': "cancel", 'r': "related"}
 	kind, ok := kinds[key[0]]
 	if !ok {
 		return fmt.Sprintf("key %q", key), ""

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -85,7 +86,7 @@ func (s *Service) Discard(ctx context.Context, in *adminv1.RedriveRequest) (*adm
 const answerReserve = time.Second
 
 func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, discard bool) (*adminv1.RedriveResponse, error) {
-	if err := first(Check(in), s.checkConcern(in.GetConcern())); err != nil {
+	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	if at, ok := ctx.Deadline(); ok {
@@ -94,7 +95,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 		defer cancel()
 	}
 	in = redriveDefaults(in)
-	d := &redriver{Service: s, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newErrorLog(s.Router.Config())}
+	d := &redriver{cfg: &s.Config, in: in, discard: discard, out: &adminv1.RedriveResponse{}, log: newErrorLog(s.Router.Config())}
 	var err error
 	if d.reader, err = kafka.NewReader(s.Log); err != nil {
 		return nil, err
@@ -144,7 +145,7 @@ func (s *Service) redrive(ctx context.Context, in *adminv1.RedriveRequest, disca
 
 // redriver goes through records.
 type redriver struct {
-	*Service
+	cfg      *Config
 	in       *adminv1.RedriveRequest
 	discard  bool
 	out      *adminv1.RedriveResponse
@@ -155,7 +156,7 @@ type redriver struct {
 }
 
 func (d *redriver) plan() plan {
-	return plan{router: d.Router, now: time.Now(), timeout: d.deadline()}
+	return plan{router: d.cfg.Router, now: time.Now(), timeout: d.deadline()}
 }
 
 func (d *redriver) deadline() time.Duration {
@@ -220,7 +221,7 @@ func (d *redriver) one(ctx context.Context, r *quarantined) (*adminv1.RedriveIte
 		item.Outcome, item.Error = outcome, why.Error()
 		return item, txn.ID{}, nil
 	}
-	note := &rkcyv1.Redrive{Offset: r.offset, Discarded: d.discard, Author: d.Author(ctx), Reason: d.in.GetReason()}
+	note := &rkcyv1.Redrive{Offset: r.offset, Discarded: d.discard, Author: d.cfg.Author(ctx), Reason: d.in.GetReason()}
 	id := txn.ID{}
 	if d.discard {
 		if r.done != nil {
@@ -291,7 +292,7 @@ func (d *redriver) act(ctx context.Context, r *quarantined, note *rkcyv1.Redrive
 		return refused, nil
 	}
 	if _, err := d.producer.Deliver(ctx, s.records).Wait(ctx); err != nil {
-		return nil, unavailable(fmt.Errorf("record %s may have been sent or not; redrive it again, which does nothing twice: %w", r.place(), err))
+		return nil, kafkalog.Unavailable(fmt.Errorf("record %s may have been sent or not; redrive it again, which does nothing twice: %w", r.place(), err))
 	}
 	failpoint.Hit(failpoint.RedriveSent)
 	note.Sent = true
@@ -308,7 +309,7 @@ func (d *redriver) tell(ctx context.Context, r *quarantined, note *rkcyv1.Redriv
 	}
 	last, err := d.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx)
 	if err != nil {
-		return 0, unavailable(fmt.Errorf("the note on record %s may have been written or not; try again: %w", r.place(), err))
+		return 0, kafkalog.Unavailable(fmt.Errorf("the note on record %s may have been written or not; try again: %w", r.place(), err))
 	}
 	at = last[record.TopicPartition{Topic: rec.Topic}]
 	return at, d.log.readPast(ctx, d.reader, rec.Topic, at+1)
@@ -364,14 +365,19 @@ func (d *redriver) awaitEnd(ctx context.Context, r, earlier *quarantined, id txn
 func (d *redriver) end(ctx context.Context, id txn.ID, limit time.Duration) (adminv1.TransactionStatus_State, error, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	s, err := d.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
+	log, err := d.cfg.openLog()
 	if err != nil {
 		return 0, nil, err
 	}
-	if s.GetError() != nil {
-		return s.GetState(), protocol.ErrorFromProto(s.GetError()), nil
+	defer log.close()
+	t, err := log.await(ctx, id)
+	if err != nil {
+		return 0, nil, err
 	}
-	return s.GetState(), nil, nil
+	if failure := t.Outcome.Response.GetError(); failure != nil {
+		return statusState(t.State()), protocol.ErrorFromProto(failure), nil
+	}
+	return statusState(t.State()), nil, nil
 }
 
 // settings are fields of requests that say how something is done, not with what.

@@ -12,6 +12,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -233,7 +234,7 @@ func (l *errorLog) readPast(ctx context.Context, reader *kafka.Reader, topic str
 		return nil
 	})
 	if err != nil {
-		return unavailable(err)
+		return kafkalog.Unavailable(err)
 	}
 	l.next[topic] = max(l.next[topic], end)
 	return nil

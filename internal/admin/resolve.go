@@ -13,6 +13,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -27,11 +28,12 @@ const (
 
 // resolution is the state of one transaction that is being resolved.
 type resolution struct {
-	logSearch
-	id txn.ID
+	service *Service
+	log     *platformLog
+	id      txn.ID
 	// at lists the transaction's locks, waiting visits and running idempotency record.
-	at      []*adminv1.WaitingTransaction
-	outcome outcome
+	at       []*adminv1.WaitingTransaction
+	decision txnlog.Decision
 	// change is a change that the transaction committed, or nil. retained is set if the response topic
 	// reaches back to its submission. Both are looked up only if the outcome is not sufficient.
 	change   *rkcyv1.Change
@@ -44,12 +46,12 @@ func (s *Service) ResolveTransaction(ctx context.Context, in *adminv1.ResolveTra
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	search, err := s.newLogSearch()
+	log, err := s.openLog()
 	if err != nil {
 		return nil, err
 	}
-	defer search.admin.Close()
-	r := &resolution{logSearch: search}
+	defer log.close()
+	r := &resolution{service: s, log: log}
 	r.id, _ = txn.ParseID(in.GetId()) // Check has parsed it
 	if in.GetDryRun() {
 		return r.run(ctx, in)
@@ -85,7 +87,7 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	default:
 		return nil, r.reject("has no recorded outcome", "read the runbook partition-stalled, then choose --commit or --abort")
 	}
-	if committed := r.outcome.committed > 0; in.GetCommit() && !committed || in.GetAbort() && committed {
+	if committed := r.decision.Committed > 0; in.GetCommit() && !committed || in.GetAbort() && committed {
 		return nil, r.reject("has a recorded outcome that contradicts the choice", "run the command without --commit and --abort")
 	}
 	out.Result, out.Evidence = r.result(), r.evidence
@@ -95,12 +97,12 @@ func (r *resolution) run(ctx context.Context, in *adminv1.ResolveTransactionRequ
 	}
 	sent, err := r.send(ctx)
 	if err == nil {
-		err = r.awaitProcessed(ctx, sent)
+		err = r.log.awaitProcessed(ctx, sent)
 	}
 	return out, err
 }
 
-func (r *resolution) result() string { return choose(r.outcome.committed > 0, "committed", "aborted") }
+func (r *resolution) result() string { return choose(r.decision.Committed > 0, "committed", "aborted") }
 
 // reject returns an error that includes the evidence.
 func (r *resolution) reject(why, remedy string) error {
@@ -114,17 +116,17 @@ func (r *resolution) addEvidence(format string, args ...any) {
 // gather reads the state of the transaction and all evidence for its outcome.
 func (r *resolution) gather(ctx context.Context) (err error) {
 	r.evidence, r.change = nil, nil
-	if r.at, err = r.whereabouts(ctx, r.id); err != nil || len(r.at) == 0 {
+	if err = r.readWaits(ctx); err != nil || len(r.at) == 0 {
 		return err
 	}
 	// The whole topic is read, so that clock skew cannot hide a response.
-	logged, err := r.loggedResponses(ctx, []txn.ID{r.id}, time.UnixMilli(0))
+	logged, err := r.log.reader.Outcomes(ctx, []txn.ID{r.id}, time.Time{})
 	if err != nil {
 		return err
 	}
-	responses, historyErr := r.addHistory(ctx, r.id, logged[r.id])
-	r.outcome = outcomeOf(responses)
-	switch final := r.outcome.final; {
+	historyErr := r.log.addHistory(ctx, r.id, logged[r.id])
+	r.decision = logged[r.id].Decision
+	switch final := r.decision.Response; {
 	case final == nil:
 		r.addEvidence("no response shows how it ended")
 	case final.GetError() == nil:
@@ -135,7 +137,7 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 	if r.recorded() {
 		return nil
 	}
-	if r.retained, err = r.responsesRetained(ctx, r.id); err != nil {
+	if r.retained, err = r.log.reader.ResponsesRetained(ctx, r.id); err != nil {
 		return err
 	}
 	switch {
@@ -144,21 +146,30 @@ func (r *resolution) gather(ctx context.Context) (err error) {
 	case historyErr != nil:
 		return txn.Errorf(errcode.Unavailable, "the outcome of transaction %s may be in the history, which cannot be read; start the primary database", r.id)
 	default:
-		r.addEvidence("its response may have been deleted, and the history %s", choose(r.History == nil, "was not searched", "has none"))
+		r.addEvidence("its response may have been deleted, and the history %s", choose(r.service.History == nil, "was not searched", "has none"))
 	}
-	var place string
-	if r.change, place, err = r.findChange(ctx, r.id); r.change != nil {
-		r.addEvidence("attempt %d committed a change at %s", r.change.GetAttempt(), place)
-	} else {
+	err = r.log.reader.Entries(ctx, r.id, txnlog.KindStorage, func(e *txnlog.Entry) error {
+		r.change = e.Change
+		r.addEvidence("attempt %d committed a change at %s[%d]@%d", e.Change.GetAttempt(), e.Topic, e.Partition, e.Offset)
+		return txnlog.ErrStop
+	})
+	if r.change == nil {
 		r.addEvidence("the storage topics have no change by it")
 	}
 	return err
 }
 
+// readWaits sets r.at.
+func (r *resolution) readWaits(ctx context.Context) error {
+	waits, err := r.log.reader.WaitsOf(ctx, r.id)
+	r.at = r.service.Types.describeWaits(waits)
+	return err
+}
+
 // recorded reports whether the outcome is sufficient to release everything that the transaction has.
 func (r *resolution) recorded() bool {
-	return r.outcome.final != nil && !slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
-		return at.GetState() != stateKeyRunning && (at.GetState() != StatePrepared || r.outcome.marker(r.id, at.GetAttempt()) == nil)
+	return r.decision.Response != nil && !slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
+		return at.GetState() != txnlog.StateKeyRunning && (at.GetState() != txnlog.StatePrepared || r.decision.Marker(r.id, at.GetAttempt()) == nil)
 	})
 }
 
@@ -168,16 +179,16 @@ func (r *resolution) recorded() bool {
 // That no response was found proves nothing while a visit can still run. So the transaction is cancelled in all
 // partitions first. Once they have processed the cancel, it either has a response or can never commit.
 func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
-	all := r.partitions(r.Router.Names().ProcessTopic)
+	all := r.log.topics.Layout().Partitions(txnlog.KindProcess)
 	recheck := func() error {
-		if err := r.awaitProcessed(ctx, all); err != nil {
+		if err := r.log.awaitProcessed(ctx, all); err != nil {
 			return err
 		}
 		if err := r.gather(ctx); err != nil || r.recorded() {
 			return err
 		}
 		if len(r.at) == 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how", r.id, r.command("txn show "+r.id.String()))
+			return txn.Errorf(errcode.FailedPrecondition, "transaction %s ended during the check; %s shows how", r.id, r.service.command("txn show "+r.id.String()))
 		}
 		return r.checkChoice(in.GetCommit())
 	}
@@ -188,10 +199,8 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 		return err
 	}
 	if !in.GetDryRun() {
-		// The cancel outlives the deadline, after which partitions reject the transaction anyway.
-		expires := max(r.Now().UnixMilli(), r.id.Time().UnixMilli()) + (txn.MaxTimeout + clockSkew).Milliseconds()
-		cancel := &rkcyv1.ProcessRecord_Cancel{Cancel: &rkcyv1.Cancel{TxnId: r.id[:], ExpiresMs: expires}}
-		if err := r.tellAll(ctx, r.id, &rkcyv1.ProcessRecord{Kind: cancel}); err != nil {
+		submitted := time.UnixMilli(max(r.service.Now().UnixMilli(), r.id.Time().UnixMilli()))
+		if err := r.log.broadcastCancel(ctx, r.id, submitted); err != nil {
 			return err
 		}
 		if err := recheck(); err != nil || r.recorded() {
@@ -202,7 +211,7 @@ func (r *resolution) force(ctx context.Context, in *adminv1.ResolveTransactionRe
 }
 
 func (r *resolution) checkUnpaused(ctx context.Context) error {
-	state, err := r.state(ctx)
+	state, err := r.service.state(ctx)
 	if err != nil {
 		return err
 	}
@@ -217,9 +226,9 @@ func (r *resolution) checkUnpaused(ctx context.Context) error {
 // checkChoice returns an error if the evidence contradicts a commit or an abort.
 func (r *resolution) checkChoice(commit bool) error {
 	for _, at := range r.at {
-		if at.GetState() != StatePrepared && at.GetState() != stateKeyRunning {
+		if at.GetState() != txnlog.StatePrepared && at.GetState() != txnlog.StateKeyRunning {
 			return r.reject(fmt.Sprintf("is still waiting (%s) at %s %q", at.GetState(), at.GetConcern(), at.GetKey()),
-				"wait for it, or end it with "+r.command("txn cancel "+r.id.String()))
+				"wait for it, or end it with "+r.service.command("txn cancel "+r.id.String()))
 		}
 	}
 	switch {
@@ -235,7 +244,7 @@ func (r *resolution) checkChoice(commit bool) error {
 // is binding, so a resolution that was interrupted, or runs twice at once, cannot send both kinds of markers.
 func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionRequest) error {
 	const commitFormat = "commit attempt %d"
-	prefix, decision := "transaction "+r.id.String()+": ", "abort"
+	prefix, choice := "transaction "+r.id.String()+": ", "abort"
 	if in.GetCommit() {
 		attempt := r.change.GetAttempt()
 		if r.change == nil {
@@ -243,38 +252,38 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 				attempt = max(attempt, at.GetAttempt())
 			}
 		}
-		decision = fmt.Sprintf(commitFormat, max(attempt, 1))
+		choice = fmt.Sprintf(commitFormat, max(attempt, 1))
 	}
 	if !in.GetDryRun() {
-		op, err := r.Begin(ctx, in.GetReason(), actionDecide, prefix+decision, nil)
+		op, err := r.service.Begin(ctx, in.GetReason(), actionDecide, prefix+choice, nil)
 		if err == nil {
-			err = r.End(ctx, op, "recorded")
+			err = r.service.End(ctx, op, "recorded")
 		}
 		if err != nil {
 			return err
 		}
 	}
-	state, err := r.state(ctx)
+	state, err := r.service.state(ctx)
 	if err != nil {
 		return err
 	}
 	for _, op := range state.Operations {
 		if first, ok := strings.CutPrefix(op.GetSubject(), prefix); ok && op.GetAction() == actionDecide {
-			decision = first
-			r.addEvidence("%s decided to %s", op.GetAuthor(), decision)
+			choice = first
+			r.addEvidence("%s decided to %s", op.GetAuthor(), choice)
 			break
 		}
 	}
 	failure := txn.Errorf(errcode.Aborted, "an operator aborted the transaction; nothing took effect")
-	r.outcome = outcome{abortedThrough: math.MaxUint32}
-	if attempt := uint32(0); decision != "abort" {
-		if _, err := fmt.Sscanf(decision, commitFormat, &attempt); err != nil {
-			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", decision, err)
+	r.decision = txnlog.Decision{AbortedThrough: math.MaxUint32}
+	if attempt := uint32(0); choice != "abort" {
+		if _, err := fmt.Sscanf(choice, commitFormat, &attempt); err != nil {
+			return txn.Errorf(errcode.Internal, "decision %q in the audit log: %w", choice, err)
 		}
 		failure = txn.Errorf(errcode.FailedPrecondition, "the request took effect, but its response was lost")
-		r.outcome = outcome{abortedThrough: attempt - 1, committed: attempt, cut: r.change.GetReadEpoch()}
+		r.decision = txnlog.Decision{AbortedThrough: attempt - 1, Committed: attempt, ReadEpoch: r.change.GetReadEpoch()}
 	}
-	r.outcome.final = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
+	r.decision.Response = &rkcyv1.Response{TxnId: r.id[:], Error: failure.ToProto()}
 	if !r.recorded() {
 		return r.reject("has a lock of an attempt after the one that committed", "this is a bug; please report it")
 	}
@@ -284,7 +293,7 @@ func (r *resolution) decide(ctx context.Context, in *adminv1.ResolveTransactionR
 // send sends the markers and then the outcome for the idempotency record, which answers waiting retries. It
 // returns the partitions that it has written to. r.recorded must be true.
 func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, err error) {
-	producer, err := kafka.NewProducer(r.Log)
+	producer, err := kafka.NewProducer(r.service.Log)
 	if err != nil {
 		return nil, err
 	}
@@ -294,9 +303,9 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 		attempt uint32 // 0 for the idempotency record
 	}
 	done := map[target]bool{}
-	for _, state := range []string{StatePrepared, stateKeyRunning} {
+	for _, state := range []string{txnlog.StatePrepared, txnlog.StateKeyRunning} {
 		for _, at := range r.at {
-			to := target{r.processPartition(at), at.GetAttempt()}
+			to := target{r.service.catalog.processPartition(at), at.GetAttempt()}
 			if at.GetState() != state || done[to] {
 				continue
 			}
@@ -317,16 +326,12 @@ func (r *resolution) send(ctx context.Context) (sent []record.TopicPartition, er
 
 // release returns the message that ends a lock or a running idempotency record.
 func (r *resolution) release(at *adminv1.WaitingTransaction) *rkcyv1.ProcessRecord {
-	if at.GetState() == StatePrepared {
-		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: r.outcome.marker(r.id, at.GetAttempt())}}
+	if at.GetState() == txnlog.StatePrepared {
+		return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Marker{Marker: r.decision.Marker(r.id, at.GetAttempt())}}
 	}
-	response := proto.CloneOf(r.outcome.final)
+	response := proto.CloneOf(r.decision.Response)
 	response.Txn, response.EndedMs = nil, 0
 	return &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Outcome{Outcome: &rkcyv1.Outcome{Key: at.GetKey(), Response: response}}}
-}
-
-func (s *Service) processPartition(at *adminv1.WaitingTransaction) record.TopicPartition {
-	return record.TopicPartition{Topic: s.Router.Names().ProcessTopic(at.GetConcern()), Partition: at.GetPartition()}
 }
 
 // ResolveLocks resolves the transactions that have locks in the given process partitions and whose outcome is
@@ -335,40 +340,40 @@ func (s *Service) processPartition(at *adminv1.WaitingTransaction) record.TopicP
 // It does not commit a lock on one of the parents, the Concerns that others refer to: an update about a child
 // has to arrive before that marker, and may have been lost with it.
 func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition, parents []string) error {
-	search, err := s.newLogSearch()
+	log, err := s.openLog()
 	if err != nil {
 		return err
 	}
-	defer search.admin.Close()
-	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StatePrepared}})
+	defer log.close()
+	locks, err := s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
 	if err != nil {
 		return err
 	}
 	var ids []txn.ID // oldest first
 	for _, lock := range locks {
-		if id, err := txn.ParseID(lock.GetTxnId()); err == nil && slices.Contains(tps, s.processPartition(lock)) && !slices.Contains(ids, id) {
+		if id, err := txn.ParseID(lock.GetTxnId()); err == nil && slices.Contains(tps, s.catalog.processPartition(lock)) && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
 	if len(ids) == 0 {
 		return nil
 	}
-	logged, err := search.loggedResponses(ctx, ids, ids[0].Time().Add(-clockSkew))
+	logged, err := log.reader.Outcomes(ctx, ids, ids[0].Time().Add(-txnlog.ClockSkew))
 	if err != nil {
 		return err
 	}
 	// Markers are sent before their response. A lock that outlasts this wait has lost its marker.
-	if err := search.awaitProcessed(ctx, tps); err != nil {
+	if err := log.awaitProcessed(ctx, tps); err != nil {
 		return err
 	}
-	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{StatePrepared}}); err != nil {
+	if locks, err = s.waiting(ctx, &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}}); err != nil {
 		return err
 	}
 	var errs []error
 	for _, id := range ids {
 		if slices.ContainsFunc(locks, func(lock *adminv1.WaitingTransaction) bool { return lock.GetTxnId() == id.String() }) {
-			responses, err := search.addHistory(ctx, id, logged[id])
-			r := &resolution{logSearch: search, id: id, outcome: outcomeOf(responses)}
+			err := log.addHistory(ctx, id, logged[id])
+			r := &resolution{service: s, log: log, id: id, decision: logged[id].Decision}
 			errs = append(errs, err, r.runUnattended(ctx, parents))
 		}
 	}
@@ -377,23 +382,23 @@ func (s *Service) ResolveLocks(ctx context.Context, tps []record.TopicPartition,
 
 // runUnattended resolves the transaction if that needs no operator.
 func (r *resolution) runUnattended(ctx context.Context, parents []string) (err error) {
-	if r.outcome.final == nil {
+	if r.decision.Response == nil {
 		return nil
 	}
-	if r.at, err = r.whereabouts(ctx, r.id); err != nil || len(r.at) == 0 || !r.recorded() {
+	if err = r.readWaits(ctx); err != nil || len(r.at) == 0 || !r.recorded() {
 		return err
 	}
 	if slices.ContainsFunc(r.at, func(at *adminv1.WaitingTransaction) bool {
-		return at.GetState() == StatePrepared && at.GetAttempt() == r.outcome.committed && slices.Contains(parents, at.GetConcern())
+		return at.GetState() == txnlog.StatePrepared && at.GetAttempt() == r.decision.Committed && slices.Contains(parents, at.GetConcern())
 	}) {
 		return nil
 	}
-	op, err := r.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
+	op, err := r.service.Begin(ctx, "a lock has outlived its transaction", actionResolve, "transaction "+r.id.String(), nil)
 	if err != nil {
 		return err
 	}
 	if _, err := r.send(ctx); err != nil {
 		return err
 	}
-	return r.End(ctx, op, r.result())
+	return r.service.End(ctx, op, r.result())
 }

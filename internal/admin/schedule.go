@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -50,18 +49,6 @@ func (s *Service) RunSchedule(ctx context.Context, in *adminv1.RunScheduleReques
 	return &adminv1.ListSchedulesResponse{
 		Schedules: slices.DeleteFunc(s.schedules(state), func(x *adminv1.ScheduleStatus) bool { return x.GetName() != in.GetSchedule() }),
 	}, nil
-}
-
-// checkNamed refuses a name that nothing in a list has.
-func checkNamed[M interface{ GetName() string }](platform, kind string, list []M, name string) error {
-	var known []string
-	for _, c := range list {
-		known = append(known, c.GetName())
-	}
-	if slices.Contains(known, name) {
-		return nil
-	}
-	return txn.Errorf(errcode.InvalidArgument, "platform %s has no %s %q%s", platform, kind, name, suggest.Hint(name, known))
 }
 
 // schedules returns how all of them are.

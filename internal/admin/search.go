@@ -10,7 +10,9 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/base/suggest"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -22,12 +24,12 @@ import (
 const maxSteps = 64
 
 // endedStates are those that a transaction in the history can have.
-var endedStates = []string{StateCommitted, StateAborted, StateStuck}
+var endedStates = []string{txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateStuck}
 
 // SearchTransactions implements adminv1.PlatformServiceServer.
 func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTransactionsRequest) (*adminv1.SearchTransactionsResponse, error) {
 	size, err := PageSize(in.GetPageSize())
-	if err := first(err, Check(in), s.checkConcern(in.GetConcern())); err != nil {
+	if err := first(err, Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return nil, err
 	}
 	if s.History == nil {
@@ -66,7 +68,7 @@ func (s *Service) SearchTransactions(ctx context.Context, in *adminv1.SearchTran
 	for {
 		found, next, err := s.History.Search(ctx, q)
 		if err != nil {
-			return nil, unavailable(err)
+			return nil, kafkalog.Unavailable(err)
 		}
 		for i, e := range found {
 			if s.has(e, in.GetText()) {
@@ -152,14 +154,14 @@ func endedActivity(e history.Ended) *adminv1.Activity {
 // Outcomes says what became of each step of a transaction, "" while it goes on.
 func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, results []*rkcyv1.StepResult) []string {
 	out := make([]string, len(t.GetSteps()))
-	if state == StateCommitted {
+	if state == txnlog.StateCommitted {
 		for i := range out {
 			if out[i] = "done"; i < len(results) && results[i].GetSkipped() {
 				out[i] = "skipped"
 			}
 		}
 	}
-	if state != StateAborted && state != StateStuck {
+	if state != txnlog.StateAborted && state != txnlog.StateStuck {
 		return out
 	}
 	details, saga := failure.GetDetails(), txnplan.IsSaga(t)
@@ -191,7 +193,7 @@ func Outcomes(t *rkcyv1.Transaction, state string, failure *rkcyv1.Error, result
 				out[i] = "kept"
 			case step.GetAccess() == rkcyv1.Access_ACCESS_READ || step.GetCompensation() == "":
 				out[i] = "done"
-			case state == StateStuck:
+			case state == txnlog.StateStuck:
 				out[i] = "to be undone"
 			default:
 				out[i] = "undone"
@@ -228,10 +230,10 @@ func Summary(t *adminv1.TransactionTrace) string {
 		}
 	}
 	switch t.GetState() {
-	case StateCommitted:
+	case txnlog.StateCommitted:
 		return what + " took effect on " + count(len(changed), "instance") + "."
-	case StateAborted, StateStuck:
-	case StateUnknown:
+	case txnlog.StateAborted, txnlog.StateStuck:
+	case txnlog.StateUnknown:
 		return what + ": what came of it is not known any more."
 	default:
 		return what + " has not ended; it is " + t.GetState() + "."
@@ -246,7 +248,7 @@ func Summary(t *adminv1.TransactionTrace) string {
 			text += choose(len(steps) == 1, " Step ", " Steps ") + strings.Join(steps, ", ") + choose(len(steps) == 1, " was ", " were ") + o.text + "."
 		}
 	}
-	if t.GetState() == StateStuck {
+	if t.GetState() == txnlog.StateStuck {
 		text += " It waits for somebody to try again: " + t.GetError().GetDetails()[errdetail.CompensationError] + "."
 	}
 	return text

@@ -64,12 +64,13 @@ type Database struct {
 	Problems func(ctx context.Context, published *rkcyv1.PlatformConfig) ([]string, error)
 }
 
-// Service implements adminv1.PlatformServiceServer and adminv1.TransactionServiceServer.
+// Service implements adminv1.PlatformServiceServer.
 // It is safe for concurrent use; every call opens connections of its own.
 type Service struct {
 	adminv1.UnimplementedPlatformServiceServer
-	adminv1.UnimplementedTransactionServiceServer
 	Config
+	catalog catalog
+	feed    changeFeed
 }
 
 // New returns a service. It talks to nobody yet.
@@ -80,7 +81,9 @@ func New(cfg Config) *Service {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	return &Service{Config: cfg}
+	s := &Service{Config: cfg, catalog: catalog{cfg.Router}}
+	s.feed = changeFeed{&s.Config, s.catalog}
+	return s
 }
 
 // state reads the platform topic.
@@ -90,22 +93,4 @@ func (s *Service) state(ctx context.Context) (*registry.State, error) {
 		err = txn.Errorf(errcode.NotFound, "nothing is published")
 	}
 	return state, err
-}
-
-// checkConcern refuses a Concern that is not published; "" stands for all.
-func (s *Service) checkConcern(name string) error {
-	if name == "" {
-		return nil
-	}
-	_, err := s.concern(name)
-	return err
-}
-
-// unavailable marks errors of brokers that could not be asked. What brokers do not allow
-// says so, and does not get better by trying again.
-func unavailable(err error) error {
-	if kafka.IsDenied(err) {
-		return err
-	}
-	return txn.Errorf(errcode.Unavailable, "%w", err)
 }

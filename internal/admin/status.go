@@ -15,6 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -33,7 +35,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	complete := len(out.GetProblems()) == 0
 	brokers, err := l.admin.Brokers(ctx)
 	if err != nil {
-		return nil, unavailable(err)
+		return nil, kafkalog.Unavailable(err)
 	}
 	out.Brokers = int32(brokers) //nolint:gosec // few
 	// Each of them takes connections of its own, whose time is most of it.
@@ -61,7 +63,7 @@ func (s *Service) GetStatus(ctx context.Context, _ *adminv1.GetStatusRequest) (*
 	out.Members, out.Pauses = members(l.state.Members(), l.state, l.alive), pauses(l.state.Pauses)
 	for _, w := range l.waiting {
 		out.Waiting[w.GetState()]++
-		if w.GetState() != StateDelayed && w.GetState() != StateCalling && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
+		if w.GetState() != txnlog.StateDelayed && w.GetState() != txnlog.StateCalling && (out.GetOldestOpen() == nil || w.GetSubmittedMs() < out.GetOldestOpen().GetSubmittedMs()) {
 			out.OldestOpen = w
 		}
 	}
@@ -200,7 +202,7 @@ func (l *looker) measure(ctx context.Context) error {
 	l.at.numbers, l.at.newest = map[string]map[record.TopicPartition]uint64{}, map[record.TopicPartition]uint64{}
 	var err error
 	if l.at.groups, err = l.admin.DescribeGroups(ctx, groups); err != nil {
-		return unavailable(err)
+		return kafkalog.Unavailable(err)
 	}
 	for group, tps := range of {
 		if isConsumer, readsChanges := consumers[group]; readsChanges {
@@ -209,18 +211,18 @@ func (l *looker) measure(ctx context.Context) error {
 			l.at.committed[group], err = l.admin.GroupOffsets(ctx, group, tps)
 		}
 		if err != nil {
-			return unavailable(err)
+			return kafkalog.Unavailable(err)
 		}
 	}
 	if len(all) == 0 {
 		return nil
 	}
 	if l.at.low, err = l.admin.LowWatermarks(ctx, all); err != nil {
-		return unavailable(err)
+		return kafkalog.Unavailable(err)
 	}
 	// The end comes last, so that it is not below the others.
 	if l.at.end, err = l.admin.EndOffsets(ctx, all); err != nil {
-		return unavailable(err)
+		return kafkalog.Unavailable(err)
 	}
 	return l.count(ctx)
 }
@@ -256,7 +258,7 @@ func (s *Service) looker(ctx context.Context) (*looker, error) {
 	l := &looker{service: s, admin: admin}
 	if l.topics, err = admin.Topics(ctx); err != nil {
 		admin.Close()
-		return nil, unavailable(err)
+		return nil, kafkalog.Unavailable(err)
 	}
 	if l.reader, err = kafka.NewReader(s.Log); err != nil {
 		admin.Close()
@@ -356,7 +358,7 @@ func (l *looker) count(ctx context.Context) error {
 		return nil
 	})
 	if err = errors.Join(err, ctx.Err()); err != nil {
-		return unavailable(err)
+		return kafkalog.Unavailable(err)
 	}
 	return nil
 }

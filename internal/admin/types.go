@@ -85,6 +85,16 @@ func (t Types) result(concern, command string) proto.Message {
 	return nil
 }
 
+// InstanceName returns the name of a Concern's message, or "" if the Concern is unknown.
+func (t Types) InstanceName(concern string) protoreflect.FullName {
+	return proto.MessageName(t.instance(concern))
+}
+
+// ResultName returns the name of a command's result message, or "" if the command is unknown.
+func (t Types) ResultName(concern, command string) protoreflect.FullName {
+	return proto.MessageName(t.result(concern, command))
+}
+
 // commands returns the names of a Concern's commands.
 func (t Types) commands(concern string) []string {
 	return append(slices.Sorted(maps.Keys(t[concern].Payload)), txn.CommandCreate, txn.CommandUpdate, txn.CommandRead, txn.CommandDelete)

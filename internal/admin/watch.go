@@ -6,8 +6,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -17,45 +15,12 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
-	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
-
-// topic returns the topic that a name stands for.
-func (s *Service) topic(name string) (string, error) {
-	names := s.Router.Names()
-	platform, environment, _, _, _, full := topology.ParseTopic(name)
-	if p := s.Router.Config(); full && platform == p.GetName() && environment == p.GetEnvironment() {
-		return name, nil
-	}
-	switch name {
-	case "platform":
-		return names.PlatformTopic(), nil
-	case "config":
-		return names.ConfigTopic(), nil
-	case "response":
-		return names.ResponseTopic(), nil
-	}
-	concern, kind, dotted := strings.Cut(name, ".")
-	if dotted {
-		if _, err := s.concern(concern); err != nil {
-			return "", err
-		}
-	}
-	switch topology.Kind(kind) { //nolint:exhaustive // others are not of a Concern
-	case topology.KindProcess:
-		return names.ProcessTopic(concern), nil
-	case topology.KindState:
-		return names.StateTopic(concern), nil
-	case topology.KindStorage:
-		return names.StorageTopic(concern), nil
-	case topology.KindDeadLetter:
-		return names.DeadLetterTopic(concern), nil
-	}
-	return "", invalid("topic", "%q is not a topic; allowed are its name, platform, config, response, and CONCERN.process, .state, .storage, .dead-letter", name)
-}
 
 // errEnough ends a read that has found what it looked for.
 var errEnough = errors.New("enough")
@@ -65,7 +30,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	if err := Check(in); err != nil {
 		return nil, err
 	}
-	topic, err := s.topic(in.GetTopic())
+	topic, err := s.catalog.topic(in.GetTopic())
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +66,7 @@ func (s *Service) ReadRecords(ctx context.Context, in *adminv1.ReadRecordsReques
 	})
 	switch {
 	case err != nil && !errors.Is(err, errEnough):
-		return nil, unavailable(err)
+		return nil, kafkalog.Unavailable(err)
 	case len(out.GetRecords()) == 0 && next >= 0:
 		return nil, txn.Errorf(errcode.NotFound, "there is no record at offset %d any more; the next one is at %d", in.GetOffset(), next)
 	case len(out.GetRecords()) == 0:
@@ -119,7 +84,7 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	defer admin.Close()
 	topics, err := admin.Topics(ctx)
 	if err != nil {
-		return 0, 0, unavailable(err)
+		return 0, 0, kafkalog.Unavailable(err)
 	}
 	switch n, exists := topics[tp.Topic]; {
 	case !exists:
@@ -129,11 +94,11 @@ func (s *Service) bounds(ctx context.Context, tp record.TopicPartition) (low, en
 	}
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
-		return 0, 0, unavailable(err)
+		return 0, 0, kafkalog.Unavailable(err)
 	}
 	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
 	if err != nil {
-		return 0, 0, unavailable(err)
+		return 0, 0, kafkalog.Unavailable(err)
 	}
 	return lows[tp], ends[tp], nil
 }
@@ -167,30 +132,25 @@ func (f *follower) wants(e *Record) bool {
 // in order of time, with once in order of time. When the router learns of another version, it goes on with the topics of
 // that.
 func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerStreamingServer[adminv1.WatchedRecord]) error {
-	if err := first(Check(in), s.checkConcern(in.GetConcern())); err != nil {
+	if err := first(Check(in), s.catalog.checkConcern(in.GetConcern())); err != nil {
 		return err
 	}
-	ctx, config, since := out.Context(), s.Router.Config(), time.Time{}
-	if in.GetSinceMs() > 0 {
-		since = time.UnixMilli(in.GetSinceMs())
-	} else if id, err := txn.ParseID(in.GetTxnId()); err == nil {
-		since = id.Time().Add(-clockSkew)
-	}
-	from, until, err := s.span(ctx, s.watched(in), since)
+	log, err := kafkalog.Open(kafkalog.Config{Kafka: s.Log, Router: s.Router, Batch: true})
 	if err != nil {
 		return err
 	}
-	reader, err := kafka.NewReader(s.Log)
+	defer log.Close()
+	ctx, layout := out.Context(), log.Layout()
+	start, err := watchRange(ctx, log, s.catalog.watched(in), in)
 	if err != nil {
 		return err
 	}
-	defer reader.Close()
 	decoder, picked := NewDecoder(s.Types), follower{filter: in, followed: map[string]bool{}}
 	decode := decoder.Brief
 	if in.GetDetails() {
 		decode = decoder.Decode
 	}
-	next := maps.Clone(from)
+	next := maps.Clone(start.From)
 	var once order.Once
 	send, flush := out.Send, func() error { return nil }
 	if in.GetOnce() {
@@ -213,18 +173,18 @@ func (s *Service) WatchRecords(in *adminv1.WatchRecordsRequest, out grpc.ServerS
 	}
 	_ = out.SendHeader(metadata.MD{})
 	if in.GetOnce() {
-		if err := reader.FollowMany(ctx, from, until, take); err != nil {
+		if err := log.Read(ctx, start.From, start.Until, take); err != nil {
 			return err
 		}
 		return flush()
 	}
 	for {
-		err := s.whilePublished(ctx, config, func(ctx context.Context) error { return reader.FollowMany(ctx, maps.Clone(next), nil, take) })
+		err := log.Follow(ctx, layout, maps.Clone(next), take)
 		if err != nil || ctx.Err() != nil {
 			return err
 		}
-		config = s.Router.Config()
-		if err := s.moveOn(ctx, in, reader, next, take); err != nil {
+		layout = log.Layout()
+		if err := switchPartitions(ctx, log, s.catalog.watched(in), next, take); err != nil {
 			return err
 		}
 	}
@@ -254,66 +214,40 @@ func inOrder(send func(*adminv1.WatchedRecord) error) (add func(*adminv1.Watched
 	}, flush
 }
 
-// lookPause is how often a watch looks for another version.
-const lookPause = 200 * time.Millisecond
-
-// whilePublished does something until another configuration is published.
-func (s *Service) whilePublished(ctx context.Context, config *rkcyv1.PlatformConfig, do func(context.Context) error) error {
-	ctx, stop := context.WithCancel(ctx)
-	var looking sync.WaitGroup
-	defer looking.Wait()
-	defer stop()
-	looking.Go(func() {
-		tick := time.NewTicker(lookPause)
-		defer tick.Stop()
-		for s.Router.Config() == config {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-			}
-		}
-		stop()
-	})
-	return do(ctx)
+// watchRange returns the records that a watch sends before it waits for new ones.
+func watchRange(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, in *adminv1.WatchRecordsRequest) (txnlog.Range, error) {
+	reader := txnlog.Reader{Log: log}
+	if in.GetSinceMs() > 0 {
+		return reader.Since(ctx, tps, time.UnixMilli(in.GetSinceMs()))
+	}
+	if id, err := txn.ParseID(in.GetTxnId()); err == nil {
+		return reader.Since(ctx, tps, id.Time().Add(-txnlog.ClockSkew))
+	}
+	all, err := reader.Since(ctx, tps, time.Time{})
+	return txnlog.Range{From: all.Until, Until: all.Until}, err
 }
 
-// moveOn makes next, which says where every partition goes on, one of the topics that
-// are published now: new ones from their beginning. What is left of others comes first.
-func (s *Service) moveOn(ctx context.Context, in *adminv1.WatchRecordsRequest, reader *kafka.Reader, next map[record.TopicPartition]int64, take func([]record.Record) error) error {
-	watched := map[record.TopicPartition]bool{}
-	for _, tp := range s.watched(in) {
-		watched[tp] = true
-	}
-	left := map[record.TopicPartition]int64{}
-	for tp, at := range next {
-		if !watched[tp] {
-			left[tp] = at
-		}
-	}
-	if len(left) > 0 {
-		admin, err := kafka.NewAdmin(s.Log)
-		if err != nil {
-			return err
-		}
-		defer admin.Close()
-		until, err := admin.EndOffsets(ctx, slices.Collect(maps.Keys(left)))
-		if err != nil {
-			return unavailable(err)
-		}
-		if err := reader.FollowMany(ctx, left, until, take); err != nil {
-			return err
-		}
-	}
-	for tp := range left {
-		delete(next, tp)
-	}
-	for tp := range watched {
+// switchPartitions changes the offsets in next to the given partitions. It first reads the remaining
+// records of the partitions that it removes. New partitions start at their beginning.
+func switchPartitions(ctx context.Context, log txnlog.Log, tps []record.TopicPartition, next txnlog.Offsets, take func([]record.Record) error) error {
+	retired := maps.Clone(next)
+	for _, tp := range tps {
+		delete(retired, tp)
 		if _, known := next[tp]; !known {
 			next[tp] = kafka.OffsetBeginning
 		}
 	}
-	return nil
+	if len(retired) == 0 {
+		return nil
+	}
+	until, err := log.End(ctx, slices.Collect(maps.Keys(retired)))
+	if err == nil {
+		err = log.Read(ctx, retired, until, take)
+	}
+	for tp := range until {
+		delete(next, tp)
+	}
+	return err
 }
 
 // byTime sorts records by time, and leaves those of one partition in order even
@@ -336,46 +270,4 @@ func byTime(batch []record.Record) {
 		sorted[i] = batch[at]
 	}
 	copy(batch, sorted)
-}
-
-// span returns where partitions were at a time, the zero time being now, and where they end.
-func (s *Service) span(ctx context.Context, tps []record.TopicPartition, since time.Time) (from, until map[record.TopicPartition]int64, err error) {
-	admin, err := kafka.NewAdmin(s.Log)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer admin.Close()
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	if until, err = admin.EndOffsets(ctx, tps); err == nil && since.IsZero() {
-		return until, until, nil
-	}
-	if err == nil {
-		from, err = admin.OffsetsSince(ctx, tps, since)
-	}
-	if err != nil {
-		return nil, nil, unavailable(err)
-	}
-	return from, until, nil
-}
-
-func (s *Service) watched(in *adminv1.WatchRecordsRequest) []record.TopicPartition {
-	var tps []record.TopicPartition
-	add := func(kind topology.Kind, topic string, partitions int32) {
-		if len(in.GetKinds()) > 0 && !slices.Contains(in.GetKinds(), string(kind)) {
-			return
-		}
-		for p := range partitions {
-			tps = append(tps, record.TopicPartition{Topic: topic, Partition: p})
-		}
-	}
-	p, names := s.Router.Config(), s.Router.Names()
-	for _, c := range p.GetConcerns() {
-		add(topology.KindProcess, names.ProcessTopic(c.GetName()), c.GetPartitions())
-		add(topology.KindState, names.StateTopic(c.GetName()), c.GetPartitions())
-		add(topology.KindStorage, names.StorageTopic(c.GetName()), c.GetPartitions())
-		add(topology.KindDeadLetter, names.DeadLetterTopic(c.GetName()), 1)
-	}
-	add(topology.KindResponse, names.ResponseTopic(), p.GetEdgeSlots())
-	return tps
 }

@@ -14,10 +14,10 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/terminal"
 	"github.com/rocketcycle/rocketcycle/internal/cli/edgecmd"
 	"github.com/rocketcycle/rocketcycle/internal/node"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -219,7 +219,7 @@ func unknownTransaction(out proto.Message) error {
 	id := ""
 	switch t := out.(type) {
 	case *adminv1.TransactionTrace:
-		if len(t.GetRecords()) == 0 && t.GetState() == admin.StateUnknown {
+		if len(t.GetRecords()) == 0 && t.GetState() == txnlog.StateUnknown {
 			id = t.GetTxnId()
 		}
 	case *adminv1.TransactionStatus:

@@ -16,6 +16,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/auth"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
@@ -54,7 +55,7 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 		c.Databases = append(c.Databases, d)
 	}
 	if db := targets[primary.GetName()]; db != nil {
-		c.History, c.Named = historyOf(db), a.named(db)
+		c.History, c.Named = history.TableIn(db), a.keySearch(db).Expand
 		c.List = func(ctx context.Context, in *adminv1.ListInstancesRequest, each func(string, *rkcyv1.Instance)) (next, missingIndex string, err error) {
 			return listInstances(ctx, db, platform, in, each)
 		}
@@ -168,8 +169,10 @@ func author(ctx context.Context) string {
 func (n *Node) adminServices() []edge.Service {
 	return []edge.Service{
 		{
-			Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, func(s *admin.Service) any { return transactions{s, n.results, n.push} }),
-			OpenAPI:  adminv1.OpenAPI,
+			Register: n.admin.Register(&adminv1.TransactionService_ServiceDesc, func(s *admin.Service) any {
+				return &admin.TransactionService{Platform: s, Cache: n.results, Steps: n.push.Steps}
+			}),
+			OpenAPI: adminv1.OpenAPI,
 		},
 		{
 			Register: n.admin.Register(&adminv1.PlatformService_ServiceDesc, func(s *admin.Service) any { return s }),

@@ -23,6 +23,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -121,7 +122,7 @@ func (w *lossyWorld) lose(concern string, match func(*rkcyv1.ProcessRecord) bool
 
 func (w *lossyWorld) lockHolders() (ids []string) {
 	w.t.Helper()
-	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{admin.StatePrepared}})
+	list, err := w.operator.ListTransactions(w.t.Context(), &adminv1.ListTransactionsRequest{States: []string{txnlog.StatePrepared}})
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -153,7 +153,7 @@ func (l *load) nextVersion(a *arena, upgrade func()) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	ops := admin.New(admin.Config{Log: a.stream(), Router: router})
-	s, err := ops.WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
+	s, err := (&admin.TransactionService{Platform: ops}).WaitTransaction(ctx, &adminv1.WaitTransactionRequest{Id: id.String()})
 	must(err)
 	if s.GetState() != adminv1.TransactionStatus_STATE_ABORTED || s.GetError().GetCode() != errcode.Unimplemented {
 		t.Fatalf("a transaction of the next version: %v", s)

@@ -228,7 +228,7 @@ func TestCommandLine(t *testing.T) {
 	id := delayed(t, w, time.Now().Add(time.Minute)).String()
 	await(t, p, id, adminv1.TransactionStatus_STATE_DELAYED)
 	for _, c := range []struct{ command, want string }{
-		{"status", "DELAYED"}, {"cancel", "CANCELLED"}, {"wait", "CANCELLED"}, {"status", "REFUSED"},
+		{"status", "DELAYED"}, {"cancel", "CANCELLED"}, {"wait", "CANCELLED"}, {"status", "STATE_ABORTED"},
 	} {
 		if out, err := run("txn", c.command, id); err != nil || !strings.Contains(out, c.want) {
 			t.Errorf("%s: %v\n%s", c.command, err, out)

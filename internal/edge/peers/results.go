@@ -11,12 +11,11 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
 const (
-	// lookupTimeout is how long Status waits for other edges.
+	// lookupTimeout is how long Find waits for other edges.
 	lookupTimeout = 150 * time.Millisecond
 	// hedgeDelay is how long Wait relies on the edges alone before it also reads the log.
 	hedgeDelay = 500 * time.Millisecond
@@ -36,17 +35,16 @@ type Results struct {
 // Hits returns the number of lookups that a result cache has served.
 func (r *Results) Hits() uint64 { return r.hits.Load() }
 
-// Status returns the outcome of a transaction, or nil if no edge knows it.
-func (r *Results) Status(ctx context.Context, id txn.ID) *adminv1.TransactionStatus {
+// Find returns the final response of a transaction, or nil if no edge has it.
+func (r *Results) Find(ctx context.Context, id txn.ID) *rkcyv1.Response {
 	response := r.Cache.Find(id)
 	if response == nil {
 		response = r.findRemote(ctx, id)
 	}
-	if response == nil {
-		return nil
+	if response != nil {
+		r.hits.Add(1)
 	}
-	r.hits.Add(1)
-	return statusOf(id, response)
+	return response
 }
 
 // findRemote calls the other edges concurrently, and returns as soon as one has the response.
@@ -87,15 +85,16 @@ func (r *Results) edges() (ids []string) {
 }
 
 // Wait waits for a transaction to finish. It first waits on the local cache and on the other edges.
-// It calls fromLog as soon as none of them knows the transaction, or after hedgeDelay.
-func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Context) (*adminv1.TransactionStatus, error)) (*adminv1.TransactionStatus, error) {
+// It calls fromLog as soon as none of them knows the transaction, or after hedgeDelay. If fromLog
+// returns first, Wait returns a nil response and its error.
+func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Context) error) (*rkcyv1.Response, error) {
 	type outcome struct {
-		status  *adminv1.TransactionStatus
-		err     error
-		fromLog bool
+		response *rkcyv1.Response
+		err      error
+		fromLog  bool
 	}
 	if response := r.Cache.Find(id); response != nil {
-		return statusOf(id, response), nil
+		return response, nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	outcomes := make(chan outcome, maxLookupEdges+2) // room for every edge, the local cache and the log
@@ -111,7 +110,7 @@ func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Cont
 				outcomes <- outcome{}
 				return
 			}
-			outcomes <- outcome{status: statusOf(id, response)}
+			outcomes <- outcome{response: response}
 		})
 	}
 	waitOn(func() (*rkcyv1.Response, error) { return r.Cache.Result(ctx, id, true, func() error { return nil }) })
@@ -120,8 +119,7 @@ func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Cont
 	}
 	readLog := sync.OnceFunc(func() {
 		wg.Go(func() {
-			status, err := fromLog(ctx)
-			outcomes <- outcome{status, err, true}
+			outcomes <- outcome{err: fromLog(ctx), fromLog: true}
 		})
 	})
 	hedge := time.NewTimer(hedgeDelay)
@@ -132,24 +130,15 @@ func (r *Results) Wait(ctx context.Context, id txn.ID, fromLog func(context.Cont
 			readLog()
 		case o := <-outcomes:
 			if o.fromLog {
-				return o.status, o.err
+				return nil, o.err
 			}
-			if o.status != nil {
+			if o.response != nil {
 				r.hits.Add(1)
-				return o.status, nil
+				return o.response, nil
 			}
 			if pending--; pending == 0 {
 				readLog()
 			}
 		}
 	}
-}
-
-// statusOf returns the status of a transaction that finished with response r.
-func statusOf(id txn.ID, r *rkcyv1.Response) *adminv1.TransactionStatus {
-	out := &adminv1.TransactionStatus{Id: id.String(), State: adminv1.TransactionStatus_STATE_ABORTED, Error: r.GetError(), Attempts: r.GetAttempts()}
-	if r.GetError() == nil {
-		out.State, out.Results = adminv1.TransactionStatus_STATE_COMMITTED, r.GetResults()
-	}
-	return out
 }

@@ -9,11 +9,11 @@
 //
 // All events are derived from the log, so every edge reports the same events:
 //
-//	process topics, responses ─► transactions ─► track ─► watcher
+//	process topics, responses ─► transactions ─► txnlog.Progress ─► watcher
 //	storage topics ───────────► instances ────► topic ──► subscriber
 //
 // Each edge reads a topic once for all its clients, and only while it has clients. An event sent to
 // many clients is encoded once.
 //
-// The package imports edge and txn. It must access the log only through the Log interface.
+// The package imports edge, txn and txnlog. It must access the log only through the Log interface.
 package push

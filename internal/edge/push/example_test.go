@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 )
 
-// Serve an edge whose clients can watch transactions and instances. Package internal/node provides
+// Serve an edge whose clients can watch transactions and instances. Package kafkalog provides
 // the Log.
 func Example() {
 	_ = func(ctx context.Context, log push.Log, own edge.Service) error {

@@ -15,6 +15,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,14 +38,14 @@ type instances struct {
 	cfg Config
 	// The feed's mutex guards topics and used.
 	topics map[address]*topic
-	used   map[Partition]int // number of topics per partition
+	used   map[record.TopicPartition]int // number of topics per partition
 	// catchUps is a semaphore that limits concurrent catch-up reads of the log.
 	catchUps chan struct{}
 }
 
 // address locates an instance's changes in the log.
 type address struct {
-	Partition
+	record.TopicPartition
 	key string
 }
 
@@ -88,8 +90,8 @@ type subscriber struct {
 }
 
 func newInstances(log Log, cfg Config, logger *slog.Logger) *instances {
-	h := &instances{feed: newFeed(log, logger), cfg: cfg, topics: map[address]*topic{}, used: map[Partition]int{}, catchUps: make(chan struct{}, scanSlots)}
-	h.take, h.moved = h.record, h.refresh
+	h := &instances{feed: newFeed(log, logger), cfg: cfg, topics: map[address]*topic{}, used: map[record.TopicPartition]int{}, catchUps: make(chan struct{}, scanSlots)}
+	h.take, h.moved = h.handle, h.refresh
 	return h
 }
 
@@ -108,13 +110,13 @@ func (h *instances) end() {
 // position returns the token with which a client resumes after offset. It includes a checksum of
 // the topic and partition, so it becomes invalid when the instance moves to another generation of
 // the Concern's topics.
-func position(p Partition, offset int64) string {
-	return fmt.Sprintf("%08x-%d", crc32.ChecksumIEEE([]byte(fmt.Sprint(p.Topic, "/", p.Index))), offset)
+func position(p record.TopicPartition, offset int64) string {
+	return fmt.Sprintf("%08x-%d", crc32.ChecksumIEEE([]byte(fmt.Sprint(p.Topic, "/", p.Partition))), offset)
 }
 
 // parsePosition returns the offset in a position. ok is false if the position belongs to another
 // partition.
-func parsePosition(p Partition, text string) (offset int64, ok bool, err error) {
+func parsePosition(p record.TopicPartition, text string) (offset int64, ok bool, err error) {
 	sum, number, found := strings.Cut(text, "-")
 	offset, bad := strconv.ParseInt(number, 10, 64)
 	if !found || bad != nil || offset < -1 || len(sum) != 8 {
@@ -123,14 +125,13 @@ func parsePosition(p Partition, text string) (offset int64, ok bool, err error) 
 	return offset, text == position(p, offset), nil
 }
 
-// record handles a storage-topic record: it publishes the change or schedules its publication. mu
-// must be held.
-func (h *instances) record(r Record) {
-	t := h.topics[address{r.Partition, string(r.Key)}]
-	if t == nil || r.Number != 0 && r.Number <= t.number {
+// handle publishes the change in a storage record, or schedules its publication. mu must be held.
+func (h *instances) handle(r *record.Record) {
+	t := h.topics[address{txnlog.LocationOf(r).TopicPartition, string(r.Key)}]
+	if t == nil || r.Sequence != 0 && r.Sequence <= t.number {
 		return
 	}
-	t.number = r.Number
+	t.number = r.Sequence
 	c := h.change(t.concern, r)
 	if c == nil {
 		return
@@ -191,13 +192,13 @@ func (s *subscriber) look() {
 
 // change decodes a storage-topic record. It returns nil for a malformed record, which the storage
 // workers report.
-func (h *instances) change(concern string, r Record) *change {
+func (h *instances) change(concern string, r *record.Record) *change {
 	m := &rkcyv1.Change{}
 	if proto.Unmarshal(r.Value, m) != nil {
 		return nil
 	}
 	e := &edgev1.InstanceEvent{
-		Kind: edgev1.InstanceEvent_CHANGED, Position: position(r.Partition, r.Offset), Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
+		Kind: edgev1.InstanceEvent_CHANGED, Position: position(txnlog.LocationOf(r).TopicPartition, r.Offset), Version: m.GetAfter().GetVersion(), Time: timestamppb.New(r.Time),
 	}
 	if id, err := protocol.IDFromBytes(m.GetTxnId()); err == nil {
 		e.TxnId = id.String()
@@ -227,7 +228,7 @@ func (c *change) prepare() {
 // held.
 func (h *instances) refresh() {
 	for at, t := range h.topics {
-		if p, err := h.log.Changes(t.concern, at.key); err == nil && p == at.Partition {
+		if p, err := h.log.Changes(t.concern, at.key); err == nil && p == at.TopicPartition {
 			continue
 		}
 		for s := range t.subs {
@@ -246,40 +247,40 @@ func errMoved() error {
 func (h *instances) join(ctx context.Context, concern string, at address) (*topic, *subscriber, int64, error) {
 	end := int64(-1)
 	h.mu.Lock()
-	if _, reading := h.next[at.Partition]; !reading {
+	if _, reading := h.next[at.TopicPartition]; !reading {
 		h.mu.Unlock()
 		look, cancel := context.WithTimeout(ctx, lookupTimeout)
 		defer cancel()
-		_, ends, err := h.log.Bounds(look, []Partition{at.Partition})
+		ends, err := h.log.End(look, []record.TopicPartition{at.TopicPartition})
 		if err != nil {
 			return nil, nil, 0, unavailable(err)
 		}
-		end = ends[at.Partition]
+		end = ends[at.TopicPartition]
 		h.mu.Lock()
 	}
 	defer h.mu.Unlock()
 	// The instance may have moved, and refresh may have run, since the caller looked up its
 	// partition.
-	if p, err := h.log.Changes(concern, at.key); err != nil || p != at.Partition {
+	if p, err := h.log.Changes(concern, at.key); err != nil || p != at.TopicPartition {
 		return nil, nil, 0, errMoved()
 	}
 	t := h.topics[at]
 	if t == nil {
 		t = &topic{at: at, concern: concern, subs: map[*subscriber]bool{}}
 		h.topics[at] = t
-		h.used[at.Partition]++
+		h.used[at.TopicPartition]++
 	}
-	if _, reading := h.next[at.Partition]; !reading {
+	if _, reading := h.next[at.TopicPartition]; !reading {
 		if end < 0 { // the feed dropped the partition after the check above
 			h.drop(t)
 			return nil, nil, 0, txn.Errorf(errcode.Unavailable, "the log reader for this partition has just stopped; try again")
 		}
-		h.next[at.Partition] = end
+		h.next[at.TopicPartition] = end
 		h.kick()
 	}
 	s := &subscriber{wake: make(chan struct{}, 1)}
 	t.subs[s] = true
-	return t, s, h.next[at.Partition], nil
+	return t, s, h.next[at.TopicPartition], nil
 }
 
 func (h *instances) leave(t *topic, s *subscriber) {
@@ -298,9 +299,9 @@ func (h *instances) drop(t *topic) {
 		t.timer = nil
 	}
 	delete(h.topics, t.at)
-	if h.used[t.at.Partition]--; h.used[t.at.Partition] == 0 {
-		delete(h.used, t.at.Partition)
-		delete(h.next, t.at.Partition)
+	if h.used[t.at.TopicPartition]--; h.used[t.at.TopicPartition] == 0 {
+		delete(h.used, t.at.TopicPartition)
+		delete(h.next, t.at.TopicPartition)
 		h.kick()
 	}
 }
@@ -337,11 +338,16 @@ func (h *instances) wait(ctx context.Context, s *subscriber, has uint64) (c *cha
 func (h *instances) since(ctx context.Context, concern string, at address, from, until int64) (last *change, n uint64, err error) {
 	look, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	first, end, err := h.log.Bounds(look, []Partition{at.Partition})
+	tps := []record.TopicPartition{at.TopicPartition}
+	first, err := h.log.Start(look, tps)
 	if err != nil {
 		return nil, 0, unavailable(err)
 	}
-	if from < first[at.Partition] || from > end[at.Partition] {
+	end, err := h.log.End(look, tps)
+	if err != nil {
+		return nil, 0, unavailable(err)
+	}
+	if from < first[at.TopicPartition] || from > end[at.TopicPartition] {
 		return nil, 0, positionExpired()
 	}
 	if from >= until {
@@ -356,13 +362,13 @@ func (h *instances) since(ctx context.Context, concern string, at address, from,
 		return nil, 0, context.Cause(ctx)
 	}
 	number := uint64(0)
-	err = h.log.Read(ctx, map[Partition]int64{at.Partition: from}, map[Partition]int64{at.Partition: until}, func(batch []Record) error {
+	err = h.log.Read(ctx, txnlog.Offsets{at.TopicPartition: from}, txnlog.Offsets{at.TopicPartition: until}, func(batch []record.Record) error {
 		for _, r := range batch {
-			if string(r.Key) != at.key || r.Offset >= until || r.Number != 0 && r.Number <= number {
+			if string(r.Key) != at.key || r.Offset >= until || r.Sequence != 0 && r.Sequence <= number {
 				continue
 			}
-			number = r.Number
-			if c := h.change(concern, r); c != nil {
+			number = r.Sequence
+			if c := h.change(concern, &r); c != nil {
 				last = c
 				n++
 			}

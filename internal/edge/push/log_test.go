@@ -3,6 +3,7 @@ package push_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"testing"
 	"time"
@@ -10,7 +11,8 @@ import (
 	"go.uber.org/goleak"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -19,22 +21,24 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
-	process = []push.Partition{{Topic: "a.process"}, {Topic: "a.process", Index: 1}}
-	answers = push.Partition{Topic: "response"}
-	changes = push.Partition{Topic: "a.storage"}
+	process = []record.TopicPartition{{Topic: "a.process"}, {Topic: "a.process", Partition: 1}}
+	answers = record.TopicPartition{Topic: "response"}
+	changes = record.TopicPartition{Topic: "a.storage"}
 )
 
 // fakeLog is an in-memory log.
 type fakeLog struct {
 	mu      sync.Mutex
-	records map[push.Partition][]push.Record
-	first   map[push.Partition]int64
+	records map[record.TopicPartition][]record.Record
+	first   txnlog.Offsets
 	// storage is the current partition for changes.
-	storage push.Partition
+	storage record.TopicPartition
 	// asked, if set, runs once at the end of the next call to Changes.
 	asked       func()
 	more        chan struct{} // closed and replaced on every append
 	moved       chan struct{} // closed when the layout changes
+	layout      *txnlog.Layout
+	layouts     map[*txnlog.Layout]chan struct{} // the value of moved for each layout
 	unavailable error
 	follows     int
 	reads       int
@@ -45,8 +49,8 @@ type fakeLog struct {
 
 func newLog() *fakeLog {
 	return &fakeLog{
-		records: map[push.Partition][]push.Record{}, first: map[push.Partition]int64{}, storage: changes,
-		more: make(chan struct{}), moved: make(chan struct{}),
+		records: map[record.TopicPartition][]record.Record{}, first: txnlog.Offsets{}, storage: changes,
+		more: make(chan struct{}), moved: make(chan struct{}), layouts: map[*txnlog.Layout]chan struct{}{},
 	}
 }
 
@@ -61,12 +65,12 @@ func (l *fakeLog) age(at time.Time) {
 	}
 }
 
-func (l *fakeLog) append(p push.Partition, key, value []byte) { l.number(p, key, value, 0) }
+func (l *fakeLog) append(p record.TopicPartition, key, value []byte) { l.number(p, key, value, 0) }
 
-func (l *fakeLog) number(p push.Partition, key, value []byte, number uint64) {
+func (l *fakeLog) number(p record.TopicPartition, key, value []byte, number uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.records[p] = append(l.records[p], push.Record{Partition: p, Number: number, Offset: int64(len(l.records[p])), Next: int64(len(l.records[p])) + 1, Time: time.Now(), Key: key, Value: value})
+	l.records[p] = append(l.records[p], record.Record{Topic: p.Topic, Partition: p.Partition, Sequence: number, Offset: int64(len(l.records[p])), Time: time.Now(), Key: key, Value: value})
 	close(l.more)
 	l.more = make(chan struct{})
 }
@@ -107,10 +111,6 @@ func (l *fakeLog) numbered(t testing.TB, key string, version, number uint64) {
 	l.number(at, []byte(key), raw, number)
 }
 
-func (l *fakeLog) Transactions() ([]push.Partition, []push.Partition) {
-	return process, []push.Partition{answers}
-}
-
 // move moves the changes of Concern "a" to another partition. A running Follow does not return
 // until notice is called.
 func (l *fakeLog) move() (notice func()) {
@@ -122,7 +122,7 @@ func (l *fakeLog) move() (notice func()) {
 	return func() { close(before) }
 }
 
-func (l *fakeLog) Changes(concern, _ string) (push.Partition, error) {
+func (l *fakeLog) Changes(concern, _ string) (record.TopicPartition, error) {
 	l.mu.Lock()
 	if asked := l.asked; asked != nil {
 		l.asked = nil
@@ -130,15 +130,15 @@ func (l *fakeLog) Changes(concern, _ string) (push.Partition, error) {
 	}
 	defer l.mu.Unlock()
 	if concern != "a" {
-		return push.Partition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
+		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "no Concern %q", concern)
 	}
 	return l.storage, nil
 }
 
-func (l *fakeLog) Since(_ context.Context, list []push.Partition, at time.Time) (map[push.Partition]int64, error) {
+func (l *fakeLog) Since(_ context.Context, list []record.TopicPartition, at time.Time) (txnlog.Offsets, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := map[push.Partition]int64{}
+	out := txnlog.Offsets{}
 	for _, p := range list {
 		out[p] = int64(len(l.records[p]))
 		for _, r := range l.records[p] {
@@ -151,17 +151,23 @@ func (l *fakeLog) Since(_ context.Context, list []push.Partition, at time.Time) 
 	return out, l.unavailable
 }
 
-func (l *fakeLog) Bounds(_ context.Context, list []push.Partition) (first, end map[push.Partition]int64, err error) {
+func (l *fakeLog) Start(context.Context, []record.TopicPartition) (txnlog.Offsets, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	first, end = map[push.Partition]int64{}, map[push.Partition]int64{}
-	for _, p := range list {
-		first[p], end[p] = l.first[p], int64(len(l.records[p]))
-	}
-	return first, end, l.unavailable
+	return maps.Clone(l.first), l.unavailable
 }
 
-func (l *fakeLog) take(from, until map[push.Partition]int64) (out []push.Record, more <-chan struct{}) {
+func (l *fakeLog) End(_ context.Context, list []record.TopicPartition) (txnlog.Offsets, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	end := txnlog.Offsets{}
+	for _, p := range list {
+		end[p] = int64(len(l.records[p]))
+	}
+	return end, l.unavailable
+}
+
+func (l *fakeLog) take(from, until txnlog.Offsets) (out []record.Record, more <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for p, offset := range from {
@@ -177,7 +183,7 @@ func (l *fakeLog) take(from, until map[push.Partition]int64) (out []push.Record,
 	return out, l.more
 }
 
-func (l *fakeLog) Read(ctx context.Context, from, until map[push.Partition]int64, fn func([]push.Record) error) error {
+func (l *fakeLog) Read(ctx context.Context, from, until txnlog.Offsets, fn func([]record.Record) error) error {
 	l.mu.Lock()
 	l.reads++
 	l.reading++
@@ -200,16 +206,23 @@ func (l *fakeLog) Read(ctx context.Context, from, until map[push.Partition]int64
 	return fn(batch)
 }
 
-func (l *fakeLog) Layout() any {
+// Layout returns a new layout for each value of l.moved.
+func (l *fakeLog) Layout() *txnlog.Layout {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.moved
+	if l.layouts[l.layout] != l.moved {
+		l.layout = txnlog.NewLayout(
+			txnlog.Topic{Name: process[0].Topic, Kind: txnlog.KindProcess, Partitions: 2},
+			txnlog.Topic{Name: answers.Topic, Kind: txnlog.KindResponse, Partitions: 1})
+		l.layouts[l.layout] = l.moved
+	}
+	return l.layout
 }
 
-func (l *fakeLog) Follow(ctx context.Context, layout any, from map[push.Partition]int64, fn func([]push.Record) error) error {
+func (l *fakeLog) Follow(ctx context.Context, layout *txnlog.Layout, from txnlog.Offsets, fn func([]record.Record) error) error {
 	l.mu.Lock()
 	l.follows++
-	moved, unavailable := layout.(chan struct{}), l.unavailable
+	moved, unavailable := l.layouts[layout], l.unavailable
 	l.mu.Unlock()
 	if unavailable != nil {
 		return unavailable

@@ -1,6 +1,8 @@
 package push
 
 import (
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -12,9 +14,9 @@ const (
 
 // cachedRecord is an undecoded log record together with its transaction ID.
 type cachedRecord struct {
-	Record
-	id       txn.ID
-	response bool
+	record.Record
+	id   txn.ID
+	kind txnlog.Kind
 }
 
 // memory holds the most recent log records, indexed by transaction ID.

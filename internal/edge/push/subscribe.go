@@ -7,6 +7,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
@@ -22,18 +23,18 @@ func (s *Service) Subscribe(in *edgev1.SubscribeRequest, out grpc.ServerStreamin
 		return txn.Errorf(errcode.InvalidArgument, "unknown content value %d", in.GetContent())
 	}
 	at := address{key: in.GetKey()}
-	if at.Partition, err = s.partition(h, in); err != nil {
+	if at.TopicPartition, err = s.partition(h, in); err != nil {
 		return err
 	}
 	return h.instances.subscribe(out.Context(), in, at, out.SendMsg)
 }
 
-func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (Partition, error) {
+func (s *Service) partition(h *hubs, in *edgev1.SubscribeRequest) (record.TopicPartition, error) {
 	if in.GetConcern() == "" || s.cfg.InstanceType(in.GetConcern()) == "" {
-		return Partition{}, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", in.GetConcern())
+		return record.TopicPartition{}, txn.Errorf(errcode.Unimplemented, "there is no Concern %q", in.GetConcern())
 	}
 	if err := txnplan.CheckKey(in.GetKey()); err != nil {
-		return Partition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
+		return record.TopicPartition{}, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	return h.instances.log.Changes(in.GetConcern(), in.GetKey())
 }
@@ -43,7 +44,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 	of := in.GetConcern()
 	var after int64
 	if in.GetAfter() != "" {
-		offset, ok, err := parsePosition(at.Partition, in.GetAfter())
+		offset, ok, err := parsePosition(at.TopicPartition, in.GetAfter())
 		if err != nil {
 			return err
 		}
@@ -73,7 +74,7 @@ func (h *instances) subscribe(ctx context.Context, in *edgev1.SubscribeRequest, 
 	}
 	seen := uint64(0) // the version sent in the CURRENT event, if any
 	if in.GetAfter() == "" {
-		if seen, err = h.current(ctx, in, position(at.Partition, from-1), send); err != nil {
+		if seen, err = h.current(ctx, in, position(at.TopicPartition, from-1), send); err != nil {
 			return err
 		}
 	} else {

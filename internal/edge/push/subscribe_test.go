@@ -14,6 +14,7 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/gateway"
 	"github.com/rocketcycle/rocketcycle/internal/edge/push"
+	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
@@ -327,7 +328,7 @@ func TestSubscribeRejectsInvalidRequests(t *testing.T) {
 
 	// Repartition the Concern.
 	log.mu.Lock()
-	log.storage = push.Partition{Topic: "a.storage.2"}
+	log.storage = record.TopicPartition{Topic: "a.storage.2"}
 	close(log.moved)
 	log.moved = make(chan struct{})
 	log.mu.Unlock()

@@ -2,14 +2,14 @@ package push
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/codes"
 
-	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
@@ -20,8 +20,6 @@ const (
 	startBack = 10 * time.Second
 	// linger is the time for which the feed keeps reading after the last watch has ended.
 	linger = 30 * time.Second
-	// skew is the maximum tolerated clock skew between edges and processors.
-	skew = time.Minute
 	// lookupTimeout bounds an offset lookup or a read of an instance.
 	lookupTimeout = 15 * time.Second
 	// scanSlots limits concurrent scans of the log, separately for watches and subscriptions.
@@ -44,11 +42,11 @@ type transactions struct {
 	starting sync.Mutex
 
 	// The feed's mutex guards the remaining fields.
-	responses map[Partition]bool
-	memory    memory
-	watchers  map[txn.ID]map[*watcher]bool
-	users     int
-	idle      *time.Timer
+	layout   *txnlog.Layout
+	memory   memory
+	watchers map[txn.ID]map[*watcher]bool
+	users    int
+	idle     *time.Timer
 }
 
 // watcher queues the undelivered records of one watch.
@@ -63,7 +61,7 @@ func newTransactions(log Log, retention time.Duration, logger *slog.Logger) *tra
 		feed: newFeed(log, logger), retention: retention, scanSlots: make(chan struct{}, scanSlots),
 		memory: newMemory(), watchers: map[txn.ID]map[*watcher]bool{},
 	}
-	h.take, h.moved = h.record, h.refresh
+	h.take, h.moved = h.handle, h.refresh
 	return h
 }
 
@@ -84,25 +82,17 @@ func (h *transactions) start(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	process, responses := h.log.Transactions()
-	next, err := h.log.Since(ctx, append(append([]Partition(nil), process...), responses...), time.Now().Add(-startBack))
+	layout := h.log.Layout()
+	next, err := h.log.Since(ctx, layout.Partitions(txnlog.KindProcess, txnlog.KindResponse), time.Now().Add(-startBack))
 	if err != nil {
 		h.done()
 		return unavailable(err)
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.next, h.memory = next, newMemory()
-	h.known(responses)
+	h.layout, h.next, h.memory = layout, next, newMemory()
 	h.kick()
 	return nil
-}
-
-func (h *transactions) known(responses []Partition) {
-	h.responses = map[Partition]bool{}
-	for _, p := range responses {
-		h.responses[p] = true
-	}
 }
 
 // done unregisters a user. The feed stops once it has had no users for linger.
@@ -119,7 +109,7 @@ func (h *transactions) done() {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if h.users == 0 {
-			h.next, h.memory = map[Partition]int64{}, newMemory()
+			h.next, h.memory = txnlog.Offsets{}, newMemory()
 			h.kick()
 		}
 	})
@@ -137,31 +127,22 @@ func (h *transactions) end() {
 
 // refresh updates the feed to the current set of partitions. mu must be held.
 func (h *transactions) refresh() {
-	process, responses := h.log.Transactions()
-	next := map[Partition]int64{}
-	for _, p := range append(append([]Partition(nil), process...), responses...) {
-		next[p] = h.next[p] // a new partition starts at offset 0
+	layout, next := h.log.Layout(), txnlog.Offsets{}
+	for _, tp := range layout.Partitions(txnlog.KindProcess, txnlog.KindResponse) {
+		next[tp] = h.next[tp] // a new partition starts at offset 0
 	}
-	h.next = next
-	h.known(responses)
+	h.layout, h.next = layout, next
 }
 
-// record caches r and queues it for the watchers of its transaction. mu must be held.
-func (h *transactions) record(r Record) {
-	e := &cachedRecord{Record: r, response: h.responses[r.Partition]}
-	if e.response {
-		id, err := protocol.IDFromBytes(r.Key)
-		if err != nil {
-			return
-		}
-		e.id = id
-	} else {
-		id, ok := visitID(r.Value)
-		if !ok {
-			return
-		}
-		e.id = id
+// handle caches a visit or a response, and queues it for the watchers of its transaction. It does
+// not decode the record, because most transactions are not being watched. mu must be held.
+func (h *transactions) handle(r *record.Record) {
+	kind := h.layout.Topic(r.Topic).Kind
+	id := txnlog.PeekID(kind, r)
+	if id == (txn.ID{}) {
+		return
 	}
+	e := &cachedRecord{Record: *r, id: id, kind: kind}
 	h.memory.add(e)
 	for w := range h.watchers[e.id] {
 		w.put(e)
@@ -222,12 +203,9 @@ func (h *transactions) wait(ctx context.Context, w *watcher) ([]*cachedRecord, e
 	}
 }
 
-// errEnough stops a scan that has found its record.
-var errEnough = errors.New("enough")
-
 // scan scans the log for a transaction's records. For a finished transaction it returns only the
 // first record and the responses.
-func (h *transactions) scan(ctx context.Context, id txn.ID) (out []*entry, err error) {
+func (h *transactions) scan(ctx context.Context, id txn.ID) ([]*txnlog.Entry, error) {
 	select {
 	case h.scanSlots <- struct{}{}:
 		defer func() { <-h.scanSlots }()
@@ -237,72 +215,35 @@ func (h *transactions) scan(ctx context.Context, id txn.ID) (out []*entry, err e
 	ctx, cancel := context.WithTimeoutCause(ctx, scanTimeout, reasonError(codes.OutOfRange, ReasonPositionExpired,
 		"timed out searching the log for the transaction; request its status to get the outcome"))
 	defer cancel()
-	process, responses := h.log.Transactions()
-	at := id.Time().Add(-skew)
-	var answers []*entry
-	ended := false
-	err = h.from(ctx, responses, at, func(r Record) error {
-		if string(r.Key) != string(id[:]) {
+	reader := txnlog.Reader{Log: h.log}
+	var visits, responses []*txnlog.Entry
+	var outcome txnlog.Outcome
+	err := reader.Entries(ctx, id, txnlog.KindResponse, func(e *txnlog.Entry) error {
+		responses = append(responses, e)
+		if outcome.Add(e.Response, e.Time); outcome.Rank().Final() {
+			return txnlog.ErrStop
+		}
+		return nil
+	})
+	if err == nil {
+		err = reader.Entries(ctx, id, txnlog.KindProcess, func(e *txnlog.Entry) error {
+			switch {
+			case !outcome.Rank().Final():
+				visits = append(visits, e)
+			case e.First():
+				visits = append(visits, e)
+				return txnlog.ErrStop
+			}
 			return nil
-		}
-		if e := decode(r, true); e != nil {
-			answers = append(answers, e)
-			if ended = e.last(); ended {
-				return errEnough
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
+		})
 	}
-	err = h.from(ctx, process, at, func(r Record) error {
-		if of, ok := visitID(r.Value); !ok || of != id {
-			return nil
-		}
-		if e := decode(r, false); e != nil && (!ended || e.first()) {
-			out = append(out, e)
-			if ended {
-				return errEnough
-			}
-		}
-		return nil
-	})
-	return append(out, answers...), err
-}
-
-// from calls fn for each record written between at and the current end of the partitions.
-func (h *transactions) from(ctx context.Context, list []Partition, at time.Time, fn func(Record) error) error {
-	look, cancel := context.WithTimeout(ctx, lookupTimeout)
-	defer cancel()
-	from, err := h.log.Since(look, list, at)
-	if err != nil {
-		return unavailable(err)
-	}
-	_, ends, err := h.log.Bounds(look, list)
-	if err != nil {
-		return unavailable(err)
-	}
-	err = h.log.Read(ctx, from, ends, func(batch []Record) error {
-		for _, r := range batch {
-			if r.Offset >= ends[r.Partition] {
-				continue
-			}
-			if err := fn(r); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 	switch {
-	case errors.Is(err, errEnough):
-		return nil
+	case err == nil:
+		return append(visits, responses...), nil
 	case ctx.Err() != nil:
-		return context.Cause(ctx)
-	case err != nil:
-		return unavailable(err)
+		return nil, context.Cause(ctx)
 	}
-	return nil
+	return nil, unavailable(err)
 }
 
 func unavailable(err error) error {

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/edge/errreason"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -44,7 +45,7 @@ func parseID(text string) (txn.ID, error) {
 		return id, err
 	}
 	const version = 7
-	if id[6]>>4 != version || time.Until(id.Time()) > skew {
+	if id[6]>>4 != version || time.Until(id.Time()) > txnlog.ClockSkew {
 		return id, txn.Errorf(errcode.InvalidArgument, "%s is not a valid transaction ID", id)
 	}
 	return id, nil
@@ -60,7 +61,10 @@ func (s *Service) Watch(in *edgev1.WatchRequest, out grpc.ServerStreamingServer[
 	if err != nil {
 		return err
 	}
-	t := &track{id: id, results: in.GetResults(), resultType: s.cfg.ResultType}
+	t := &txnlog.Progress{ID: id}
+	if in.GetResults() {
+		t.ResultType = s.cfg.ResultType
+	}
 	return h.transactions.watch(out.Context(), t, func(e *edgev1.TransactionEvent) error {
 		if e.GetPosition() <= in.GetAfter() {
 			return nil
@@ -76,15 +80,15 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 	if err != nil {
 		return nil, err
 	}
-	known, err := h.transactions.scanUntil(ctx, id, time.Now(), func(known []*entry) bool {
-		return slices.ContainsFunc(known, (*entry).last) && (hasFirst(known) || time.Since(id.Time()) > lateRecords)
+	known, err := h.transactions.scanUntil(ctx, id, time.Now(), func(known []*txnlog.Entry) bool {
+		return outcomeOf(known).Rank().Final() && (hasFirst(known) || time.Since(id.Time()) > lateRecords)
 	})
 	if err != nil {
 		return nil, err
 	}
-	t := &track{id: id, results: true, resultType: s.cfg.ResultType}
+	t := &txnlog.Progress{ID: id, ResultType: s.cfg.ResultType}
 	for _, e := range known {
-		for _, event := range t.take(e) {
+		for _, event := range t.Apply(e) {
 			if event.GetKind() == edgev1.TransactionEvent_COMMITTED {
 				return event.GetSteps(), nil
 			}
@@ -97,11 +101,22 @@ func (s *Service) Steps(ctx context.Context, id txn.ID) ([]*edgev1.EventStep, er
 // processor to appear in the log.
 const lateRecords = time.Second
 
-func hasFirst(known []*entry) bool { return slices.ContainsFunc(known, (*entry).first) }
+func hasFirst(known []*txnlog.Entry) bool { return slices.ContainsFunc(known, (*txnlog.Entry).First) }
+
+// outcomeOf reduces the responses among the entries.
+func outcomeOf(entries []*txnlog.Entry) *txnlog.Outcome {
+	o := &txnlog.Outcome{}
+	for _, e := range entries {
+		if e.Response != nil {
+			o.Add(e.Response, e.Time)
+		}
+	}
+	return o
+}
 
 // scanUntil repeats scan until enough returns true, or until records sent at the time sent must
 // have reached the log.
-func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*entry) bool) ([]*entry, error) {
+func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time, enough func([]*txnlog.Entry) bool) ([]*txnlog.Entry, error) {
 	for pause := lateRecords / 16; ; pause *= 2 {
 		last := time.Since(sent) > lateRecords || pause >= lateRecords // sent may come from another node's clock
 		known, err := h.scan(ctx, id)
@@ -117,32 +132,27 @@ func (h *transactions) scanUntil(ctx context.Context, id txn.ID, sent time.Time,
 }
 
 // watch streams a transaction's events until it ends.
-func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.TransactionEvent) error) error {
+func (h *transactions) watch(ctx context.Context, t *txnlog.Progress, send func(*edgev1.TransactionEvent) error) error {
 	if err := h.start(ctx); err != nil {
 		return err
 	}
 	defer h.done()
-	w, recent := h.join(t.id)
-	defer h.leave(t.id, w)
+	w, recent := h.join(t.ID)
+	defer h.leave(t.ID, w)
 
-	type place struct {
-		Partition
-		offset int64
-	}
-	seen := map[place]bool{} // the feed may deliver records that scan already returned
-	publish := func(entries []*entry) error {
+	seen := map[txnlog.Location]bool{} // the feed may deliver records that scan already returned
+	publish := func(entries []*txnlog.Entry) error {
 		for _, e := range entries {
-			at := place{e.at, e.offset}
-			if seen[at] {
+			if seen[e.Location] {
 				continue
 			}
-			seen[at] = true
-			for _, event := range t.take(e) {
+			seen[e.Location] = true
+			for _, event := range t.Apply(e) {
 				if err := send(event); err != nil {
 					return err
 				}
 			}
-			if t.noReplyTo {
+			if t.NoResponse() {
 				return reasonError(codes.FailedPrecondition, ReasonNoOutcome,
 					"the transaction was submitted without a waiting caller, so its outcome is not recorded; subscribe to its instances instead")
 			}
@@ -152,7 +162,7 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 	known := entries(recent)
 	if !hasFirst(known) {
 		var err error
-		if known, err = h.scanUntil(ctx, t.id, t.id.Time(), hasFirst); err != nil {
+		if known, err = h.scanUntil(ctx, t.ID, t.ID.Time(), hasFirst); err != nil {
 			return err
 		}
 		if !hasFirst(known) {
@@ -163,7 +173,7 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 		return err
 	}
 	for {
-		if err := publish(known); err != nil || t.ended {
+		if err := publish(known); err != nil || t.Ended() {
 			return err
 		}
 		more, err := h.wait(ctx, w)
@@ -174,9 +184,10 @@ func (h *transactions) watch(ctx context.Context, t *track, send func(*edgev1.Tr
 	}
 }
 
-func entries(list []*cachedRecord) (out []*entry) {
+// entries decodes records. It skips malformed ones, which the processors report.
+func entries(list []*cachedRecord) (out []*txnlog.Entry) {
 	for _, r := range list {
-		if e := decode(r.Record, r.response); e != nil {
+		if e, err := txnlog.Decode(r.kind, &r.Record); err == nil && e.ID == r.id {
 			out = append(out, e)
 		}
 	}
@@ -185,16 +196,14 @@ func entries(list []*cachedRecord) (out []*entry) {
 
 // withoutFirstRecord handles a transaction whose first record is not in the log. It sends the outcome
 // if there is one, and otherwise returns an error.
-func (h *transactions) withoutFirstRecord(t *track, known []*entry, send func(*edgev1.TransactionEvent) error) error {
-	for _, e := range known {
-		if e.last() {
-			return send(t.outcome(e)[0])
-		}
+func (h *transactions) withoutFirstRecord(t *txnlog.Progress, known []*txnlog.Entry, send func(*edgev1.TransactionEvent) error) error {
+	if o := outcomeOf(known); o.Rank().Final() {
+		return send(txnlog.FinalEvent(t.ID, *o))
 	}
-	if time.Since(t.id.Time()) > h.retention {
+	if time.Since(t.ID.Time()) > h.retention {
 		return errExpired()
 	}
-	return reasonError(codes.NotFound, ReasonUnknown, "transaction "+t.id.String()+" not found")
+	return reasonError(codes.NotFound, ReasonUnknown, "transaction "+t.ID.String()+" not found")
 }
 
 func errExpired() error {
@@ -204,13 +213,13 @@ func errExpired() error {
 
 // expired returns an error if the transaction's response may have been deleted by retention, in
 // which case the watch would wait forever.
-func (h *transactions) expired(known []*entry) error {
-	if slices.ContainsFunc(known, func(e *entry) bool { return e.response != nil }) {
+func (h *transactions) expired(known []*txnlog.Entry) error {
+	if outcomeOf(known).Response != nil {
 		return nil
 	}
 	var deadline int64 // a delayed transaction's deadline changes between records
 	for _, e := range known {
-		deadline = max(deadline, e.visit.GetTxn().GetDeadlineMs())
+		deadline = max(deadline, e.Visit.GetTxn().GetDeadlineMs())
 	}
 	if time.Since(time.UnixMilli(deadline)) > h.retention {
 		return errExpired()

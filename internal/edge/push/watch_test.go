@@ -370,6 +370,7 @@ func TestWatchOfFabricatedIDTimesOut(t *testing.T) {
 		log := newLog()
 		s := newService(t, log, nil)
 		defer s.Close()
+		log.answer(t, newTour(rkcyv1.Mode_MODE_ISOLATED).answer(1, nil)) // gives the scans something to read
 		log.endless = 4
 		var madeUp []*watchCall
 		for range log.endless {

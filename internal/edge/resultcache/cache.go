@@ -13,8 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/edge/store"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -38,11 +38,31 @@ type Cache struct {
 	mu sync.Mutex
 	// ended holds serialized responses. Few are ever read, and decoded messages take four times as
 	// much memory.
-	ended   map[txn.ID][]byte
-	queue   []endedAt // oldest first
-	bytes   int64
-	running bounded[txn.ID, struct{}]
+	ended map[txn.ID]result
+	queue []endedAt // oldest first
+	bytes int64
+	// running holds the highest rank of response, if any, of each unfinished transaction.
+	running bounded[txn.ID, txnlog.Rank]
 	waiters map[txn.ID][]chan *rkcyv1.Response
+}
+
+// result is a serialized response preceded by one byte for its rank. A struct would make every slot
+// of the map a fifth larger.
+type result []byte
+
+func newResult(response *rkcyv1.Response, rank txnlog.Rank) (result, error) {
+	r := make(result, 1, 1+proto.Size(response))
+	r[0] = byte(rank)
+	return proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(r, response)
+}
+
+func (r result) response() []byte { return r[1:] }
+
+func (r result) rank() txnlog.Rank {
+	if r == nil {
+		return txnlog.RankNone
+	}
+	return txnlog.Rank(r[0])
 }
 
 type endedAt struct {
@@ -50,10 +70,10 @@ type endedAt struct {
 	time time.Time
 }
 
-// New returns a cache that keeps up to most bytes in memory.
+// New returns a cache that keeps up to limit bytes in memory.
 func New(now func() time.Time, limit int64) *Cache {
 	return &Cache{
-		now: now, limit: limit, ended: map[txn.ID][]byte{}, running: newBounded[txn.ID, struct{}](resultsRunning),
+		now: now, limit: limit, ended: map[txn.ID]result{}, running: newBounded[txn.ID, txnlog.Rank](resultsRunning),
 		waiters: map[txn.ID][]chan *rkcyv1.Response{},
 	}
 }
@@ -62,38 +82,39 @@ func New(now func() time.Time, limit int64) *Cache {
 func (r *Cache) Submitted(id txn.ID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.running.put(id, struct{}{})
+	r.running.put(id, txnlog.RankNone)
 }
 
-// final reports whether response is the transaction's last. A stuck saga may be retried, which
-// produces another response.
-func final(response *rkcyv1.Response) bool {
-	return response.GetError().GetDetails()[errdetail.Saga] != errdetail.SagaStuck
-}
-
-// Answered caches a final response and delivers it to any waiters.
+// Answered caches a final response and delivers it to any waiters, unless a response of the same or
+// a higher rank is known.
 func (r *Cache) Answered(response *rkcyv1.Response) {
 	id, err := protocol.IDFromBytes(response.GetTxnId())
-	if err != nil || !final(response) || r.has(id) { // most responses arrive twice: directly and through the log
+	rank := txnlog.RankOf(response)
+	if err != nil || !r.admit(id, rank) {
 		return
 	}
-	raw, err := proto.Marshal(response)
-	if err == nil {
-		r.save(id, raw)
+	encoded, err := newResult(response, rank)
+	if err != nil {
+		return // callers fall back to the log
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	old, replace := r.ended[id]
+	if old.rank() >= rank {
+		return // a concurrent call was first
+	}
+	r.save(id, encoded.response())
 	r.running.remove(id)
 	for _, w := range r.waiters[id] {
 		w <- response // buffered, so this never blocks
 	}
 	delete(r.waiters, id)
-	if _, twice := r.ended[id]; twice || err != nil {
-		return
+	r.ended[id] = encoded
+	r.bytes += int64(len(encoded) - len(old))
+	if !replace {
+		r.queue = append(r.queue, endedAt{id, r.now()})
+		r.bytes += resultOverhead
 	}
-	r.ended[id] = raw
-	r.queue = append(r.queue, endedAt{id, r.now()})
-	r.bytes += int64(len(raw)) + resultOverhead
 	for len(r.queue) > 0 && (r.bytes > r.limit || r.now().Sub(r.queue[0].time) > resultAge) {
 		oldest := r.queue[0].id
 		r.bytes -= int64(len(r.ended[oldest])) + resultOverhead
@@ -102,21 +123,35 @@ func (r *Cache) Answered(response *rkcyv1.Response) {
 	}
 }
 
-func (r *Cache) has(id txn.ID) bool {
+// admit reports whether a response of the given rank should be cached. It records the rank of a
+// response that is not final.
+func (r *Cache) admit(id txn.ID, rank txnlog.Rank) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.ended[id] != nil
+	known, running := r.running.get(id)
+	switch {
+	case rank <= max(known, r.ended[id].rank()): // most responses arrive twice: directly and through the log
+		return false
+	case !rank.Final():
+		if running {
+			r.running.put(id, rank)
+		}
+		return false
+	}
+	// If the transaction is not running, a rejection may be that of a late duplicate, and the real
+	// outcome may have been evicted.
+	return running || rank > txnlog.RankRejected
 }
 
 // Find returns a transaction's final response, or nil if it is not cached.
 func (r *Cache) Find(id txn.ID) *rkcyv1.Response {
 	r.mu.Lock()
-	raw, ok := r.ended[id]
+	cached, ok := r.ended[id]
 	r.mu.Unlock()
 	if !ok {
 		return r.load(id)
 	}
-	return responseOf(raw, id)
+	return responseOf(cached.response(), id)
 }
 
 // responseOf decodes raw. It returns nil unless raw is the final response of transaction id.
@@ -177,5 +212,5 @@ func (r *Cache) await(id txn.ID) (responseCh <-chan *rkcyv1.Response, stop func(
 
 // AnswersFor reports whether r is the final response of transaction id.
 func AnswersFor(r *rkcyv1.Response, id txn.ID) bool {
-	return r != nil && slices.Equal(r.GetTxnId(), id[:]) && final(r)
+	return r != nil && slices.Equal(r.GetTxnId(), id[:]) && txnlog.RankOf(r).Final()
 }

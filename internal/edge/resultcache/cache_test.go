@@ -8,6 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
@@ -57,6 +59,38 @@ func TestResultsAreBounded(t *testing.T) {
 	runtime.KeepAlive(r)
 }
 
+// The cache keeps the response that txnlog ranks highest, as a search of the log would.
+func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
+	failure := func(id txn.ID, details map[string]string) *rkcyv1.Response {
+		return &rkcyv1.Response{TxnId: id[:], Attempts: 1, Error: &rkcyv1.Error{Code: errcode.Aborted, Details: details}}
+	}
+	r, id := New(time.Now, 1<<20), txn.NewID()
+	expect := func(when string, want *rkcyv1.Response) {
+		t.Helper()
+		if got := r.Find(id); !proto.Equal(got, want) {
+			t.Errorf("%s: found %v, want %v", when, got, want)
+		}
+	}
+	r.Submitted(id)
+	r.Answered(failure(id, nil))
+	expect("only a rejection", failure(id, nil))
+	r.Answered(end(id))
+	r.Answered(failure(id, nil))
+	expect("commit between rejections", end(id))
+	if want := int64(proto.Size(end(id)) + 1 + resultOverhead); r.bytes != want || len(r.queue) != 1 {
+		t.Errorf("%d bytes and %d queue entries, want %d and 1", r.bytes, len(r.queue), want)
+	}
+
+	id = txn.NewID()
+	r.Answered(failure(id, nil))
+	expect("rejection of a transaction that is no longer tracked", nil)
+
+	r.Submitted(id)
+	r.Answered(failure(id, map[string]string{errdetail.Saga: errdetail.SagaStuck}))
+	r.Answered(failure(id, nil))
+	expect("rejection while stuck", nil)
+}
+
 // An expired response is evicted when the next one is added.
 func TestResultsExpire(t *testing.T) {
 	now := time.Unix(1000, 0)
@@ -72,7 +106,7 @@ func TestResultsExpire(t *testing.T) {
 	if r.Find(old) != nil || r.Find(next) == nil || len(r.queue) != 1 {
 		t.Errorf("%d results, %d in the queue", len(r.ended), len(r.queue))
 	}
-	if want := int64(proto.Size(end(next)) + resultOverhead); r.bytes != want {
+	if want := int64(proto.Size(end(next)) + 1 + resultOverhead); r.bytes != want {
 		t.Errorf("%d bytes, want %d", r.bytes, want)
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
-	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -117,14 +117,20 @@ func (j *Journal) read(ctx context.Context, fn func(m *memory, loading bool)) {
 
 // follow reads the log until the journal becomes idle or the platform configuration changes.
 func (j *Journal) follow(ctx context.Context) error {
+	log, err := j.openLog()
+	if err != nil {
+		return err
+	}
+	defer log.Close()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	s, err := j.span(ctx)
+	layout := log.Layout()
+	s, cut, err := j.catchUpRange(ctx, log, layout)
 	if err != nil {
 		return err
 	}
 	j.mu.Lock()
-	j.memory = newMemory(j.cfg.MaxTransactions, time.Now().Add(-j.cfg.History), s.cut)
+	j.memory = newMemory(layout, j.cfg.MaxTransactions, time.Now().Add(-j.cfg.History), cut)
 	close(j.begun)
 	j.mu.Unlock()
 	defer func() {
@@ -132,18 +138,13 @@ func (j *Journal) follow(ctx context.Context) error {
 		j.memory, j.begun, j.caughtUp = nil, make(chan struct{}), make(chan struct{})
 		j.mu.Unlock()
 	}()
-	reader, err := kafka.NewReader(j.cfg.Log)
-	if err != nil {
-		return err
-	}
-	defer reader.Close()
 	var idle sync.WaitGroup
 	defer idle.Wait()
 	defer stop()
 	idle.Go(func() {
 		tick := time.NewTicker(min(max(j.cfg.Idle/10, time.Millisecond), time.Second))
 		defer tick.Stop()
-		for j.wanted() && j.cfg.Router.Config() == s.config {
+		for j.wanted() && log.Layout() == layout {
 			select {
 			case <-ctx.Done():
 				return
@@ -152,7 +153,7 @@ func (j *Journal) follow(ctx context.Context) error {
 		}
 		stop()
 	})
-	if err := reader.FollowMany(ctx, s.from, s.until, j.take); err != nil {
+	if err := log.Read(ctx, s.From, s.Until, j.take); err != nil {
 		return fmt.Errorf("activity: %w", err)
 	}
 	if ctx.Err() != nil {
@@ -160,12 +161,12 @@ func (j *Journal) follow(ctx context.Context) error {
 	}
 	next := map[record.TopicPartition]int64{}
 	j.mu.Lock()
-	for tp, at := range s.from {
-		next[tp] = max(at, s.until[tp], j.memory.nextOffset[tp])
+	for tp, at := range s.From {
+		next[tp] = max(at, s.Until[tp], j.memory.nextOffset[tp])
 	}
 	close(j.caughtUp)
 	j.mu.Unlock()
-	if err := reader.FollowMany(ctx, next, nil, j.take); err != nil {
+	if err := log.Follow(ctx, layout, next, j.take); err != nil {
 		return fmt.Errorf("activity: %w", err)
 	}
 	return nil
@@ -180,62 +181,29 @@ func (j *Journal) take(batch []record.Record) error {
 	return nil
 }
 
-// span is a range of offsets in each of several partitions.
-type span struct {
-	from, until map[record.TopicPartition]int64
-	// cut marks the response partitions whose range was shortened to MaxRecords.
-	cut map[record.TopicPartition]bool
-	// config is the platform configuration that the partitions belong to.
-	config *rkcyv1.PlatformConfig
+// openLog returns the platform's log. The caller must close it.
+func (j *Journal) openLog() (*kafkalog.Log, error) {
+	return kafkalog.Open(kafkalog.Config{Kafka: j.cfg.Log, Router: j.cfg.Router, Batch: true})
 }
 
-// span returns the range that the journal must read to catch up. State topics are read in full:
-// they are short, and they include transactions that have been waiting for longer than
-// Config.History.
-func (j *Journal) span(ctx context.Context) (*span, error) {
-	s, low, err := j.since(ctx, time.Now().Add(-j.cfg.History))
+// catchUpRange returns the range that the journal must read to catch up. cut marks the response
+// partitions whose range was shortened to MaxRecords. State topics are read in full: they are short,
+// and they include transactions that have been waiting for longer than Config.History.
+func (j *Journal) catchUpRange(ctx context.Context, log txnlog.Log, layout *txnlog.Layout) (s txnlog.Range, cut map[record.TopicPartition]bool, err error) {
+	s, err = txnlog.Reader{Log: log}.Since(ctx, layout.Partitions(), time.Now().Add(-j.cfg.History))
 	if err != nil {
-		return nil, err
+		return s, nil, err
 	}
-	for tp, at := range s.from {
-		_, _, _, kind, _, _ := topology.ParseTopic(tp.Topic)
-		switch least := s.until[tp] - j.cfg.MaxRecords; {
-		case kind == topology.KindState:
-			s.from[tp] = low[tp]
+	cut = map[record.TopicPartition]bool{}
+	for tp, at := range s.From {
+		switch kind, least := layout.Topic(tp.Topic).Kind, s.Until[tp]-j.cfg.MaxRecords; {
+		case kind == txnlog.KindState:
+			s.From[tp] = 0
 		case least > at:
-			s.from[tp] = least
-			s.cut[tp] = kind == topology.KindResponse
+			s.From[tp], cut[tp] = least, kind == txnlog.KindResponse
 		}
 	}
-	return s, nil
-}
-
-// since returns the range of records written since at, and the first available offset of each
-// partition.
-func (j *Journal) since(ctx context.Context, at time.Time) (*span, map[record.TopicPartition]int64, error) {
-	admin, err := kafka.NewAdmin(j.cfg.Log)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer admin.Close()
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	s := &span{cut: map[record.TopicPartition]bool{}, config: j.cfg.Router.Config()}
-	all := partitions(s.config)
-	low, err := admin.LowWatermarks(ctx, all)
-	if err == nil {
-		s.from, err = admin.OffsetsSince(ctx, all, at)
-	}
-	if err == nil {
-		s.until, err = admin.EndOffsets(ctx, all)
-	}
-	if err != nil {
-		return nil, nil, txn.Errorf(errcode.Unavailable, "%w", err)
-	}
-	for tp, offset := range s.from {
-		s.from[tp] = max(offset, low[tp])
-	}
-	return s, low, nil
+	return s, cut, nil
 }
 
 // lookupAhead is the number of offsets per partition that lookup scans for a transaction that is
@@ -249,64 +217,48 @@ const lookupMargin = 5 * time.Second
 // lookup scans the log for a transaction that is not in memory, and returns nil if it finds no
 // record. It uses the partitions and end time in past if the history has the transaction, and
 // otherwise only the timestamp in its ID.
-func (j *Journal) lookup(ctx context.Context, id txn.ID, reader *kafka.Reader, past *history.Ended) (*entry, error) {
-	began := id.Time().Add(-time.Minute)
-	if past.State != "" {
-		began = id.Time().Add(-lookupMargin)
-	}
-	s, _, err := j.since(ctx, began)
-	if err == nil && past.State != "" {
-		err = j.narrow(ctx, s, past)
-	}
+func (j *Journal) lookup(ctx context.Context, id txn.ID, reader txnlog.Reader, past *history.Ended) (*entry, error) {
+	layout := reader.Log.Layout()
+	s, err := j.lookupRange(ctx, id, reader, layout, past)
 	if err != nil {
 		return nil, err
 	}
-	for tp, at := range s.from {
-		if past.State == "" {
-			s.until[tp] = min(s.until[tp], at+lookupAhead)
-		}
-		if at >= s.until[tp] {
-			delete(s.from, tp)
-			delete(s.until, tp)
-		}
-	}
-	m := newMemory(1<<30, time.Time{}, nil)
-	if len(s.from) > 0 {
-		err = reader.FollowMany(ctx, s.from, s.until, func(batch []record.Record) error {
-			for _, r := range batch {
-				m.take(r)
-			}
-			for other := range m.entries { // keep only the requested transaction
-				if other != id {
-					delete(m.entries, other)
-				}
-			}
-			clear(m.live)
-			return nil
-		})
-		if err == nil {
-			err = ctx.Err()
-		}
-	}
-	if err != nil {
-		return nil, txn.Errorf(errcode.Unavailable, "%w", err)
-	}
-	return m.entries[id], nil
+	m := newMemory(layout, 1<<30, time.Time{}, nil)
+	err = reader.Scan(ctx, s, func(r *record.Record) error {
+		m.take(*r)
+		maps.DeleteFunc(m.entries, func(other txn.ID, _ *entry) bool { return other != id })
+		return nil
+	})
+	return m.entries[id], err
 }
 
-// narrow restricts s to the partitions that a finished transaction used, up to shortly after its
-// end.
-func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) error {
-	names := j.cfg.Router.Names()
-	touched := map[record.TopicPartition]int64{}
-	add := func(topic string, partition int32) {
-		tp := record.TopicPartition{Topic: topic, Partition: partition}
-		if _, there := s.from[tp]; there {
-			touched[tp] = 0
+// lookupRange returns the range that lookup scans.
+func (j *Journal) lookupRange(ctx context.Context, id txn.ID, reader txnlog.Reader, layout *txnlog.Layout, past *history.Ended) (txnlog.Range, error) {
+	if past.State == "" {
+		s, err := reader.Since(ctx, layout.Partitions(), id.Time().Add(-txnlog.ClockSkew))
+		for tp, end := range s.Until {
+			s.Until[tp] = min(end, s.From[tp]+lookupAhead)
 		}
+		return s, err
 	}
-	add(names.ResponseTopic(), past.Txn.GetReplyTo().GetPartition())
-	for _, step := range past.Txn.GetSteps() {
+	used := j.partitionsOf(past.Txn)
+	tps := slices.DeleteFunc(layout.Partitions(), func(tp record.TopicPartition) bool { return !used[tp] })
+	s, err := reader.Since(ctx, tps, id.Time().Add(-lookupMargin))
+	if err == nil {
+		s.Until, err = reader.Log.Since(ctx, tps, past.Ended.Add(lookupMargin))
+	}
+	return s, err
+}
+
+// partitionsOf returns the partitions that can have records of a transaction.
+func (j *Journal) partitionsOf(t *rkcyv1.Transaction) map[record.TopicPartition]bool {
+	names := j.cfg.Router.Names()
+	used := map[record.TopicPartition]bool{}
+	add := func(topic string, partition int32) {
+		used[record.TopicPartition{Topic: topic, Partition: partition}] = true
+	}
+	add(names.ResponseTopic(), t.GetReplyTo().GetPartition())
+	for _, step := range t.GetSteps() {
 		if topic, partition, err := j.cfg.Router.Route(step.GetConcern(), step.GetKey()); err == nil {
 			add(topic, partition)
 			add(names.StateTopic(step.GetConcern()), partition)
@@ -314,34 +266,5 @@ func (j *Journal) narrow(ctx context.Context, s *span, past *history.Ended) erro
 			add(names.DeadLetterTopic(step.GetConcern()), 0)
 		}
 	}
-	admin, err := kafka.NewAdmin(j.cfg.Log)
-	if err != nil {
-		return err
-	}
-	defer admin.Close()
-	until, err := admin.OffsetsSince(ctx, slices.Collect(maps.Keys(touched)), past.Ended.Add(lookupMargin))
-	if err != nil {
-		return txn.Errorf(errcode.Unavailable, "%w", err)
-	}
-	maps.DeleteFunc(s.from, func(tp record.TopicPartition, _ int64) bool { _, is := touched[tp]; return !is })
-	s.until = until
-	return nil
-}
-
-// partitions returns the partitions of all topics that hold records about transactions.
-func partitions(p *rkcyv1.PlatformConfig) (all []record.TopicPartition) {
-	names := topology.NewNames(p)
-	add := func(topic string, n int32) {
-		for i := range n {
-			all = append(all, record.TopicPartition{Topic: topic, Partition: i})
-		}
-	}
-	for _, c := range p.GetConcerns() {
-		add(names.ProcessTopic(c.GetName()), c.GetPartitions())
-		add(names.StateTopic(c.GetName()), c.GetPartitions())
-		add(names.StorageTopic(c.GetName()), c.GetPartitions())
-		add(names.DeadLetterTopic(c.GetName()), 1)
-	}
-	add(names.ResponseTopic(), p.GetEdgeSlots())
-	return all
+	return used
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -52,19 +53,19 @@ func newFilter(in *adminv1.ListActivityRequest, now time.Time) (*filter, error) 
 
 // matches reports whether e satisfies every condition except states.
 func (f *filter) matches(e *entry) bool {
-	if f.notAfter != nil && bytes.Compare(e.id[:], f.notAfter[:]) > 0 {
+	if f.notAfter != nil && bytes.Compare(e.ID[:], f.notAfter[:]) > 0 {
 		return false
 	}
 	if !f.before.IsZero() && !e.submitted.Before(f.before) || !f.after.IsZero() && e.submitted.Before(f.after) {
 		return false
 	}
-	if f.error != "" && (e.err == nil || !strings.Contains(strings.ToLower(errorText(e)), f.error)) {
+	if f.error != "" && (e.failure() == nil || !strings.Contains(strings.ToLower(errorText(e)), f.error)) {
 		return false
 	}
 	if f.concern == "" && f.key == "" {
 		return true
 	}
-	byID := f.key != "" && strings.HasPrefix(e.id.String(), f.id)
+	byID := f.key != "" && strings.HasPrefix(e.ID.String(), f.id)
 	if byID && f.concern == "" {
 		return true
 	}
@@ -74,7 +75,7 @@ func (f *filter) matches(e *entry) bool {
 }
 
 func errorText(e *entry) string {
-	return strings.TrimPrefix(e.err.GetCode().String(), "CODE_") + ": " + e.err.GetMessage()
+	return strings.TrimPrefix(e.failure().GetCode().String(), "CODE_") + ": " + e.failure().GetMessage()
 }
 
 // list returns the page of transactions that f selects, with counts by state.
@@ -88,13 +89,13 @@ func (m *memory) list(f *filter) *adminv1.ListActivityResponse {
 	}
 	var newest txn.ID
 	for _, e := range m.all() {
-		if bytes.Compare(e.id[:], newest[:]) > 0 {
-			newest = e.id
+		if bytes.Compare(e.ID[:], newest[:]) > 0 {
+			newest = e.ID
 		}
 		if m.lost(e) || !f.matches(e) {
 			continue
 		}
-		state := e.state()
+		state := e.State()
 		out.Counts[state]++
 		if len(f.states) > 0 && !slices.Contains(f.states, state) {
 			continue
@@ -112,14 +113,14 @@ func (m *memory) list(f *filter) *adminv1.ListActivityResponse {
 
 func activityOf(e *entry, state string) *adminv1.Activity {
 	a := &adminv1.Activity{
-		TxnId: e.id.String(), State: state, SubmittedMs: e.submitted.UnixMilli(), Attempts: e.attempt, Error: e.err, Saga: e.saga, Request: e.request, Caller: e.caller,
+		TxnId: e.ID.String(), State: state, SubmittedMs: e.submitted.UnixMilli(), Attempts: e.Attempt, Error: e.failure(), Saga: e.saga, Request: e.request, Caller: e.caller,
 		StepCount: int32(e.stepCount), //nolint:gosec // few
 	}
 	for _, s := range e.steps {
 		a.Steps = append(a.Steps, &adminv1.ActivityStep{Concern: s.concern, Key: s.key, Command: s.command})
 	}
-	if !e.ended.IsZero() && (state == admin.StateCommitted || state == admin.StateAborted) {
-		a.EndedMs = e.ended.UnixMilli()
+	if !e.Outcome.Time.IsZero() && (state == txnlog.StateCommitted || state == txnlog.StateAborted) {
+		a.EndedMs = e.Outcome.Time.UnixMilli()
 	}
 	return a
 }

@@ -10,11 +10,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
@@ -32,10 +33,15 @@ type logbook struct {
 	now     time.Time
 }
 
+var (
+	testConfig = &rkcyv1.PlatformConfig{
+		Name: "p", Environment: "e", EdgeSlots: 1, Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 2, Generation: 1}},
+	}
+	testLayout = kafkalog.LayoutOf(testConfig)
+)
+
 func newLogbook() *logbook {
-	return &logbook{names: topology.NewNames(&rkcyv1.PlatformConfig{
-		Name: "p", Environment: "e", Concerns: []*rkcyv1.ConcernConfig{{Name: "account", Partitions: 2, Generation: 1}},
-	}), next: map[record.TopicPartition]int64{}, now: start}
+	return &logbook{names: topology.NewNames(testConfig), next: map[record.TopicPartition]int64{}, now: start}
 }
 
 func (l *logbook) write(topic string, partition int32, key, value []byte) {
@@ -130,8 +136,8 @@ func TestStatesInAnyOrder(t *testing.T) {
 	stuck := &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Message: "undo failed", Details: map[string]string{errdetail.Saga: errdetail.SagaStuck}}
 	made := map[string]*rkcyv1.Transaction{}
 	want := map[string]string{
-		"committed": admin.StateCommitted, "refused": admin.StateAborted, "running": admin.StateRunning, "parked": admin.StateWaiting, "timed": admin.StateDelayed, "calling": admin.StateCalling,
-		"stuck": admin.StateStuck, "was-stuck": admin.StateAborted, "was-parked": admin.StateCommitted, "holds": admin.StateRunning,
+		"committed": txnlog.StateCommitted, "refused": txnlog.StateAborted, "running": txnlog.StateRunning, "parked": txnlog.StateWaiting, "timed": txnlog.StateDelayed, "calling": txnlog.StateCalling,
+		"stuck": txnlog.StateStuck, "was-stuck": txnlog.StateAborted, "was-parked": txnlog.StateCommitted, "holds": txnlog.StateRunning,
 	}
 	n := 0
 	for key := range want {
@@ -149,7 +155,7 @@ func TestStatesInAnyOrder(t *testing.T) {
 	l.state(1, "p-was-stuck", parked(made["was-stuck"], func(p *rkcyv1.SuspendedVisit) { p.Stuck = true }))
 	l.answer(made["was-stuck"], stuck)
 	l.state(1, "p-was-stuck", nil)
-	l.answer(made["was-stuck"], refused)
+	l.answer(made["was-stuck"], &rkcyv1.Error{Code: rkcyv1.Code_CODE_INTERNAL, Details: map[string]string{errdetail.Saga: errdetail.SagaCompensated}})
 	l.state(0, "p-was-parked", parked(made["was-parked"], nil))
 	l.state(0, "p-was-parked", nil)
 	l.answer(made["was-parked"], nil)
@@ -157,7 +163,7 @@ func TestStatesInAnyOrder(t *testing.T) {
 
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		m := newMemory(100, start.Add(-time.Hour), nil)
+		m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 		for _, r := range mixed(l.records, random) {
 			m.take(r)
 		}
@@ -168,7 +174,7 @@ func TestStatesInAnyOrder(t *testing.T) {
 		if fmt.Sprint(states(got)) != fmt.Sprint(want) {
 			t.Fatalf("seed %d: %v, want %v", seed, states(got), want)
 		}
-		if got.GetTotal() != int64(len(want)) || got.GetCounts()[admin.StateCommitted] != 2 || got.GetCounts()[admin.StateAborted] != 2 || got.GetCounts()[admin.StateStuck] != 1 {
+		if got.GetTotal() != int64(len(want)) || got.GetCounts()[txnlog.StateCommitted] != 2 || got.GetCounts()[txnlog.StateAborted] != 2 || got.GetCounts()[txnlog.StateStuck] != 1 {
 			t.Fatalf("seed %d: total %d, counts %v", seed, got.GetTotal(), got.GetCounts())
 		}
 		if committed := m.throughput(start.Add(time.Second)); sum(committed.GetCommitted()) != 2 || sum(committed.GetPartitions()[0].GetProcessed()) != uint32(len(want)) {
@@ -206,6 +212,21 @@ func mixed(records []record.Record, random *rand.Rand) []record.Record {
 	return out
 }
 
+// A late duplicate of a request is rejected under the same ID, which does not undo the commit.
+func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
+	l, own := newLogbook(), transaction(start, 1, "a")
+	l.visit(own, 0, 1)
+	l.answer(own, nil)
+	l.answer(own, &rkcyv1.Error{Code: rkcyv1.Code_CODE_DEADLINE_EXCEEDED})
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
+	for _, r := range l.records {
+		m.take(r)
+	}
+	if got := list(t, m, &adminv1.ListActivityRequest{}).GetTransactions()[0]; got.GetState() != txnlog.StateCommitted || got.GetError() != nil {
+		t.Errorf("got %v, want a commit", got)
+	}
+}
+
 // A snapshot of a state topic rewrites all live records, so a wait that it omits has ended.
 func TestSnapshotEndsWaits(t *testing.T) {
 	l := newLogbook()
@@ -214,11 +235,11 @@ func TestSnapshotEndsWaits(t *testing.T) {
 	l.state(0, "pb", parked(b, nil))
 	l.state(0, order.SnapshotKey, nil)
 	l.state(0, "pb", parked(b, nil))
-	m := newMemory(100, start.Add(-time.Hour), nil)
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)
 	}
-	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != admin.StateRunning || got["b"] != admin.StateWaiting {
+	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != txnlog.StateRunning || got["b"] != txnlog.StateWaiting {
 		t.Errorf("states %v", got)
 	}
 }
@@ -236,11 +257,11 @@ func TestLateStateRecordIsIgnored(t *testing.T) {
 	l.visit(a, 1, 1)
 	l.visit(a, 1, 1)
 	l.records[3].Sequence, l.records[4].Sequence = 9, 9
-	m := newMemory(100, start.Add(-time.Hour), nil)
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)
 	}
-	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != admin.StateRunning {
+	if got := states(list(t, m, &adminv1.ListActivityRequest{})); got["a"] != txnlog.StateRunning {
 		t.Errorf("states %v", got)
 	}
 	for _, e := range m.entries {
@@ -261,12 +282,12 @@ func TestSkippedResponsesAreNotListedAsRunning(t *testing.T) {
 	l.answer(young, nil)
 	l.visit(young, 0, 1)
 	at := record.TopicPartition{Topic: l.names.ResponseTopic()}
-	m := newMemory(100, start.Add(-time.Hour), map[record.TopicPartition]bool{at: true})
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), map[record.TopicPartition]bool{at: true})
 	for _, r := range l.records {
 		m.take(r)
 	}
 	got := list(t, m, &adminv1.ListActivityRequest{})
-	if s := states(got); len(s) != 2 || s["waiting"] != admin.StateWaiting || s["young"] != admin.StateCommitted {
+	if s := states(got); len(s) != 2 || s["waiting"] != txnlog.StateWaiting || s["young"] != txnlog.StateCommitted {
 		t.Errorf("states %v", s)
 	}
 	if got.GetSinceMs() != start.Add(time.Minute).UnixMilli() {
@@ -291,12 +312,12 @@ func TestEvictionPrefersSkippedResponses(t *testing.T) {
 	}
 	late := transaction(l.now, 30*most, "late")
 	l.visit(late, 0, 1)
-	m := newMemory(most, start.Add(-time.Hour), map[record.TopicPartition]bool{{Topic: l.names.ResponseTopic()}: true})
+	m := newMemory(testLayout, most, start.Add(-time.Hour), map[record.TopicPartition]bool{{Topic: l.names.ResponseTopic()}: true})
 	for _, r := range l.records {
 		m.take(r)
 	}
 	got := list(t, m, &adminv1.ListActivityRequest{})
-	if c := got.GetCounts(); c[admin.StateCommitted] < most-2 || c[admin.StateRunning] != 1 || c[admin.StateWaiting] != 1 {
+	if c := got.GetCounts(); c[txnlog.StateCommitted] < most-2 || c[txnlog.StateRunning] != 1 || c[txnlog.StateWaiting] != 1 {
 		t.Errorf("of %d, %v are listed", len(m.entries), c)
 	}
 }
@@ -307,11 +328,11 @@ func TestResumedTransactionCountsAsRunning(t *testing.T) {
 	waits := transaction(start.Add(-2*time.Hour), 1, "waits")
 	l.state(0, "p", parked(waits, nil))
 	l.state(0, "p", nil)
-	m := newMemory(100, start.Add(-time.Hour), nil)
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)
 	}
-	if c := list(t, m, &adminv1.ListActivityRequest{}).GetCounts(); c[admin.StateRunning] != 1 {
+	if c := list(t, m, &adminv1.ListActivityRequest{}).GetCounts(); c[txnlog.StateRunning] != 1 {
 		t.Errorf("%v are listed", c)
 	}
 }
@@ -330,7 +351,7 @@ func TestEvictionPrefersFinishedTransactions(t *testing.T) {
 	answersFirst := slices.Clone(l.records)
 	slices.SortStableFunc(answersFirst, func(a, b record.Record) int { return -strings.Compare(a.Topic, b.Topic) })
 	for name, records := range map[string][]record.Record{"as written": l.records, "answers first": answersFirst} {
-		m := newMemory(most, start.Add(-time.Hour), nil)
+		m := newMemory(testLayout, most, start.Add(-time.Hour), nil)
 		for _, r := range records {
 			m.take(r)
 			if len(m.entries) > most+most/10+1 {
@@ -346,7 +367,7 @@ func TestEvictionPrefersFinishedTransactions(t *testing.T) {
 		if len(kept) < most || !slices.Equal(kept[:5], []int{0, 1, 2, 3, 4}) || kept[5] < 8*most || kept[len(kept)-1] != 10*most-1 {
 			t.Errorf("%s: kept %v", name, kept)
 		}
-		if got := list(t, m, &adminv1.ListActivityRequest{}); got.GetTotal() != int64(len(kept)) || got.GetCounts()[admin.StateRunning] != 5 {
+		if got := list(t, m, &adminv1.ListActivityRequest{}); got.GetTotal() != int64(len(kept)) || got.GetCounts()[txnlog.StateRunning] != 5 {
 			t.Errorf("%s: listed are %d, %v", name, got.GetTotal(), got.GetCounts())
 		}
 	}
@@ -367,7 +388,7 @@ func TestFilter(t *testing.T) {
 			l.answer(own, nil)
 		}
 	}
-	m := newMemory(100, start.Add(-time.Hour), nil)
+	m := newMemory(testLayout, 100, start.Add(-time.Hour), nil)
 	for _, r := range l.records {
 		m.take(r)
 	}
@@ -379,8 +400,8 @@ func TestFilter(t *testing.T) {
 		first string
 	}{
 		"all":           {&adminv1.ListActivityRequest{}, 25, idOf(24)},
-		"states":        {&adminv1.ListActivityRequest{States: []string{admin.StateAborted}}, 5, idOf(20)},
-		"two states":    {&adminv1.ListActivityRequest{States: []string{admin.StateAborted, admin.StateRunning}}, 10, idOf(21)},
+		"states":        {&adminv1.ListActivityRequest{States: []string{txnlog.StateAborted}}, 5, idOf(20)},
+		"two states":    {&adminv1.ListActivityRequest{States: []string{txnlog.StateAborted, txnlog.StateRunning}}, 10, idOf(21)},
 		"key":           {&adminv1.ListActivityRequest{Key: "k7"}, 1, idOf(7)},
 		"shared key":    {&adminv1.ListActivityRequest{Key: "shared", Concern: "account"}, 25, idOf(24)},
 		"other Concern": {&adminv1.ListActivityRequest{Key: "shared", Concern: "other"}, 0, ""},
@@ -424,7 +445,7 @@ func FuzzTake(f *testing.F) {
 	f.Add(2, []byte{}, []byte{0xff})
 	topics := []string{l.names.ProcessTopic("account"), l.names.StateTopic("account"), l.names.StorageTopic("account"), l.names.ResponseTopic(), l.names.DeadLetterTopic("account"), "other"}
 	f.Fuzz(func(_ *testing.T, topic int, key, value []byte) {
-		m := newMemory(10, start, nil)
+		m := newMemory(testLayout, 10, start, nil)
 		for n := range 3 {
 			m.take(record.Record{Topic: topics[(topic%len(topics)+len(topics))%len(topics)], Offset: int64(n), Key: key, Value: value, Time: start})
 		}

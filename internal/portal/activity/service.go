@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -63,7 +64,7 @@ func (s *Service) ListActivity(ctx context.Context, in *adminv1.ListActivityRequ
 	}
 	cfg.Journal.read(ctx, func(m *memory, loading bool) {
 		if m == nil {
-			m = newMemory(1, time.Now(), nil)
+			m = newMemory(txnlog.NewLayout(), 1, time.Now(), nil)
 		}
 		out = m.list(f)
 		out.Loading = loading
@@ -79,7 +80,7 @@ func (s *Service) GetThroughput(ctx context.Context, _ *adminv1.GetThroughputReq
 	}
 	cfg.Journal.read(ctx, func(m *memory, loading bool) {
 		if m == nil {
-			m = newMemory(1, time.Now(), nil)
+			m = newMemory(txnlog.NewLayout(), 1, time.Now(), nil)
 		}
 		out = m.throughput(time.Now())
 		out.Loading = loading

@@ -9,13 +9,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
-	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnctx"
 	"github.com/rocketcycle/rocketcycle/internal/protocol/txnplan"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -36,13 +36,14 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 			found = &e
 		}
 	})
-	reader, err := kafka.NewReader(cfg.Journal.cfg.Log)
+	log, err := cfg.Journal.openLog()
 	if err != nil {
 		return nil, err
 	}
-	defer reader.Close()
-	past := &history.Ended{Txn: &rkcyv1.Transaction{}, Answer: &rkcyv1.Response{}}
-	if found == nil || found.frozen == admin.StateUnknown {
+	defer log.Close()
+	reader := txnlog.Reader{Log: log}
+	past := &history.Ended{Txn: &rkcyv1.Transaction{}}
+	if found == nil || found.frozen == txnlog.StateUnknown {
 		if past, err = cfg.past(ctx, id, past); err != nil {
 			return nil, err
 		}
@@ -52,24 +53,24 @@ func (cfg *ServiceConfig) trace(ctx context.Context, id txn.ID) (*adminv1.Transa
 			return nil, err
 		}
 		if found != nil {
-			if found.frozen = found.state(); !found.answered {
-				found.frozen = admin.StateUnknown // the response may have expired
+			if found.frozen = found.State(); found.Outcome.Response == nil {
+				found.frozen = txnlog.StateUnknown // the response may have expired
 			}
 		}
 	}
 	if past.State != "" {
 		if found == nil {
-			found = &entry{id: id}
+			found = &entry{Transaction: txnlog.Transaction{ID: id}}
 		}
 		found.recall(past)
 	}
-	if loading && (found == nil || found.frozen == admin.StateUnknown) {
+	if loading && (found == nil || found.frozen == txnlog.StateUnknown || past.State == txnlog.StateStuck) {
 		return nil, txn.Errorf(errcode.Unavailable, "the log is still being read and the transaction's outcome has not been found yet; try again")
 	}
 	if found == nil {
-		return &adminv1.TransactionTrace{TxnId: id.String(), State: admin.StateUnknown, SubmittedMs: id.Time().UnixMilli()}, nil
+		return &adminv1.TransactionTrace{TxnId: id.String(), State: txnlog.StateUnknown, SubmittedMs: id.Time().UnixMilli()}, nil
 	}
-	t := &tracer{cfg: cfg, reader: reader, entry: found, txn: past.Txn, response: past.Answer, changes: map[instance]*change{}}
+	t := &tracer{cfg: cfg, reader: reader, entry: found, txn: past.Txn, outcome: txnlog.Outcome{Response: past.Answer, Time: past.Ended}, changes: map[instance]*change{}}
 	if err := t.readPlaces(ctx); err != nil {
 		return nil, err
 	}
@@ -99,15 +100,15 @@ func (cfg *ServiceConfig) past(ctx context.Context, id txn.ID, nothing *history.
 
 // recall fills in e from the history.
 func (e *entry) recall(past *history.Ended) {
-	e.answered, e.err, e.ended, e.frozen = true, past.Answer.GetError(), past.Ended, past.State
-	e.submitted, e.attempt, e.saga = e.id.Time(), past.Answer.GetAttempts(), txnplan.IsSaga(past.Txn)
+	e.Outcome.Add(past.Answer, past.Ended)
+	e.submitted, e.Attempt, e.saga, e.frozen = e.ID.Time(), past.Answer.GetAttempts(), txnplan.IsSaga(past.Txn), e.State()
 }
 
 type instance struct{ concern, key string }
 
 // change is a transaction's effect on one instance.
 type change struct {
-	at            place
+	at            txnlog.Location
 	before, after *rkcyv1.Instance
 	unknown       bool
 	// number is the sequence number of the change record.
@@ -116,91 +117,65 @@ type change struct {
 
 // tracer builds one trace.
 type tracer struct {
-	cfg      *ServiceConfig
-	reader   *kafka.Reader
-	entry    *entry
-	records  []record.Record
-	txn      *rkcyv1.Transaction
-	response *rkcyv1.Response
-	changes  map[instance]*change
-	calls    string // description of the most recent external call
+	cfg     *ServiceConfig
+	reader  txnlog.Reader
+	entry   *entry
+	records []record.Record
+	txn     *rkcyv1.Transaction
+	outcome txnlog.Outcome
+	changes map[instance]*change
+	calls   string // description of the most recent external call
 }
 
 // readPlaces rereads the transaction's records. It skips records that have since been deleted, and
 // records of other transactions that share an offset with them.
 func (t *tracer) readPlaces(ctx context.Context) error {
-	id, decoder := t.entry.id.String(), admin.NewDecoder(t.cfg.Types)
-	by := map[record.TopicPartition][]int64{}
-	for _, p := range t.entry.places {
-		by[p.tp] = append(by[p.tp], p.offset)
-	}
-	for tp, offsets := range by {
-		slices.Sort(offsets)
-		offsets = slices.Compact(offsets)
-		for len(offsets) > 0 {
-			// Read nearby offsets in one request.
-			n := 1
-			for n < len(offsets) && offsets[n]-offsets[n-1] < 500 {
-				n++
-			}
-			wanted := offsets[:n]
-			offsets = offsets[n:]
-			if _, err := t.reader.ReadUntil(ctx, tp, wanted[0], wanted[n-1]+1, func(r record.Record) error {
-				if _, ok := slices.BinarySearch(wanted, r.Offset); ok && decoder.Brief(r).GetTxnId() == id {
-					t.records = append(t.records, r)
-				}
-				return nil
-			}); err != nil {
-				return txn.Errorf(errcode.Unavailable, "%w", err)
-			}
+	id, decoder := t.entry.ID.String(), admin.NewDecoder(t.cfg.Types)
+	layout := t.reader.Log.Layout()
+	err := t.reader.Fetch(ctx, t.entry.places, func(r *record.Record) {
+		if decoder.Brief(*r).GetTxnId() == id {
+			t.records = append(t.records, *r)
 		}
+	})
+	if err != nil {
+		return err
 	}
 	// Order causes before effects: sort records of the same millisecond by the order in which a
 	// transaction passes through the topics.
 	slices.SortStableFunc(t.records, func(a, b record.Record) int {
-		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)), cmp.Compare(rank(a.Topic), rank(b.Topic)),
+		return cmp.Or(a.Time.Truncate(time.Millisecond).Compare(b.Time.Truncate(time.Millisecond)), cmp.Compare(layout.Topic(a.Topic).Kind, layout.Topic(b.Topic).Kind),
 			cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 	})
 	for _, r := range t.records {
-		t.take(r)
+		t.take(layout.Topic(r.Topic), &r)
 	}
 	return nil
 }
 
 // take extracts the transaction, its changes and its response from a record.
-func (t *tracer) take(r record.Record) {
-	_, _, concern, kind, _, _ := topology.ParseTopic(r.Topic)
-	switch kind { //nolint:exhaustive // other topics are irrelevant
-	case topology.KindProcess:
-		m := &rkcyv1.ProcessRecord{}
-		if proto.Unmarshal(r.Value, m) == nil {
-			t.visit(m.GetVisit())
-		}
-	case topology.KindState:
+func (t *tracer) take(topic txnlog.Topic, r *record.Record) {
+	if topic.Kind == txnlog.KindState {
 		m := &rkcyv1.StateRecord{}
 		if proto.Unmarshal(r.Value, m) == nil {
 			t.visit(m.GetSuspendedVisit().GetVisit())
-			if calls := admin.CallsText(m.GetSuspendedVisit()); calls != "" {
-				t.calls = calls
-			}
+			t.calls = cmp.Or(admin.CallsText(m.GetSuspendedVisit()), t.calls)
 		}
-	case topology.KindStorage:
-		m := &rkcyv1.Change{}
-		if proto.Unmarshal(r.Value, m) != nil {
-			return
-		}
-		own := &change{at: place{record.TopicPartition{Topic: r.Topic, Partition: r.Partition}, r.Offset}, after: m.GetAfter(), number: r.Sequence}
-		key := instance{concern, m.GetKey()}
+		return
+	}
+	e, err := txnlog.Decode(topic.Kind, r)
+	switch {
+	case err != nil: // a malformed record adds nothing
+	case e.Visit != nil:
+		t.visit(e.Visit)
+	case e.Response != nil:
+		t.outcome.Add(e.Response, e.Time)
+	case e.Change != nil:
+		own := &change{at: e.Location, after: e.Change.GetAfter(), number: r.Sequence}
+		key := instance{topic.Concern, e.Change.GetKey()}
 		if first := t.changes[key]; first != nil { // a saga may change an instance twice
 			own.at, own.number = first.at, first.number
 		}
 		t.changes[key] = own
-	case topology.KindResponse:
-		m := &rkcyv1.Response{}
-		if proto.Unmarshal(r.Value, m) == nil {
-			t.response = m
-		}
-	case topology.KindDeadLetter, topology.KindPlatform, topology.KindConfig:
 	}
 }
 
@@ -210,26 +185,26 @@ func (t *tracer) visit(v *rkcyv1.Visit) {
 	}
 }
 
-func rank(topic string) int {
-	_, _, _, kind, _, _ := topology.ParseTopic(topic)
-	return slices.Index([]topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindDeadLetter, topology.KindResponse}, kind)
-}
-
 // lookBack is the number of storage-topic offsets searched for an instance's previous value.
 const lookBack = 5000
 
 // findBefore finds the previous value of each changed instance by searching backward in its storage
 // partition, first over a short range and then over a long one.
 func (t *tracer) findBefore(ctx context.Context) error {
+	reader, err := kafka.NewReader(t.cfg.Journal.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
 	for key, c := range t.changes {
 		if c.after.GetVersion() == 1 {
 			continue // the transaction created the instance
 		}
-		end := c.at.offset
+		end := c.at.Offset
 		var newest order.Newest
 		for _, back := range []int64{200, lookBack} {
-			from := max(c.at.offset-back, 0)
-			if _, err := t.reader.ReadUntil(ctx, c.at.tp, from, end, func(r record.Record) error {
+			from := max(c.at.Offset-back, 0)
+			if _, err := reader.ReadUntil(ctx, c.at.TopicPartition, from, end, func(r record.Record) error {
 				own := &rkcyv1.Change{}
 				if string(r.Key) == key.key && (r.Sequence == 0 || r.Sequence < c.number) && newest.Take(&r) && proto.Unmarshal(r.Value, own) == nil {
 					c.before = own.GetAfter()
@@ -258,13 +233,13 @@ func (t *tracer) result() *adminv1.TransactionTrace {
 		Steps: t.steps(),
 	}
 	out.Request, out.Caller = t.txn.GetRequest(), t.txn.GetCaller()
-	for i, outcome := range admin.Outcomes(t.txn, out.GetState(), out.GetError(), t.response.GetResults()) {
+	for i, outcome := range admin.Outcomes(t.txn, out.GetState(), out.GetError(), t.outcome.Response.GetResults()) {
 		out.Steps[i].Outcome = outcome
 	}
-	if out.Summary = admin.Summary(out); out.GetState() == admin.StateCalling {
+	if out.Summary = admin.Summary(out); out.GetState() == txnlog.StateCalling {
 		out.Summary += " It calls another service: " + t.calls + "."
 	}
-	if original, err := protocol.IDFromBytes(t.response.GetOriginalTxnId()); err == nil {
+	if original, err := protocol.IDFromBytes(t.outcome.Response.GetOriginalTxnId()); err == nil {
 		out.OriginalTxnId = original.String()
 	}
 	decoder := admin.NewDecoder(t.cfg.Types)
@@ -302,8 +277,8 @@ func (t *tracer) steps() []*adminv1.TracedStep {
 		case s.GetAccess() == rkcyv1.Access_ACCESS_READ:
 			own.Access = "read"
 		}
-		if t.response.GetError() == nil && i < len(t.response.GetResults()) {
-			r := t.response.GetResults()[i]
+		if t.outcome.Response.GetError() == nil && i < len(t.outcome.Response.GetResults()) {
+			r := t.outcome.Response.GetResults()[i]
 			own.Skipped, own.Result = r.GetSkipped(), admin.Tree(types.Result(s, r))
 		}
 		key := instance{s.GetConcern(), s.GetKey()}

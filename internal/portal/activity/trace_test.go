@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
@@ -90,7 +90,7 @@ func TestTraceWithoutResponse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got.GetState() != admin.StateUnknown || len(got.GetSteps()) != 1 {
+	if got.GetState() != txnlog.StateUnknown || len(got.GetSteps()) != 1 {
 		t.Errorf("%v", got)
 	}
 	// The summary describes a pending external call.
@@ -100,7 +100,7 @@ func TestTraceWithoutResponse(t *testing.T) {
 	})
 	send(router.Names().StateTopic("account"), []byte("t-calls"), marshal(waits))
 	own, _ = protocol.IDFromBytes(calls.GetId())
-	for in.Id, got = own.String(), nil; got.GetState() != admin.StateCalling; {
+	for in.Id, got = own.String(), nil; got.GetState() != txnlog.StateCalling; {
 		if got, err = s.TraceTransaction(t.Context(), in); err != nil && txn.CodeOf(err) != errcode.Unavailable {
 			t.Fatal(err)
 		}

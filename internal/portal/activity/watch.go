@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
@@ -38,7 +39,7 @@ func newWatcher(in *adminv1.WatchActivityRequest, now time.Time) (*watcher, erro
 		return nil, err
 	}
 	if len(f.states) == 0 {
-		f.states = slices.DeleteFunc(admin.States(), func(s string) bool { return s == admin.StateRunning })
+		f.states = slices.DeleteFunc(admin.States(), func(s string) bool { return s == txnlog.StateRunning })
 	}
 	w := &watcher{filter: f, since: now, changed: map[txn.ID]*entry{}, reported: map[txn.ID]string{}, awaited: map[txn.ID]bool{}}
 	if ms := in.GetSinceMs(); ms > 0 {
@@ -54,7 +55,7 @@ func (m *memory) mark(e *entry) {
 			w.missed += len(w.changed)
 			clear(w.changed)
 		}
-		w.changed[e.id] = e
+		w.changed[e.ID] = e
 	}
 }
 
@@ -70,20 +71,20 @@ func (w *watcher) next(m *memory) (out []*adminv1.Activity) {
 	clear(w.changed)
 	slices.SortFunc(list, newestFirst)
 	for _, e := range slices.Backward(list) {
-		state := e.state()
+		state := e.State()
 		switch {
-		case w.last(e.id) == state, m.lost(e):
+		case w.last(e.ID) == state, m.lost(e):
 			continue
-		case e.stepCount == 0 && !w.awaited[e.id]:
-			w.awaited[e.id], w.changed[e.id] = true, e
+		case e.stepCount == 0 && !w.awaited[e.ID]:
+			w.awaited[e.ID], w.changed[e.ID] = true, e
 			continue
 		}
-		delete(w.awaited, e.id)
+		delete(w.awaited, e.ID)
 		if len(w.reported) >= 10*m.max {
 			w.reported, w.older = map[txn.ID]string{}, w.reported
 		}
-		w.reported[e.id] = state
-		late := begun && e.submitted.Before(w.since) && e.ended.Before(w.since)
+		w.reported[e.ID] = state
+		late := begun && e.submitted.Before(w.since) && e.Outcome.Time.Before(w.since)
 		if !late && w.filter.matches(e) && slices.Contains(w.filter.states, state) {
 			out = append(out, activityOf(e, state))
 		}

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -34,7 +34,7 @@ func follower(t *testing.T, m *memory, states ...string) func() (words []string,
 // polls.
 func TestWatch(t *testing.T) {
 	const most = 100
-	l, m := newLogbook(), newMemory(most, start.Add(-time.Hour), nil)
+	l, m := newLogbook(), newMemory(testLayout, most, start.Add(-time.Hour), nil)
 	nextOffset := 0
 	take := func() {
 		for _, r := range l.records[nextOffset:] {
@@ -42,7 +42,7 @@ func TestWatch(t *testing.T) {
 		}
 		nextOffset = len(l.records)
 	}
-	next := follower(t, m, admin.StateCommitted, admin.StateAborted, admin.StateWaiting)
+	next := follower(t, m, txnlog.StateCommitted, txnlog.StateAborted, txnlog.StateWaiting)
 	first := transaction(l.now, 1, "first")
 	l.visit(first, 0, 1)
 	l.answer(first, nil)
@@ -94,8 +94,8 @@ func TestWatch(t *testing.T) {
 
 // A response that is read before the first visit is held back until the steps are known.
 func TestWatchWaitsForSteps(t *testing.T) {
-	l, m := newLogbook(), newMemory(100, start.Add(-time.Hour), nil)
-	next := follower(t, m, admin.StateCommitted)
+	l, m := newLogbook(), newMemory(testLayout, 100, start.Add(-time.Hour), nil)
+	next := follower(t, m, txnlog.StateCommitted)
 	next()
 	own := transaction(l.now, 1, "a")
 	l.visit(own, 0, 1)

@@ -13,16 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
-	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
-)
-
-// States of a finished transaction. A stuck saga may be retried and finish again.
-const (
-	Committed = "committed"
-	Aborted   = "aborted"
-	Stuck     = "stuck"
 )
 
 // Kinds of search terms. A term is the hash of a kind and an attribute of a transaction.
@@ -75,7 +68,7 @@ const (
 type entry struct {
 	id    txn.ID
 	ended time.Time
-	state string
+	rank  txnlog.Rank
 }
 
 func (e entry) took() time.Duration { return max(e.ended.Sub(e.id.Time()), 0) }
@@ -86,7 +79,7 @@ var errNoTransaction = errors.New("the response does not belong to a transaction
 // read scans a serialized response and calls add for each of its terms, possibly with duplicates.
 // ended is the end time to use if the response has none.
 func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
-	e := entry{ended: ended, state: Committed}
+	e := entry{ended: ended, rank: txnlog.RankCommitted}
 	err := fields(response, func(number protowire.Number, field, value []byte) (err error) {
 		switch number {
 		case responsePartition:
@@ -95,7 +88,7 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 			e.id, err = protocol.IDFromBytes(value)
 			add(term(termID, value))
 		case responseError:
-			err = e.refused(value, add)
+			err = e.readError(response, add)
 		case responseTxn:
 			err = fields(value, func(number protowire.Number, _, value []byte) error {
 				switch number {
@@ -125,13 +118,13 @@ func read(response []byte, ended time.Time, add func(int64)) (entry, error) {
 	return e, err
 }
 
-func (e *entry) refused(value []byte, add func(int64)) error {
-	failure := &rkcyv1.Error{}
-	err := proto.Unmarshal(value, failure)
-	if e.state = Aborted; failure.GetDetails()[errdetail.Saga] == errdetail.SagaStuck {
-		e.state = Stuck
-	}
-	add(term(termState, e.state))
+// readError sets the rank of a response that has an error, and adds the error's terms.
+func (e *entry) readError(response []byte, add func(int64)) error {
+	r := &rkcyv1.Response{}
+	err := proto.Unmarshal(response, r)
+	e.rank = txnlog.RankOf(r)
+	add(term(termState, e.rank.State()))
+	failure := r.GetError()
 	all := words(strings.TrimPrefix(failure.GetCode().String(), "CODE_") + " " + failure.GetMessage())
 	for _, w := range all[:min(len(all), maxWords)] {
 		add(term(termError, w))

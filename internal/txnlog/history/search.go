@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -100,7 +102,7 @@ func (q Query) terms() (all []int64, groups [][]int64) {
 	}
 	group(about)
 	group(termsOf(q.Commands, func(c Command) int64 { return term(termCommand, c.Concern, c.Name) }))
-	if !slices.Contains(q.States, Committed) {
+	if !slices.Contains(q.States, txnlog.StateCommitted) {
 		group(termsOf(q.States, func(s string) int64 { return term(termState, s) }))
 	}
 	return all, groups
@@ -238,7 +240,7 @@ func (t *Table) Search(ctx context.Context, q Query) (list []Ended, next Place, 
 			next = s.found[q.Limit-1].Place
 		}
 		if s.sorted > q.Limit || !more {
-			list, err = t.latest(ctx, s.found[:min(s.sorted, q.Limit)])
+			list, err = t.dropSuperseded(ctx, s.found[:min(s.sorted, q.Limit)])
 			return list, next, err
 		}
 	}
@@ -280,7 +282,11 @@ func (s *search) take(last time.Time, transactions []byte) error {
 		if err != nil || !s.wants(e, terms) {
 			return err
 		}
-		found, err := decode(e, response)
+		r := &rkcyv1.Response{}
+		if err := proto.Unmarshal(response, r); err != nil {
+			return err
+		}
+		found, err := newEnded(Place{e.ended, e.id}, r)
 		s.found = append(s.found, found)
 		return err
 	})
@@ -290,64 +296,58 @@ func (s *search) wants(e entry, terms []int64) bool {
 	has := func(t int64) bool { return slices.Contains(terms, t) }
 	at := Place{e.ended, e.id}
 	return (s.Since.IsZero() || !e.ended.Before(s.Since)) && (s.Until.IsZero() || e.ended.Before(s.Until)) && (s.After == Place{} || s.After.before(at)) &&
-		e.took() >= s.Least && (len(s.States) == 0 || slices.Contains(s.States, e.state)) &&
+		e.took() >= s.Least && (len(s.States) == 0 || slices.Contains(s.States, e.rank.State())) &&
 		!slices.ContainsFunc(s.all, func(t int64) bool { return !has(t) }) && !slices.ContainsFunc(s.groups, func(g []int64) bool { return !slices.ContainsFunc(g, has) })
 }
 
-func decode(e entry, response []byte) (Ended, error) {
-	out := Ended{Place: Place{e.ended, e.id}, State: e.state, Answer: &rkcyv1.Response{}, Txn: &rkcyv1.Transaction{}}
-	err := proto.Unmarshal(response, out.Answer)
-	if err == nil {
-		err = proto.Unmarshal(out.Answer.GetTxn(), out.Txn)
-	}
-	return out, err
+func newEnded(at Place, r *rkcyv1.Response) (Ended, error) {
+	e := Ended{Place: at, State: txnlog.RankOf(r).State(), Answer: r, Txn: &rkcyv1.Transaction{}}
+	return e, proto.Unmarshal(r.GetTxn(), e.Txn)
 }
 
-// latest removes the stuck entries of sagas that have since finished.
-func (t *Table) latest(ctx context.Context, list []Ended) ([]Ended, error) {
-	out := list[:0]
+// dropSuperseded removes the errors that are not their transaction's outcome: those of a stuck saga
+// that has responded again, and the rejections of duplicates.
+func (t *Table) dropSuperseded(ctx context.Context, list []Ended) ([]Ended, error) {
+	outcomes := map[txn.ID]*txnlog.Outcome{}
 	for _, e := range list {
-		if e.State == Stuck {
-			if now, _, err := t.Find(ctx, e.ID); err != nil {
-				return nil, err
-			} else if now.State != Stuck {
-				continue
-			}
+		if txnlog.RankOf(e.Answer) < txnlog.RankAborted {
+			outcomes[e.ID] = &txnlog.Outcome{}
 		}
-		out = append(out, e)
 	}
-	return out, nil
+	if err := t.AddResponses(ctx, outcomes); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(list, func(e Ended) bool {
+		o := outcomes[e.ID]
+		return o != nil && (o.Rank() != txnlog.RankOf(e.Answer) || !o.Time.Equal(e.Ended))
+	}), nil
 }
 
-// Find returns the latest entry for a transaction. ok is false if there is none.
+// Find returns the entry that is a transaction's outcome. ok is false if there is none.
 func (t *Table) Find(ctx context.Context, id txn.ID) (found Ended, ok bool, err error) {
-	var transactions []byte
-	err = t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms @> $1", []any{[]int64{term(termID, id[:])}}, []any{&transactions}, func() error {
-		return each(transactions, func(response []byte) error {
-			e, err := read(response, time.Time{}, func(int64) {})
-			if err != nil || e.id != id || ok && e.ended.Before(found.Ended) {
-				return err
-			}
-			ok = true
-			found, err = decode(e, response)
-			return err
-		})
-	})
-	return found, ok, err
+	o := &txnlog.Outcome{}
+	if err := t.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o}); err != nil || o.Response == nil {
+		return found, false, err
+	}
+	found, err = newEnded(Place{o.Time, id}, o.Response)
+	return found, true, err
 }
 
-// Responses returns all recorded responses with the id of a transaction.
-func (t *Table) Responses(ctx context.Context, id txn.ID) (all []*rkcyv1.Response, err error) {
-	var transactions []byte
-	err = t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms @> $1", []any{[]int64{term(termID, id[:])}}, []any{&transactions}, func() error {
-		return each(transactions, func(response []byte) error {
-			if e, err := read(response, time.Time{}, func(int64) {}); err != nil || e.id != id {
-				return err
-			}
-			r := &rkcyv1.Response{}
-			all = append(all, r)
-			return proto.Unmarshal(response, r)
-		})
+// AddResponses adds the recorded responses of the given transactions to their outcomes.
+func (t *Table) AddResponses(ctx context.Context, outcomes map[txn.ID]*txnlog.Outcome) error {
+	if len(outcomes) == 0 {
+		return nil
+	}
+	return t.eachOf(ctx, slices.Collect(maps.Keys(outcomes)), func(e entry, response []byte) error {
+		o := outcomes[e.id]
+		if o == nil {
+			return nil
+		}
+		r := &rkcyv1.Response{}
+		if err := proto.Unmarshal(response, r); err != nil {
+			return err
+		}
+		o.Add(r, e.ended)
+		return nil
 	})
-	return all, err
 }

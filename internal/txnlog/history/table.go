@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 )
 
@@ -20,6 +21,14 @@ type Table struct{ pool *pgxpool.Pool }
 
 // NewTable returns a Table that uses pool. The database need not be reachable yet.
 func NewTable(pool *pgxpool.Pool) *Table { return &Table{pool} }
+
+// TableIn returns the Table in a storage target, or nil if the target is not a PostgreSQL database.
+func TableIn(target any) *Table {
+	if db, ok := target.(interface{ Pool() *pgxpool.Pool }); ok {
+		return NewTable(db.Pool())
+	}
+	return nil
+}
 
 // watermarks is the pseudo-Concern under which rkcy_applied_offset stores the applied offsets of the
 // response topic. It is not a valid Concern name.
@@ -79,26 +88,22 @@ func (t *Table) fresh(ctx context.Context, list []pendingEntry) ([]pendingEntry,
 		return list, nil
 	}
 	type end struct {
-		id    txn.ID
-		stuck bool // a stuck saga may finish again
+		id   txn.ID
+		rank txnlog.Rank // a response of another rank is not a duplicate
 	}
-	endOf := func(e entry) end { return end{e.id, e.state == Stuck} }
-	var ids []int64
+	endOf := func(e entry) end { return end{e.id, e.rank} }
+	var ids []txn.ID
 	known := map[end]bool{}
 	for _, r := range list {
 		if r.resent {
-			ids = append(ids, term(termID, r.id[:]))
+			ids = append(ids, r.id)
 		} else {
 			known[endOf(r.entry)] = true
 		}
 	}
-	var transactions []byte
-	if err := t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms && $1", []any{ids}, []any{&transactions}, func() error {
-		return each(transactions, func(response []byte) error {
-			e, err := read(response, time.Time{}, func(int64) {})
-			known[endOf(e)] = true
-			return err
-		})
+	if err := t.eachOf(ctx, ids, func(e entry, _ []byte) error {
+		known[endOf(e)] = true
+		return nil
 	}); err != nil {
 		return nil, err
 	}
@@ -107,6 +112,22 @@ func (t *Table) fresh(ctx context.Context, list []pendingEntry) ([]pendingEntry,
 		known[endOf(r.entry)] = true
 		return twice
 	}), nil
+}
+
+// eachOf calls fn for every response in the rows that contain any of the given transactions. That
+// includes responses of other transactions.
+func (t *Table) eachOf(ctx context.Context, ids []txn.ID, fn func(e entry, response []byte) error) error {
+	terms := termsOf(ids, func(id txn.ID) int64 { return term(termID, id[:]) })
+	var transactions []byte
+	return t.query(ctx, false, "SELECT transactions FROM rkcy_ended WHERE terms && $1", []any{terms}, []any{&transactions}, func() error {
+		return each(transactions, func(response []byte) error {
+			e, err := read(response, time.Time{}, func(int64) {})
+			if err != nil {
+				return err
+			}
+			return fn(e, response)
+		})
+	})
 }
 
 // query runs sql and calls each after scanning every row into into. The planner cannot estimate the

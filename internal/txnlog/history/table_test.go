@@ -1,6 +1,7 @@
 package history_test
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -17,6 +18,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -131,8 +133,8 @@ func TestSearch(t *testing.T) {
 	}{
 		"an instance":             {history.Query{Instances: brock}, []txn.ID{late, mine}},
 		"one of several":          {history.Query{Instances: append([]history.Instance{{Concern: "player", Key: "thora"}, {Concern: "character", Key: "silva"}}, brock...)}, []txn.ID{late, mine}},
-		"that committed":          {history.Query{Instances: brock, States: []string{history.Committed}, Request: "Trade"}, []txn.ID{mine}},
-		"that was refused":        {history.Query{Caller: "key:shop", States: []string{history.Aborted}}, []txn.ID{late}},
+		"that committed":          {history.Query{Instances: brock, States: []string{txnlog.StateCommitted}, Request: "Trade"}, []txn.ID{mine}},
+		"that was refused":        {history.Query{Caller: "key:shop", States: []string{txnlog.StateAborted}}, []txn.ID{late}},
 		"the next page":           {history.Query{Instances: brock, After: history.Place{Ended: slow.Time, ID: late}}, []txn.ID{mine}},
 		"a time":                  {history.Query{Since: yesterday, Until: yesterday.Add(time.Minute), Caller: "key:shop"}, []txn.ID{mine}},
 		"before that time":        {history.Query{Instances: brock, Until: yesterday}, nil},
@@ -169,7 +171,7 @@ func TestSearch(t *testing.T) {
 		})
 	}
 	t.Run("pages", func(t *testing.T) {
-		q := history.Query{Request: "Trade", States: []string{history.Aborted}, Error: "gold", Limit: 70}
+		q := history.Query{Request: "Trade", States: []string{txnlog.StateAborted}, Error: "gold", Limit: 70}
 		var all []history.Ended
 		for range 5 {
 			began := time.Now()
@@ -217,10 +219,10 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 		}
 	}
 	found, _, err := table.Search(t.Context(), history.Query{Limit: 10})
-	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != history.Aborted || found[1].State != history.Committed {
+	if err != nil || len(found) != 2 || found[0].ID != two || found[0].State != txnlog.StateAborted || found[1].State != txnlog.StateCommitted {
 		t.Fatalf("%v, %v", found, err)
 	}
-	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != history.Aborted {
+	if e, ok, err := table.Find(t.Context(), two); err != nil || !ok || e.State != txnlog.StateAborted {
 		t.Errorf("%v, %v, %v", e, ok, err)
 	}
 	if _, ok, err := table.Find(t.Context(), history.IDAt(time.Now(), 9)); err != nil || ok {
@@ -231,6 +233,26 @@ func TestWriteDeduplicatesResentResponses(t *testing.T) {
 	}
 	if found, _, err = table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 0 {
 		t.Errorf("%v, %v", found, err)
+	}
+}
+
+// A late duplicate of a request is rejected under the same ID. That must not hide the commit,
+// whichever is recorded first.
+func TestRejectedDuplicateIsNotTheOutcome(t *testing.T) {
+	for name, delay := range map[string]time.Duration{"before": -time.Second, "after": time.Second} {
+		table, _ := open(t)
+		id := history.IDAt(time.Now(), 1)
+		rejection := trade(t, id, "", "a", "b", &rkcyv1.Error{Code: errcode.DeadlineExceeded})
+		rejection.Time = rejection.Time.Add(delay)
+		if err := errors.Join(table.Write(t.Context(), false, rejection), table.Write(t.Context(), true, trade(t, id, "", "a", "b", nil))); err != nil {
+			t.Fatal(err)
+		}
+		if e, _, err := table.Find(t.Context(), id); err != nil || e.State != txnlog.StateCommitted {
+			t.Errorf("%s: Find returned %q, %v", name, e.State, err)
+		}
+		if found, _, err := table.Search(t.Context(), history.Query{Limit: 10}); err != nil || len(found) != 1 || found[0].State != txnlog.StateCommitted {
+			t.Errorf("%s: Search returned %v, %v", name, found, err)
+		}
 	}
 }
 

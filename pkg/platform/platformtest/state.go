@@ -10,13 +10,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/record"
 	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
@@ -257,7 +257,7 @@ func (p *Platform) Verify() {
 	p.t.Helper()
 	p.Idle()
 	for _, w := range p.Waiting() {
-		if w.GetState() == admin.StatePrepared || w.GetState() == admin.StateWaiting {
+		if w.GetState() == txnlog.StatePrepared || w.GetState() == txnlog.StateWaiting {
 			p.t.Errorf("transaction %s %s %s %q, and nothing is in flight", w.GetTxnId(), w.GetState(), w.GetConcern(), w.GetKey())
 		}
 	}

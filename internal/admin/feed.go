@@ -1,0 +1,180 @@
+package admin
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/record/order"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// changeFeed reads the changes of single instances from the storage topics.
+type changeFeed struct {
+	cfg     *Config
+	catalog catalog
+}
+
+// place is where the changes of an instance are, in one generation of its Concern.
+type place struct {
+	generation uint32
+	at         record.TopicPartition
+	// low is the first offset that is there, and end the high watermark.
+	low, end int64
+}
+
+// places returns where the changes of an instance are, the present generation
+// last. complete is false if records of the feed were deleted, or the topic of a former
+// generation.
+func (f changeFeed) places(ctx context.Context, concern, key string) (list []place, complete bool, err error) {
+	c, err := f.catalog.concern(concern)
+	if err != nil {
+		return nil, false, err
+	}
+	names := f.cfg.Router.Names()
+	of := func(generation uint32, partitions int32) place {
+		return place{generation: generation, at: record.TopicPartition{Topic: names.Of(concern, topology.KindStorage, generation), Partition: record.PartitionFor([]byte(key), partitions)}}
+	}
+	admin, err := kafka.NewAdmin(f.cfg.Log)
+	if err != nil {
+		return nil, false, err
+	}
+	defer admin.Close()
+	complete = true
+	if len(c.GetRetired()) > 0 {
+		topics, err := admin.Topics(ctx)
+		if err != nil {
+			return nil, false, kafkalog.Unavailable(err)
+		}
+		for _, r := range c.GetRetired() {
+			if p := of(r.GetGeneration(), r.GetPartitions()); topics[p.at.Topic] > 0 {
+				list = append(list, p)
+			} else {
+				complete = false
+			}
+		}
+		slices.SortFunc(list, func(a, b place) int { return int(a.generation) - int(b.generation) })
+	}
+	list = append(list, of(c.GetGeneration(), c.GetPartitions()))
+	tps := make([]record.TopicPartition, len(list))
+	for n, p := range list {
+		tps[n] = p.at
+	}
+	lows, err := admin.LowWatermarks(ctx, tps)
+	if err != nil {
+		return nil, false, kafkalog.Unavailable(err)
+	}
+	ends, err := admin.EndOffsets(ctx, tps)
+	if err != nil {
+		return nil, false, kafkalog.Unavailable(err)
+	}
+	for n := range list {
+		list[n].low, list[n].end = lows[tps[n]], ends[tps[n]]
+	}
+	return list, complete && list[0].low == 0, nil
+}
+
+// part returns where to read a place from an offset on, kafka.OffsetBeginning for all that
+// there is. whole is false if MaxFeed does not reach as far back: what a database
+// lacks is read in any case, or an old row would pass for the committed state.
+func (f changeFeed) part(p place, from int64) (begin int64, whole bool) {
+	begin = max(from, p.low)
+	if least := p.end - f.cfg.MaxFeed; f.cfg.MaxFeed > 0 && from == kafka.OffsetBeginning && least > begin {
+		return least, false
+	}
+	return begin, true
+}
+
+// feed reads a part of a partition of the change feed, and gives visit the changes of an
+// instance.
+func feed(ctx context.Context, reader *kafka.Reader, tp record.TopicPartition, key string, begin, end int64, visit func(record.Record, *rkcyv1.Change)) error {
+	_, err := reader.ReadUntil(ctx, tp, begin, end, func(r record.Record) error {
+		change := &rkcyv1.Change{}
+		if string(r.Key) == key && proto.Unmarshal(r.Value, change) == nil { // else storage workers have the last word on it
+			visit(r, change)
+		}
+		return nil
+	})
+	if err != nil {
+		return kafkalog.Unavailable(err)
+	}
+	return nil
+}
+
+// committed is what the change feed has of an instance.
+type committed struct {
+	partition int32
+	// offset of the last change, -1 if the part of the feed that was read has none, and the
+	// transaction that made it.
+	offset int64
+	txnID  string
+	// instance as of that change; nil if it was deleted.
+	instance *rkcyv1.Instance
+}
+
+// lastChange returns the last change of an instance that the change feed of its partition
+// has from an offset on, kafka.OffsetBeginning for all that there is, former generations
+// included. It looks from the end on, so what has changed lately is found soon.
+func (f changeFeed) lastChange(ctx context.Context, concern, key string, from int64) (*committed, error) {
+	places, _, err := f.places(ctx, concern, key)
+	if err != nil {
+		return nil, err
+	}
+	reader, err := kafka.NewReader(f.cfg.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer reader.Close()
+	var newest order.Newest
+	out := &committed{partition: places[len(places)-1].at.Partition, offset: -1}
+	for _, p := range slices.Backward(places) {
+		begin, _ := f.part(p, from)
+		for end, back := p.end, int64(1000); out.offset < 0 && end > begin; back *= 10 {
+			least := max(begin, end-back)
+			err := feed(ctx, reader, p.at, key, least, end, func(r record.Record, c *rkcyv1.Change) {
+				if !newest.Take(&r) {
+					return
+				}
+				if out.offset, out.txnID, out.instance = r.Offset, idText(c.GetTxnId()), c.GetAfter(); c.GetAfter().GetVersion() == 0 {
+					out.instance = nil
+				}
+			})
+			if err != nil {
+				return nil, err
+			}
+			end = least
+		}
+		if out.offset >= 0 || from != kafka.OffsetBeginning {
+			break
+		}
+	}
+	return out, nil
+}
+
+// watermark returns how far the primary target has come in the partition of a key.
+func (f changeFeed) watermark(ctx context.Context, concern, key string) (int64, error) {
+	at := slices.IndexFunc(f.cfg.Databases, func(d Database) bool { return d.Primary })
+	if at < 0 {
+		return kafka.OffsetBeginning, nil
+	}
+	admin, err := kafka.NewAdmin(f.cfg.Log)
+	if err != nil {
+		return 0, err
+	}
+	defer admin.Close()
+	names := f.cfg.Router.Names()
+	tp := record.TopicPartition{Topic: names.StorageTopic(concern), Partition: record.PartitionFor([]byte(key), f.cfg.Router.Partitions(concern))}
+	positions, err := admin.GroupPositions(ctx, names.StorageGroup(concern, f.cfg.Databases[at].Target), []record.TopicPartition{tp})
+	if err != nil {
+		return 0, kafkalog.Unavailable(err)
+	}
+	if !positions[tp].IsGenuine() {
+		return kafka.OffsetBeginning, nil
+	}
+	return positions[tp].Offset, nil
+}

@@ -1,0 +1,110 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/kafkalog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// pollInterval is the interval at which conditions are rechecked that cannot be followed in the log.
+const pollInterval = 50 * time.Millisecond
+
+// platformLog is one request's access to the topics that have records about transactions.
+type platformLog struct {
+	cfg    *Config
+	topics *kafkalog.Log
+	reader txnlog.Reader
+}
+
+// openLog returns a platformLog. The caller must close it.
+func (c *Config) openLog() (*platformLog, error) {
+	topics, err := kafkalog.Open(kafkalog.Config{Kafka: c.Log, Router: c.Router})
+	if err != nil {
+		return nil, err
+	}
+	return &platformLog{cfg: c, topics: topics, reader: txnlog.Reader{Log: topics}}, nil
+}
+
+func (l *platformLog) close() { l.topics.Close() }
+
+// addHistory adds a transaction's responses in the history to o, unless o already proves a commit.
+// It must be called after the response topic was read, because responses move from the topic to the
+// history.
+func (l *platformLog) addHistory(ctx context.Context, id txn.ID, o *txnlog.Outcome) error {
+	if l.cfg.History == nil || o.Decision.Committed > 0 {
+		return nil
+	}
+	return l.cfg.History.AddResponses(ctx, map[txn.ID]*txnlog.Outcome{id: o})
+}
+
+// broadcast sends a record to every process partition, because it is unknown which one has the
+// transaction.
+func (l *platformLog) broadcast(ctx context.Context, id txn.ID, r *rkcyv1.ProcessRecord) error {
+	value, err := proto.Marshal(r)
+	if err != nil {
+		return fmt.Errorf("transaction %s: %w", id, err)
+	}
+	producer, err := kafka.NewProducer(l.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	for _, tp := range l.topics.Layout().Partitions(txnlog.KindProcess) {
+		if err := producer.Send(ctx, tp.Topic, tp.Partition, id[:], value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// broadcastCancel makes all partitions reject a transaction that is submitted at or before the given
+// time. The cancel outlives the transaction's deadline, after which they reject it anyway.
+func (l *platformLog) broadcastCancel(ctx context.Context, id txn.ID, submitted time.Time) error {
+	cancel := &rkcyv1.Cancel{TxnId: id[:], ExpiresMs: submitted.Add(txn.MaxTimeout + txnlog.ClockSkew).UnixMilli()}
+	return l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Cancel{Cancel: cancel}})
+}
+
+// catchUpTimeout bounds the wait in awaitProcessed.
+const catchUpTimeout = 30 * time.Second
+
+// awaitProcessed waits until the processors have committed an offset at or after the current end of each
+// process partition. An offset is committed only after all effects of the records before it have arrived, so
+// the state, storage and response topics then show those effects.
+func (l *platformLog) awaitProcessed(ctx context.Context, tps []record.TopicPartition) error {
+	left, err := l.topics.End(ctx, tps)
+	if err != nil {
+		return err
+	}
+	timeout := time.After(catchUpTimeout)
+	for {
+		committed, err := l.topics.Admin().GroupOffsets(ctx, l.cfg.Router.Names().ProcessGroup(), tps)
+		if err != nil {
+			return kafkalog.Unavailable(err)
+		}
+		maps.DeleteFunc(left, func(tp record.TopicPartition, end int64) bool { return max(committed[tp], 0) >= end })
+		if len(left) == 0 {
+			return nil
+		}
+		select {
+		case <-time.After(2 * pollInterval):
+		case <-ctx.Done():
+			return kafkalog.Unavailable(ctx.Err())
+		case <-timeout:
+			tp := tps[slices.IndexFunc(tps, func(tp record.TopicPartition) bool { return left[tp] > 0 })]
+			return txn.Errorf(errcode.FailedPrecondition, "%s[%d] has not processed its backlog within %v, and the transaction may be in it; fix the problems that %s shows first",
+				tp.Topic, tp.Partition, catchUpTimeout, l.cfg.command("status"))
+		}
+	}
+}

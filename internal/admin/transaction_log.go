@@ -1,0 +1,140 @@
+package admin
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/protocol"
+	"github.com/rocketcycle/rocketcycle/internal/txnlog"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errdetail"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// stateReadReserve is the part of a caller's timeout that is reserved for a last read of the
+	// state topics, which can take seconds on a busy machine.
+	stateReadReserve = 10 * time.Second
+	// stuckRecordTimeout is how long retry waits for a state topic to show that a saga is stuck.
+	stuckRecordTimeout = 3 * time.Second
+)
+
+// find looks up a transaction in the log, and in the history if the log has no record of it. An
+// unavailable history leaves the state unknown.
+func (l *platformLog) find(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	lookup, err := l.reader.Lookup(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	t, err := lookup.Transaction(ctx)
+	if err == nil && t.State() == txnlog.StateUnknown {
+		var past txnlog.Outcome
+		if l.addHistory(ctx, id, &past) == nil {
+			t.Outcome = past
+		}
+	}
+	return t, err
+}
+
+// await waits until a transaction has ended or is stuck. Shortly before the deadline of ctx, it
+// returns the transaction in whatever state it is.
+func (l *platformLog) await(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	lookup, err := l.reader.Lookup(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	wait, cancel := waitContext(ctx)
+	defer cancel()
+	return awaitEnd(ctx, wait, lookup)
+}
+
+// waitContext returns a context that ends early enough to read the state topics within ctx.
+func waitContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if at, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(ctx, at.Add(-min(stateReadReserve, time.Until(at)/2)))
+	}
+	return context.WithCancel(ctx)
+}
+
+// awaitEnd returns the transaction once it has ended or is stuck, or when wait is done.
+func awaitEnd(ctx, wait context.Context, lookup *txnlog.Lookup) (*txnlog.Transaction, error) {
+	if lookup.Outcome().Response == nil {
+		if err := lookup.Await(wait); err != nil {
+			return nil, err
+		}
+	}
+	for {
+		last := wait.Err() != nil
+		if txnlog.RankOf(lookup.Outcome().Response).Final() {
+			return lookup.Transaction(ctx)
+		}
+		if err := lookup.Refresh(ctx); err != nil {
+			return nil, err
+		}
+		t, err := lookup.Transaction(ctx)
+		if err != nil || last || t.Ended() || t.State() == txnlog.StateStuck {
+			return t, err
+		}
+		// The saga has a stuck response, but it is being retried or its state record is late.
+		select {
+		case <-wait.Done():
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// cancel asks every partition to reject a transaction, and waits for its outcome. The transaction
+// may still commit if the cancel arrives too late.
+func (l *platformLog) cancel(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	lookup, err := l.reader.Lookup(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if lookup.Outcome().Response != nil {
+		return lookup.Transaction(ctx)
+	}
+	// A delayed transaction is rejected at its timer. Any other has already started.
+	if err := l.broadcastCancel(ctx, id, time.Now()); err != nil {
+		return nil, err
+	}
+	wait, cancel := waitContext(ctx)
+	defer cancel()
+	return awaitEnd(ctx, wait, lookup)
+}
+
+// retry resumes a stuck saga and waits for its next response. It returns an error with
+// errcode.FailedPrecondition if the transaction is not stuck.
+func (l *platformLog) retry(ctx context.Context, id txn.ID) (*txnlog.Transaction, error) {
+	lookup, err := l.reader.Lookup(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	t, err := lookup.Transaction(ctx)
+	if err == nil && t.Outcome.Rank() == txnlog.RankStuck && t.State() != txnlog.StateStuck {
+		// The state topic shows a stuck saga only after the next checkpoint.
+		soon, cancel := context.WithTimeout(ctx, stuckRecordTimeout)
+		defer cancel()
+		t, err = awaitEnd(ctx, soon, lookup)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if original, err := protocol.IDFromBytes(t.Outcome.Response.GetOriginalTxnId()); err == nil && t.State() == txnlog.StateStuck {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v only repeats the stuck saga %v; retry that transaction instead", id, original).
+			With(errdetail.TxnID, id.String())
+	}
+	if t.State() != txnlog.StateStuck {
+		return nil, txn.Errorf(errcode.FailedPrecondition, "transaction %v is not stuck (it is %s); only a stuck saga can be retried", id, t.State()).
+			With(errdetail.TxnID, id.String())
+	}
+	if err := l.broadcast(ctx, id, &rkcyv1.ProcessRecord{Kind: &rkcyv1.ProcessRecord_Retry{Retry: &rkcyv1.Retry{TxnId: id[:]}}}); err != nil {
+		return nil, err
+	}
+	wait, cancel := waitContext(ctx)
+	defer cancel()
+	if err := lookup.Await(wait); err != nil {
+		return nil, err
+	}
+	return awaitEnd(ctx, wait, lookup)
+}

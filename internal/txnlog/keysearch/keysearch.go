@@ -1,0 +1,88 @@
+// Package keysearch expands the key in a history search to the instances that it may stand for. A
+// search for a user name, for example, should also find the transactions of that user's characters.
+package keysearch
+
+import (
+	"context"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/rocketcycle/rocketcycle/internal/txnlog/history"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Database loads instances from the primary storage target.
+type Database interface {
+	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
+}
+
+// childFinder is implemented by a Database that can find the instances that refer to a parent.
+type childFinder interface {
+	Referring(ctx context.Context, concern, column, text string) ([]string, error)
+}
+
+// Expander expands search keys. It is safe for concurrent use if its Database is.
+type Expander struct {
+	// Concerns lists all Concerns, including the indexes of unique values.
+	Concerns []concern.Definition
+	Database Database
+}
+
+// Expand returns the instances that key may stand for: the instance with that key in each Concern
+// and, if key is a unique value, its owner and the owner's children. If only is not empty, Expand
+// returns only instances of that Concern.
+func (x Expander) Expand(ctx context.Context, only, key string) (out []history.Instance, err error) {
+	add := func(concern string, keys ...string) {
+		for _, key := range keys {
+			if i := (history.Instance{Concern: concern, Key: key}); (only == "" || only == concern) && !slices.Contains(out, i) {
+				out = append(out, i)
+			}
+		}
+	}
+	for _, c := range x.Concerns {
+		add(c.Name, key)
+	}
+	for _, c := range x.Concerns {
+		for _, u := range c.Unique {
+			found, err := x.Database.Load(ctx, u.Index, []string{key, concern.Normalize(key)})
+			if err != nil {
+				return nil, err
+			}
+			for value, instance := range found {
+				entry := &rkcyv1.UniqueEntry{}
+				if err := proto.Unmarshal(instance.GetValue(), entry); err != nil {
+					return nil, err
+				}
+				add(u.Index, value)
+				add(c.Name, entry.GetOwner())
+				if err := x.addChildren(ctx, c.Name, entry.GetOwner(), add); err != nil {
+					return nil, err
+				}
+			}
+		}
+	}
+	return out, nil
+}
+
+// addChildren calls add with the instances that refer to a parent, if the database can find them.
+func (x Expander) addChildren(ctx context.Context, parent, key string, add func(concern string, keys ...string)) error {
+	finder, ok := x.Database.(childFinder)
+	if !ok {
+		return nil
+	}
+	for _, child := range x.Concerns {
+		for _, r := range child.Relations {
+			if r.Parent != parent {
+				continue
+			}
+			keys, err := finder.Referring(ctx, child.Name, r.Field, key)
+			if err != nil {
+				return err
+			}
+			add(child.Name, keys...)
+		}
+	}
+	return nil
+}
