@@ -1,26 +1,10 @@
-// Package storage carries committed changes from the storage topics into
-// databases. A Mapping says how the instances of a Concern become rows, a
-// Target is a database, and a Writer is the worker between them:
+// Package storage describes how instances are stored in a database.
 //
-//	[storage topic] ► Writer: poll, batch ► Target.Apply: one database
-//	transaction {rows, watermark} ► group offset
+// A [Mapping] converts the instances of a Concern to and from the rows of a table. The generator
+// writes one for each Concern, and an application can adapt it, for example to store a repeated
+// field in a [ChildTable]. Package column converts single fields.
 //
-// The watermark of a partition, the offset up to which it has been applied, is
-// changed by compare-and-set in the transaction that writes the rows. So a
-// batch takes effect once, and a second writer is refused. The group offset is
-// committed afterwards; it is the lower bound that processors go by.
-//
-// A Writer's partition goes through:
-//
-//	assigned ─► watermark read ─► running ─► revoked
-//	                 ▲               │ ErrStale, another writer was here
-//	                 └───────────────┘
-//
-// An instance whose row the target refuses (ErrRefused) is parked: its last change is set
-// aside in the target, and tried again now and then. All others go on. What no single row
-// is to blame for (ErrPermanent), and a record that cannot be decoded, hold up their
-// partition, loudly, and no other. Nothing is ever skipped.
-//
-// The package imports internal/kafka. It must not know which database is behind a
-// Target, nor who produced the changes.
+// A [Target] is a database to which the platform applies committed changes, in batches and exactly
+// once. Because it does so after the commit, a target lags behind the log. A query states how much
+// lag it accepts with a [Consistency]; package postgres runs such queries.
 package storage

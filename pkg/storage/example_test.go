@@ -6,7 +6,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/tool/codegen/testdata/golden/account"
 )
 
-// How an instance becomes a row, and comes back.
+// This example encodes an instance as a row and decodes it again.
 func ExampleMapping() {
 	m := account.AccountMapping()
 	row, err := m.Encode(&account.Account{Id: "alice", Balance: 7})

@@ -11,120 +11,127 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Mapping says how the instances of a Concern become rows of a table. The
-// generator writes one; package column does its work.
+// Mapping describes how the instances of a Concern are stored as rows of a table. The generator
+// writes one for each Concern.
 type Mapping struct {
+	// Concern is the name of the Concern.
 	Concern string
-	Table   string
-	// Schema of the table, "" for what the search path of the database finds.
+	// Table is the name of the table, unquoted.
+	Table string
+	// Schema is the table's schema. If it is empty, the database's search path applies.
 	Schema string
-	// Existing says that the table was there before the platform: it has none of the
-	// platform's columns, and what they would have is in the table rkcy_instance.
+	// Existing is true for a table that predates the platform. Such a table lacks the platform's
+	// columns, whose values are kept in the table rkcy_instance instead.
 	Existing bool
-	// Columns of the table, except VersionColumn and TimeColumn.
+	// Columns lists the table's columns, except for VersionColumn, TimeColumn and RelatedColumn.
 	Columns []Column
-	// Indexes of the table besides those of its columns, each the columns that it has, as SQL.
+	// Indexes lists the indexes that the table needs in addition to those of Column.Index. Each
+	// entry is an SQL column list, such as "email, id DESC".
 	Indexes []string
-	// Related says that others refer to the Concern, so that the table has a
-	// RelatedColumn, too.
+	// Related is true if the Concern is the parent in a relation. Its table then has a
+	// RelatedColumn.
 	Related bool
-	New     func() proto.Message
-	// Encode returns one value per column: string, bool, int32, int64,
-	// float32, float64, []byte (bytea, and the JSON text of jsonb), or nil for
-	// NULL. Decode is its inverse. Both are safe for concurrent use.
+	// New returns an empty instance.
+	New func() proto.Message
+	// Encode returns one value per column: string, bool, int32, int64, float32, float64, []byte
+	// (for bytea and the JSON text of jsonb), or nil for NULL. It must be safe for concurrent use.
 	Encode func(proto.Message) ([]any, error)
+	// Decode is the inverse of Encode. It must be safe for concurrent use.
 	Decode func([]any) (proto.Message, error)
-	// Children has the parts of an instance that are rows of other tables.
+	// Children lists the tables that store parts of an instance.
 	Children []ChildTable
-	// Values, where set, says whose unique values the table has.
+	// Unique is set only in the mappings that UniqueMapping returns.
 	Unique *UniqueValues
 }
 
 // Column is one column of a table.
 type Column struct {
+	// Name is the name of the column, unquoted.
 	Name string
-	// Type as PostgreSQL calls it: text boolean smallint integer bigint real "double
-	// precision" bytea jsonb, or with Text any other.
+	// Type is the PostgreSQL type: text, boolean, smallint, integer, bigint, real, double
+	// precision, bytea or jsonb. If Text is set, it can be any type.
 	Type string
-	// Text says that values travel as the text of their type.
+	// Text is true if Encode and Decode exchange the column's values as strings in PostgreSQL's
+	// text format.
 	Text bool
-	// Key marks the primary key: a column of type text, or several with Text, whose values
-	// are the parts of the key (txn.JoinKey).
+	// Key is true if the column is part of the primary key. A key column must have the type text,
+	// or set Text. The values of several key columns are joined with txn.JoinKey.
 	Key bool
-	// Index asks for an index that finds rows by equality.
+	// Index requests an index for lookups by equality.
 	Index bool
-	// NotNull says that Encode never returns nil for it. The key is not null
-	// without saying so.
+	// NotNull is true if Encode never returns nil for the column. Key implies it.
 	NotNull bool
-	// ReadOnly says that another program owns the column: it is written with a new row only.
+	// ReadOnly is true if another program owns the column. The platform writes it only when it
+	// inserts a row.
 	ReadOnly bool
 }
 
-// Columns that a table has besides those of its mapping.
+// The columns that the platform adds to a table.
 const (
-	// VersionColumn is the version of the instance, bigint.
+	// VersionColumn (bigint) holds the instance's version.
 	VersionColumn = "rkcy_version"
-	// TimeColumn is the effective time of the last change, timestamptz.
+	// TimeColumn (timestamptz) holds the effective time of the last change.
 	TimeColumn = "rkcy_time"
-	// RelatedColumn is what the instance knows of its children, bytea: a
-	// serialized rkcyv1.Instance that has nothing else, NULL without children.
+	// RelatedColumn (bytea) holds the instance's copies of its children, as a serialized
+	// rkcyv1.Instance in which only Related is set. It is NULL if there are no children.
 	RelatedColumn = "rkcy_related"
 )
 
-// validIdentifier is what PostgreSQL takes in quotes.
+// validIdentifier matches the names that PostgreSQL accepts as quoted identifiers.
 var validIdentifier = regexp.MustCompile(`^[^\x00]{1,63}$`)
 
-// Validate reports every fault of the mapping.
+// Validate returns an error that lists every problem with the mapping.
 func (m Mapping) Validate() error {
-	var faults []error
+	var errs []error
 	if m.Concern == "" || m.New == nil || m.Encode == nil || m.Decode == nil {
-		faults = append(faults, errors.New("concern or a function is missing"))
+		errs = append(errs, errors.New("Concern, New, Encode and Decode are required"))
 	}
 	if !validIdentifier.MatchString(m.Table) {
-		faults = append(faults, fmt.Errorf("table %q does not match %s", m.Table, validIdentifier))
+		errs = append(errs, fmt.Errorf("the table name %q must have 1 to 63 characters, and no NUL", m.Table))
 	}
-	faults = append(faults, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
+	errs = append(errs, checkColumns(m.Columns, map[string]bool{VersionColumn: true, TimeColumn: true, RelatedColumn: true})...)
 	if m.Existing && len(m.Children) > 0 {
-		faults = append(faults, errors.New("a table that was there before cannot have child tables"))
+		errs = append(errs, errors.New("an existing table cannot have child tables"))
 	}
 	tables := map[string]bool{m.Table: true}
 	for _, c := range m.Children {
 		if tables[c.Table] {
-			faults = append(faults, fmt.Errorf("table %q is there twice", c.Table))
+			errs = append(errs, fmt.Errorf("table %q is listed twice", c.Table))
 		}
 		tables[c.Table] = true
 		if err := errors.Join(c.check()...); err != nil {
-			faults = append(faults, fmt.Errorf("child table %q: %w", c.Table, err))
+			errs = append(errs, fmt.Errorf("child table %q: %w", c.Table, err))
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
+	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("mapping of %s: %w", m.Concern, err)
 	}
 	return nil
 }
 
-// checkColumns are those of columns, whose names must not have been seen.
-func checkColumns(columns []Column, seen map[string]bool) (faults []error) {
+// checkColumns returns the problems with a list of columns. seen holds the names that are already
+// taken.
+func checkColumns(columns []Column, seen map[string]bool) (errs []error) {
 	keys := 0
 	for _, c := range columns {
 		if !validIdentifier.MatchString(c.Name) || seen[c.Name] {
-			faults = append(faults, fmt.Errorf("column %q is there twice, reserved, or does not match %s", c.Name, validIdentifier))
+			errs = append(errs, fmt.Errorf("column %q is listed twice or reserved, or does not have 1 to 63 characters without NUL", c.Name))
 		}
 		seen[c.Name] = true
 		if c.Key {
 			keys++
 			if c.Type != "text" && !c.Text {
-				faults = append(faults, fmt.Errorf("key column %q is of type %s, and does not travel as text", c.Name, c.Type))
+				errs = append(errs, fmt.Errorf("key column %q has the type %s; use the type text, or set Text", c.Name, c.Type))
 			}
 		}
 	}
 	if keys == 0 {
-		faults = append(faults, errors.New("no column is the key"))
+		errs = append(errs, errors.New("there is no key column; set Key on at least one"))
 	}
-	return faults
+	return errs
 }
 
-// KeyColumns returns the primary key.
+// KeyColumns returns the columns of the primary key.
 func (m Mapping) KeyColumns() (key []Column) {
 	for _, c := range m.Columns {
 		if c.Key {
@@ -134,7 +141,7 @@ func (m Mapping) KeyColumns() (key []Column) {
 	return key
 }
 
-// Shared reports whether other programs own columns, and whether they own all but the key.
+// Shared reports whether some columns are read-only, and whether all columns except the key are.
 func (m Mapping) Shared() (some, all bool) {
 	all = true
 	for _, c := range m.Columns {
@@ -143,7 +150,7 @@ func (m Mapping) Shared() (some, all bool) {
 	return some, some && all
 }
 
-// KeyOf returns the key of a row, "" if its values are not those of a key.
+// KeyOf returns the instance key of a row, or "" if a key column does not hold a string.
 func (m Mapping) KeyOf(values []any) string {
 	var parts []string
 	for i, c := range m.Columns {
@@ -158,18 +165,19 @@ func (m Mapping) KeyOf(values []any) string {
 	return txn.JoinKey(parts...)
 }
 
-// UniqueValues are those that a unique field has.
+// UniqueValues describes the unique field that an index table belongs to.
 type UniqueValues struct {
-	// Of is the mapping of the instances with the field. A target takes the values of rows
-	// that are there before the platform is.
-	Of    Mapping
+	// Of is the mapping of the Concern that has the field. A target fills the index from the rows
+	// that already exist in its table.
+	Of Mapping
+	// Field is the name of the unique field.
 	Field string
-	// Value returns what may be there once, "" for an instance without.
+	// Value returns the value that must be unique, or "" if the instance has none.
 	Value func(proto.Message) string
 }
 
-// UniqueMapping returns the mapping of the Concern that has the values of a
-// unique field. Concern and table have the same name.
+// UniqueMapping returns the mapping of the index Concern that the platform keeps for a unique
+// field. index is the name of both the Concern and its table.
 func UniqueMapping(index string, values *UniqueValues) Mapping {
 	return Mapping{
 		Unique:  values,
@@ -183,7 +191,7 @@ func UniqueMapping(index string, values *UniqueValues) Mapping {
 		Encode: func(m proto.Message) ([]any, error) {
 			e, ok := m.(*rkcyv1.UniqueEntry)
 			if !ok {
-				return nil, fmt.Errorf("index %s has a %T", index, m)
+				return nil, fmt.Errorf("index %s cannot store a %T", index, m)
 			}
 			return []any{e.GetValue(), e.GetOwner()}, nil
 		},
@@ -192,7 +200,7 @@ func UniqueMapping(index string, values *UniqueValues) Mapping {
 			for i, to := range []*string{&e.Value, &e.Owner} {
 				var ok bool
 				if *to, ok = row[i].(string); !ok {
-					return nil, fmt.Errorf("column %d of index %s is a %T", i+1, index, row[i])
+					return nil, fmt.Errorf("column %d of index %s is a %T, not a string", i+1, index, row[i])
 				}
 			}
 			return e, nil

@@ -9,32 +9,33 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ChildTable says how a part of each instance becomes rows of another table. It
-// has no watermark, version or time of its own: its rows are written in the
-// transaction, and read in the snapshot, of their instance.
+// ChildTable describes how a part of each instance is stored as rows of another table. The table
+// has none of the platform's columns. Its rows are written in the same transaction, and read in the
+// same snapshot, as the instance's own row.
 type ChildTable struct {
+	// Table is the name of the table, unquoted.
 	Table string
-	// Columns of the table. Key marks the one with the key of the instance.
+	// Columns lists the table's columns. Exactly one has Key set, and holds the key of the
+	// instance.
 	Columns []Column
-	// RowKey names the column that tells the rows of an instance apart, of type
-	// integer, bigint or text; it and the key are the primary key. Empty: an
-	// instance has at most one row.
+	// RowKey names the column that distinguishes the rows of one instance. Its type must be
+	// integer, bigint or text. Together with the key column, it forms the primary key. If RowKey is
+	// empty, an instance has at most one row.
 	RowKey string
-	// Encode returns the rows of an instance, each with one value per column, as
-	// Mapping.Encode returns them. Decode puts rows, of which there is at least
-	// one, back into an instance that has everything else; they come in order of
-	// RowKey, texts in that of their bytes. Both are safe for concurrent use.
+	// Encode returns the rows of an instance in any order, with values as in Mapping.Encode. It
+	// must be safe for concurrent use.
 	Encode func(instance proto.Message) ([][]any, error)
+	// Decode adds rows to an instance that Mapping.Decode returned. It receives at least one row,
+	// sorted by RowKey; text is sorted bytewise. It must be safe for concurrent use.
 	Decode func(instance proto.Message, rows [][]any) error
 }
 
-// KeyIndex and RowKeyIndex return the numbers of these columns, -1 if there is
-// none.
+// KeyIndex returns the index of the key column in Columns, or -1 if there is none.
 func (c ChildTable) KeyIndex() int {
 	return slices.IndexFunc(c.Columns, func(col Column) bool { return col.Key })
 }
 
-// RowKeyIndex is described at KeyIndex.
+// RowKeyIndex returns the index of the RowKey column in Columns, or -1 if there is none.
 func (c ChildTable) RowKeyIndex() int {
 	if c.RowKey == "" {
 		return -1
@@ -42,54 +43,55 @@ func (c ChildTable) RowKeyIndex() int {
 	return slices.IndexFunc(c.Columns, func(col Column) bool { return col.Name == c.RowKey })
 }
 
-// check are those of the table alone.
-func (c ChildTable) check() (faults []error) {
+// check returns the problems with the child table.
+func (c ChildTable) check() (errs []error) {
 	if c.Encode == nil || c.Decode == nil {
-		faults = append(faults, errors.New("a function is missing"))
+		errs = append(errs, errors.New("Encode and Decode are required"))
 	}
 	if !validIdentifier.MatchString(c.Table) {
-		faults = append(faults, fmt.Errorf("the name does not match %s", validIdentifier))
+		errs = append(errs, errors.New("the name must have 1 to 63 characters, and no NUL"))
 	}
-	faults = append(faults, checkColumns(c.Columns, map[string]bool{})...)
+	errs = append(errs, checkColumns(c.Columns, map[string]bool{})...)
 	keys := 0
 	for _, col := range c.Columns {
 		if col.Key {
 			keys++
 		}
 		if col.Text {
-			faults = append(faults, fmt.Errorf("column %q travels as text, which is for a table that was there before", col.Name))
+			errs = append(errs, fmt.Errorf("column %q sets Text, which child tables do not support", col.Name))
 		}
 	}
 	if keys > 1 {
-		faults = append(faults, fmt.Errorf("%d key columns; want one", keys))
+		errs = append(errs, fmt.Errorf("%d key columns; want one", keys))
 	}
 	if c.RowKey == "" {
-		return faults
+		return errs
 	}
 	switch i := c.RowKeyIndex(); {
 	case i < 0:
-		faults = append(faults, fmt.Errorf("the row key %q is no column", c.RowKey))
+		errs = append(errs, fmt.Errorf("the row key %q is not a column", c.RowKey))
 	case c.Columns[i].Key || !slices.Contains([]string{"integer", "bigint", "text"}, c.Columns[i].Type):
-		faults = append(faults, fmt.Errorf("the row key %q is the key, or neither integer, bigint nor text", c.RowKey))
+		errs = append(errs, fmt.Errorf("the row key %q must differ from the key column and have the type integer, bigint or text", c.RowKey))
 	}
-	return faults
+	return errs
 }
 
-// Rows is an instance as its tables have it.
+// Rows holds the rows that store one instance.
 type Rows struct {
-	// Values of the row of Mapping.Table.
+	// Values is the row in Mapping.Table.
 	Values []any
-	// Children has the rows of each child table, in order of row key.
+	// Children holds the rows of each child table, sorted by row key.
 	Children [][][]any
 }
 
-// Rows returns the rows that an instance with the given key becomes.
+// Rows encodes an instance. It returns an error if the rows do not fit the columns or do not have
+// the given key.
 func (m Mapping) Rows(key string, instance proto.Message) (rows Rows, err error) {
 	if rows.Values, err = m.Encode(instance); err != nil {
 		return Rows{}, err
 	}
 	if len(rows.Values) != len(m.Columns) {
-		return Rows{}, fmt.Errorf("the mapping gave %d values for %d columns", len(rows.Values), len(m.Columns))
+		return Rows{}, fmt.Errorf("the mapping returned %d values for %d columns", len(rows.Values), len(m.Columns))
 	}
 	if has := m.KeyOf(rows.Values); has != key {
 		return Rows{}, fmt.Errorf("the instance has the key %q", has)
@@ -112,7 +114,7 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 	keyAt, rowKeyAt := c.KeyIndex(), c.RowKeyIndex()
 	for i, r := range rows {
 		if len(r) != len(c.Columns) {
-			return nil, fmt.Errorf("the mapping gave %d values for %d columns", len(r), len(c.Columns))
+			return nil, fmt.Errorf("the mapping returned %d values for %d columns", len(r), len(c.Columns))
 		}
 		if r[keyAt] != key {
 			return nil, fmt.Errorf("row number %d has the key %q", i+1, r[keyAt])
@@ -123,7 +125,7 @@ func (c ChildTable) rows(key string, instance proto.Message) ([][]any, error) {
 	}
 	if rowKeyAt < 0 {
 		if len(rows) > 1 {
-			return nil, fmt.Errorf("the mapping gave %d rows where one is allowed", len(rows))
+			return nil, fmt.Errorf("the mapping returned %d rows where one is allowed", len(rows))
 		}
 		return rows, nil
 	}
@@ -152,7 +154,7 @@ func asInt64(v any) int64 {
 	case int64:
 		return n
 	}
-	return 0 // a target refuses it
+	return 0 // the target rejects the row later
 }
 
 // Instance is the inverse of Rows.

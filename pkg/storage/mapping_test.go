@@ -10,7 +10,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-func TestMappingFaults(t *testing.T) {
+func TestValidateListsEveryProblem(t *testing.T) {
 	k := storagetest.NewKind()
 	if err := k.ChildMapping("thing", "thing").Validate(); err != nil {
 		t.Error(err)
@@ -24,17 +24,17 @@ func TestMappingFaults(t *testing.T) {
 	m.Children = append(m.Children, more[0])
 	err := m.Validate()
 	for _, want := range []string{
-		`mapping of thing`, `"thing_word": the row key "nowhere" is no column`, `table "thing" is there twice`, `a function is missing`,
-		`column "note" is there twice`, `2 key columns`, `the name does not match`, `the row key "thing_id" is the key`,
+		`mapping of thing`, `"thing_word": the row key "nowhere" is not a column`, `table "thing" is listed twice`, `Encode and Decode are required`,
+		`column "note" is listed twice`, `2 key columns`, `the name must have`, `the row key "thing_id" must differ from the key`,
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("it lacks %q: %v", want, err)
+			t.Errorf("the error lacks %q: %v", want, err)
 		}
 	}
 }
 
-// Rows that a table could not have are refused before they are sent.
-func TestRowsFaults(t *testing.T) {
+// Rows that a table cannot store are rejected before they reach the database.
+func TestRowsRejectsInvalidChildRows(t *testing.T) {
 	k := storagetest.NewKind()
 	for name, c := range map[string]struct {
 		table  int

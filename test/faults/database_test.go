@@ -172,7 +172,7 @@ func diskFull(t *testing.T) {
 	bulk := make(chan error, 1)
 	go func() { bulk <- more(a, edge, 40, 100<<10) }() // rows that need new blocks
 	eventually(t, "the storage worker reports the full disk", func() error {
-		if !storage.says("storage is held up") {
+		if !storage.says("the storage target is unavailable") {
 			return errors.New("no report in its log")
 		}
 		return nil

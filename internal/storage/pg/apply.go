@@ -27,7 +27,7 @@ const (
 	// endedTable stores finished transactions. Package internal/txnlog/history writes it.
 	endedTable = "rkcy_ended"
 
-	// opening is the number of statements that precede the watermark updates: BEGIN and
+	// opening is the number of statements that precede the offset updates: BEGIN and
 	// setWriterSession.
 	opening = 2
 	// setWriterSession makes the server abort the transaction if the client freezes, dies or becomes
@@ -41,7 +41,7 @@ set_config('tcp_keepalives_idle', '3', true), set_config('tcp_keepalives_interva
 CASE WHEN version() LIKE '%linux%' THEN set_config('tcp_user_timeout', '8000', true) END,
 CASE WHEN current_setting('transaction_timeout', true) IS NOT NULL THEN set_config('transaction_timeout', $1, true) END`
 
-	// A watermark that was never written counts as 0.
+	// An applied offset that was never written counts as 0.
 	insertAppliedOffset = `INSERT INTO ` + appliedOffsetTable + ` AS w (concern, generation, partition, next_offset, last_number) VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (concern, generation, partition) DO UPDATE
 SET next_offset = EXCLUDED.next_offset, last_number = EXCLUDED.last_number, updated = now() WHERE w.next_offset = 0 AND w.last_number = 0`
@@ -91,7 +91,7 @@ func (t *Target) Apply(ctx context.Context, batches []storage.Batch) error {
 	if len(batches) == 0 {
 		return nil
 	}
-	// All writers lock watermarks in the same order, to avoid deadlocks.
+	// All writers lock applied offsets in the same order, to avoid deadlocks.
 	batches = slices.Clone(batches)
 	slices.SortStableFunc(batches, func(a, b storage.Batch) int { return comparePartitions(a.Partition, b.Partition) })
 	work := &pgx.Batch{}
@@ -143,9 +143,9 @@ func comparePartitions(a, b storage.Partition) int {
 	return int(a.Partition - b.Partition)
 }
 
-// inTransaction sends all statements in one pipeline. It commits only if every watermark update
+// inTransaction sends all statements in one pipeline. It commits only if every offset update
 // matched a row, and otherwise returns storage.ErrStale.
-func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, watermarks int) (err error) {
+func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, offsets int) (err error) {
 	conn, err := t.pool.Acquire(ctx)
 	if err != nil {
 		return err
@@ -159,7 +159,7 @@ func (t *Target) inTransaction(ctx context.Context, work *pgx.Batch, watermarks 
 		if err != nil {
 			return errors.Join(err, closeAfter(results))
 		}
-		if i >= opening && i < opening+watermarks && tag.RowsAffected() != 1 {
+		if i >= opening && i < opening+offsets && tag.RowsAffected() != 1 {
 			stale = true
 		}
 	}
@@ -368,12 +368,12 @@ func (t *table) queueUpsert(work *pgx.Batch, rows []row) error {
 func (t *Target) AppliedOffsets(ctx context.Context, partitions []storage.Partition) (map[storage.Partition]storage.AppliedOffset, error) {
 	for _, p := range partitions { // a writer calls AppliedOffsets before its first write
 		if err := t.completeValues(ctx, t.tables[p.Concern]); err != nil && txn.CodeOf(err) != errcode.Unavailable {
-			return nil, fmt.Errorf("postgres: watermarks: %w", Describe(err))
+			return nil, fmt.Errorf("postgres: read the applied offsets: %w", Describe(err))
 		}
 	}
 	out, err := appliedOffsets(ctx, t.pool, partitions)
 	if err != nil {
-		return nil, fmt.Errorf("postgres: watermarks: %w", Describe(err))
+		return nil, fmt.Errorf("postgres: read the applied offsets: %w", Describe(err))
 	}
 	return out, nil
 }

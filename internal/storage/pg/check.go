@@ -42,7 +42,7 @@ WHERE i.indisunique AND i.indisvalid AND i.indimmediate AND i.indpred IS NULL AN
 GROUP BY t.name, i.indexrelid`
 
 // CheckSchema checks that the database has the tables that the mappings need. The error lists every
-// difference, unless the database could not be queried (see Unasked).
+// difference, unless the database could not be queried (see IsUnavailable).
 func (t *Target) CheckSchema(ctx context.Context) error {
 	have, unique, err := t.inspect(ctx)
 	if err != nil {

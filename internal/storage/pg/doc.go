@@ -12,7 +12,7 @@
 // a migration.
 //
 // Applying a batch of changes takes two round trips. The first is a pipeline that begins the
-// transaction, advances the applied offsets (watermarks) by compare-and-set, and upserts and
+// transaction, advances the applied offsets by compare-and-set, and upserts and
 // deletes each table's rows in bulk. The second is the commit. The offsets are updated first, so
 // that if two writers compete, the later one blocks there before locking any row, and is then
 // rejected.

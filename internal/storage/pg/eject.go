@@ -83,7 +83,7 @@ func Eject(ctx context.Context, dsn string, others []string) error {
 			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: the platform has no tables here: %w", err)
 		}
 		if left > 0 {
-			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows are parked (rejected), so the tables lack their changes; see the application's status command", left)
+			return txn.Errorf(errcode.FailedPrecondition, "postgres: eject: %d rows were rejected, so the tables lack their changes; see the application's status command", left)
 		}
 		if err := tx.QueryRow(ctx, "SELECT count(*) FROM "+inboxTable+" WHERE answered IS NULL").Scan(&left); err != nil {
 			return err

@@ -94,7 +94,7 @@ func applyError(err error) error {
 	return fmt.Errorf("postgres: %w", Describe(err))
 }
 
-// schemaError wraps an error from reading the schema, marking it for Unasked if it is transient.
+// schemaError wraps an error from reading the schema, marking it for IsUnavailable if it is transient.
 func schemaError(err error) error {
 	err = fmt.Errorf("postgres: read the schema: %w", Describe(err))
 	if c := classify(err); c == classUnavailable || c == classRetry {

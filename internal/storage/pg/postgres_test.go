@@ -238,7 +238,7 @@ func TestDatabaseUnavailable(t *testing.T) {
 			t.Errorf("got %v", err)
 		}
 		if _, err := target.AppliedOffsets(ctx, []storage.Partition{{Concern: storagetest.First, Generation: 1}}); err == nil {
-			t.Error("there are watermarks without a database")
+			t.Error("there are applied offsets without a database")
 		}
 		if err := target.Ping(ctx); err == nil {
 			t.Error("the database answers, though killed")
@@ -424,7 +424,7 @@ func TestBadConfig(t *testing.T) {
 		"twice": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", "t"), k.Mapping("a", "t")}},
 			[]string{"two mappings of a", "share the table t"}},
 		"reserved": {Config{DSN: good, Mappings: []storage.Mapping{k.Mapping("a", appliedOffsetTable)}}, []string{appliedOffsetTable}},
-		"type":     {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}}, []string{"odd", "user", "varchar(9)", "function is missing"}},
+		"type":     {Config{DSN: good, Mappings: []storage.Mapping{odd, {}}}, []string{"odd", "user", "varchar(9)", "Encode and Decode are required"}},
 	} {
 		target, err := Open(c.cfg)
 		if err == nil {

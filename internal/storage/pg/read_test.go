@@ -38,7 +38,7 @@ func TestReadSnapshot(t *testing.T) {
 	ask := []storage.Partition{rows[0].Partition}
 	tail := func(_ context.Context, offsets map[storage.Partition]storage.AppliedOffset) (map[string][]*rkcyv1.Change, error) {
 		if offsets[ask[0]].Next != 5 {
-			t.Errorf("the watermark is %v", offsets)
+			t.Errorf("the applied offset is %v", offsets)
 		}
 		return map[string][]*rkcyv1.Change{"own": {thing("a", "a2", "q"), thing("a", "a3", "w", "v"), storagetest.Delete("c"), thing("e", "e1", "u")}}, nil
 	}

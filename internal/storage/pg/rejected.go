@@ -24,8 +24,8 @@ ON CONFLICT (concern, key) DO UPDATE SET generation = EXCLUDED.generation, parti
 	selectRejected = `SELECT key, change FROM ` + rejectedTable + ` WHERE concern = $1 AND key = ANY($2::text[])`
 	listRejected   = `SELECT concern, key, reason, since FROM ` + rejectedTable + ` ORDER BY since, concern, key`
 
-	// Resuming locks the rejected changes. A writer with a later change touches this table before
-	// any row, so it waits for the lock. Changes that another process is resuming are skipped.
+	// A retry locks the rejected changes. A writer with a later change touches this table before
+	// any row, so it waits for the lock. Changes that another process is retrying are skipped.
 	lockRejected = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
 WHERE concern = ANY($1::text[]) ORDER BY random() LIMIT 1000 FOR UPDATE SKIP LOCKED`
 	lockSome = `SELECT concern, key, generation, partition, change FROM ` + rejectedTable + `
@@ -64,7 +64,7 @@ func collectRejected(rows pgx.Rows) (map[string]*rkcyv1.Instance, error) {
 	_, err := pgx.ForEachRow(rows, []any{&key, &raw}, func() error {
 		c := &rkcyv1.Change{}
 		if err := proto.Unmarshal(raw, c); err != nil {
-			return scanError{fmt.Errorf("parked change of %q: %w", key, err)}
+			return scanError{fmt.Errorf("rejected change of %q: %w", key, err)}
 		}
 		if out == nil {
 			out = map[string]*rkcyv1.Instance{}
@@ -166,7 +166,7 @@ func (t *Target) retry(ctx context.Context, lock string, args ...any) (all []sto
 			p.Generation = uint32(generation) //nolint:gosec // written from a uint32
 			c := &rkcyv1.Change{}
 			if err := proto.Unmarshal(raw, c); err != nil {
-				return fmt.Errorf("parked change of %s %q: %w", p.Concern, key, err)
+				return fmt.Errorf("rejected change of %s %q: %w", p.Concern, key, err)
 			}
 			all = append(all, storage.Batch{Partition: p, Changes: []*rkcyv1.Change{c}})
 			return nil

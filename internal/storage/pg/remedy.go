@@ -70,7 +70,7 @@ func IsUnavailable(err error) bool {
 	return code == errcode.Unavailable || code == errcode.Unauthenticated
 }
 
-// unavailable wraps err so that Unasked reports true for it.
+// unavailable wraps err so that IsUnavailable reports true for it.
 func unavailable(err error) error {
 	code := errcode.Unavailable
 	if connectRemedy(err) != "" {

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// A watermark for the nonexistent partition -1 marks a table of unique values as backfilled.
+	// An applied offset for the nonexistent partition -1 marks a table of unique values as backfilled.
 	markComplete = `INSERT INTO ` + appliedOffsetTable + ` (concern, generation, partition, next_offset, last_number) VALUES ($1, 0, -1, 0, 0)`
 	isComplete   = `SELECT EXISTS (SELECT FROM ` + appliedOffsetTable + ` WHERE concern = $1)`
 

@@ -92,7 +92,7 @@ func (f *Database) Read(ctx context.Context, seen storage.Consistency, fn func(p
 			return f.tail(ctx, router, partitions, marks)
 		}, fn)
 	default:
-		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Seen value %d", seen)
+		return txn.Errorf(errcode.InvalidArgument, "invalid storage.Consistency value %d", seen)
 	}
 	return f.Target.Read(ctx, nil, nil, fn)
 }

@@ -11,16 +11,14 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// ChildMapping returns a mapping of a Concern of this kind with child tables of
-// each form: the words are in table_word, told apart by a number, the map of
-// parts is in table_part, told apart by a text, and maybe_text, where set, is
-// the one row of table_note.
+// ChildMapping returns a mapping with one child table of each form: TABLE_word has an integer row
+// key, TABLE_part has a text row key, and TABLE_note has at most one row per instance.
 func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 	m := k.Mapping(concern, table)
-	apart := []string{"words", "parts", "maybe_text"}
+	inChildTables := []string{"words", "parts", "maybe_text"}
 	var kept []storage.Column
 	for _, c := range m.Columns {
-		if !slices.Contains(apart, c.Name) {
+		if !slices.Contains(inChildTables, c.Name) {
 			kept = append(kept, c)
 		}
 	}
@@ -34,7 +32,7 @@ func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 		}
 		var out []any
 		for i, c := range all {
-			if !slices.Contains(apart, c.Name) {
+			if !slices.Contains(inChildTables, c.Name) {
 				out = append(out, values[i])
 			}
 		}
@@ -44,7 +42,7 @@ func (k Kind) ChildMapping(concern, table string) storage.Mapping {
 		values := make([]any, len(all))
 		next := 0
 		for i, c := range all {
-			if !slices.Contains(apart, c.Name) {
+			if !slices.Contains(inChildTables, c.Name) {
 				values[i] = row[next]
 				next++
 			}
@@ -81,7 +79,7 @@ func (k Kind) id(m proto.Message) string { return m.ProtoReflect().Get(k.field("
 func (k Kind) encodeWords(m proto.Message) ([][]any, error) {
 	list := m.ProtoReflect().Get(k.field("words")).List()
 	var rows [][]any
-	for i := list.Len() - 1; i >= 0; i-- { // in any order
+	for i := list.Len() - 1; i >= 0; i-- { // the order must not matter
 		rows = append(rows, []any{k.id(m), int32(i), list.Get(i).String()}) //nolint:gosec // small
 	}
 	return rows, nil
@@ -117,8 +115,8 @@ func (k Kind) decodeParts(m proto.Message, rows [][]any) error {
 		if !ok || !fine {
 			return fmt.Errorf("a part is a %T, its name a %T", r[0], r[1])
 		}
-		if i > 0 && rows[i-1][1].(string) >= name { //nolint:forcetypeassert // looked at before
-			return fmt.Errorf("%q comes behind %q", name, rows[i-1][1])
+		if i > 0 && rows[i-1][1].(string) >= name { //nolint:forcetypeassert // checked in the previous iteration
+			return fmt.Errorf("%q is out of order after %q", name, rows[i-1][1])
 		}
 		part := parts.NewValue()
 		if err := proto.Unmarshal(raw, part.Message().Interface()); err != nil {

@@ -1,6 +1,6 @@
-// Package storagetest is the conformance suite for storage targets, and what
-// tests of storage need: a Concern with a column of every kind, and a target
-// in memory that can be made to fail.
+// Package storagetest provides the conformance suite for storage targets, and fixtures for storage
+// tests: a Concern with a column of every type, and an in-memory target with hooks for injecting
+// failures.
 //
 //	func TestConformance(t *testing.T) {
 //		storagetest.Run(t, func(t *testing.T, mappings []storage.Mapping) storagetest.Target { … })

@@ -12,7 +12,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A target in memory, which refuses what is applied a second time.
+// The in-memory target rejects a batch that it has already applied.
 func ExampleMemory() {
 	target := storagetest.NewMemory(account.AccountMapping())
 	value, err := proto.Marshal(&account.Account{Id: "alice", Balance: 7})
@@ -29,6 +29,6 @@ func ExampleMemory() {
 	fmt.Println(len(target.Rows(account.AccountConcern)))
 	// Output:
 	// <nil>
-	// storage: another writer has moved the watermark
+	// storage: another writer has advanced the applied offset
 	// 1
 }

@@ -13,12 +13,11 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Memory is a target in memory. Safe for concurrent use.
+// Memory is an in-memory storage target. It is safe for concurrent use.
 type Memory struct {
-	// Before, where set, is called before each Apply; an error fails it. It is also asked
-	// by Resume, for each change on its own. After
-	// is called when it has taken effect; an error hides that from the caller.
-	// Set them before use.
+	// Before, if set, is called before each Apply, and by RetryRejected for each change; an error
+	// fails the write. After, if set, is called after Apply has taken effect; an error is returned
+	// to the caller, as if the response had been lost. Set both before use.
 	Before, After func(batches []storage.Batch) error
 
 	// Now is the clock by which idempotency records expire. Set it before use.
@@ -31,7 +30,7 @@ type Memory struct {
 	offsets map[storage.Partition]storage.AppliedOffset
 	log     []*rkcyv1.Change
 	keys    idempotency.Table
-	// rejected are in the order in which they were refused.
+	// rejected holds the rejected changes, oldest first.
 	rejected []rejectedChange
 }
 
@@ -41,7 +40,7 @@ type rejectedChange struct {
 	change    *rkcyv1.Change
 }
 
-// memoryRow is an instance as its mapping makes it.
+// memoryRow is an instance as encoded by its mapping.
 type memoryRow struct {
 	rows    storage.Rows
 	version uint64
@@ -85,7 +84,7 @@ func (m *Memory) Apply(ctx context.Context, batches []storage.Batch) error {
 func (m *Memory) apply(batches []storage.Batch) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var encoded []storage.Rows // of each change
+	var encoded []storage.Rows // one entry per change
 	for _, b := range batches {
 		if m.offsets[b.Partition] != (storage.AppliedOffset{Next: b.From, Number: b.FromNumber}) {
 			return storage.ErrStale
@@ -213,7 +212,7 @@ func (m *Memory) AppliedOffsets(_ context.Context, partitions []storage.Partitio
 	return out, nil
 }
 
-// Load returns instances.
+// Load returns the instances with the given keys. A rejected change supersedes the row.
 func (m *Memory) Load(_ context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

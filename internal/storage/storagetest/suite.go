@@ -18,31 +18,31 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Target is what the suite needs: a target that can be read.
+// Target is a storage target that the suite can read back.
 type Target interface {
 	storage.Target
 	Load(ctx context.Context, concern string, keys []string) (map[string]*rkcyv1.Instance, error)
 }
 
-// Concerns of the suite. First and Second are of the same Kind; others refer to
-// instances of First.
+// The Concerns of the suite. First and Second have the same message type, and First is the parent
+// of a relation.
 const (
 	First  = "first"
 	Second = "second"
-	// Names has the values of a unique field.
+	// Names is the index of a unique field.
 	Names = "first_name"
-	// WithChildren has tables of its own for parts of an instance.
+	// WithChildren has child tables.
 	WithChildren = "own"
 )
 
-// Mappings returns those that a target for Run must have been made with.
+// Mappings returns the mappings of the suite's Concerns.
 func Mappings(k Kind) []storage.Mapping {
 	first := k.Mapping(First, "first")
 	first.Related = true
 	return []storage.Mapping{first, k.Mapping(Second, "user"), storage.UniqueMapping(Names, nil), k.ChildMapping(WithChildren, "own")}
 }
 
-// Run checks a kind of target. open returns a fresh, empty one.
+// Run runs the conformance suite. open must return a new, empty target for the given mappings.
 func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Target) {
 	for _, c := range []struct {
 		name string
@@ -50,12 +50,12 @@ func Run(t *testing.T, open func(t *testing.T, mappings []storage.Mapping) Targe
 	}{
 		{"EveryKind", (*suite).everyKind},
 		{"LastVersionWins", (*suite).lastVersionWins},
-		{"DeleteAndAgain", (*suite).deleteAndAgain},
-		{"Watermarks", (*suite).appliedOffsets},
+		{"DeleteAndRecreate", (*suite).deleteAndRecreate},
+		{"AppliedOffsets", (*suite).appliedOffsets},
 		{"Replay", (*suite).replay},
 		{"AllOrNothing", (*suite).allOrNothing},
-		{"Damaged", (*suite).damaged},
-		{"Parked", (*suite).rejected},
+		{"InvalidChanges", (*suite).invalidChanges},
+		{"RejectedRows", (*suite).rejected},
 		{"TwoWriters", (*suite).twoWriters},
 		{"ManyRows", (*suite).manyRows},
 		{"Children", (*suite).children},
@@ -88,7 +88,8 @@ func (s *suite) apply(concern string, from, next int64, changes ...*rkcyv1.Chang
 	}
 }
 
-// want checks that the target has an instance, or none for nil.
+// want checks that the target holds the instance that a change writes, or no instance if the change
+// is nil.
 func (s *suite) want(concern, key string, want *rkcyv1.Change) {
 	s.Helper()
 	got, err := s.target.Load(s.Context(), concern, []string{key, "no such key"})
@@ -97,7 +98,7 @@ func (s *suite) want(concern, key string, want *rkcyv1.Change) {
 	}
 	if want == nil {
 		if len(got) != 0 {
-			s.Errorf("%s %q is there: %v", concern, key, got)
+			s.Errorf("%s %q exists, want none: %v", concern, key, got)
 		}
 		return
 	}
@@ -123,7 +124,7 @@ func (s *suite) appliedOffset(p storage.Partition) int64 {
 	return got[p].Next
 }
 
-// awkwardStrings are texts that are easily broken on their way.
+// awkwardStrings are easily corrupted by incorrect quoting or encoding.
 var awkwardStrings = []string{
 	"", "NULL", "null", `{}`, `{"a":"b"}`, `"`, `\`, `\\"`, `,`, `{a,b}`, `'; DROP TABLE first; --`, "$1", "\n\r\t\x01\x7f",
 	"äöü€😀", "e\u0301", "\ufeff", "\u2028", "%s%d", strings.Repeat("long ", 200_000),
@@ -163,13 +164,13 @@ func (s *suite) everyKind() {
 		Put(s.k.Thing("empty", nil), 1),
 		Put(s.k.Thing("not-a-number", map[string]any{"real": float32(math.Inf(1)), "double": math.NaN()}), 1),
 		Put(s.k.Thing("left", map[string]any{"left": "", "raw": make([]byte, 1<<20)}), math.MaxInt64),
-		// What jsonb cannot hold as it is.
+		// jsonb cannot store NUL directly.
 		Put(s.k.Thing("nul", map[string]any{"part": piece("a\x00b", 1)}), 1))
 	s.apply(First, 0, int64(len(changes)), changes...)
 	for _, c := range changes {
 		s.want(First, c.GetKey(), c)
 	}
-	// And over rows that are there, in one transaction of two Concerns.
+	// Overwrite the rows, in a transaction that spans two Concerns.
 	for _, c := range changes {
 		c.After.Version = max(c.GetAfter().GetVersion(), 100)
 	}
@@ -195,7 +196,7 @@ func (s *suite) lastVersionWins() {
 	s.want(First, "c", nil)
 }
 
-func (s *suite) deleteAndAgain() {
+func (s *suite) deleteAndRecreate() {
 	again := s.k.number("a", 1)
 	s.apply(First, 0, 1, s.k.number("a", 5))
 	s.apply(First, 1, 2, Delete("a"), Delete("never there"), Delete("nul\x00"))
@@ -209,7 +210,7 @@ func (s *suite) deleteAndAgain() {
 func (s *suite) appliedOffsets() {
 	ask := []storage.Partition{part(First, 0), part(First, 1), part(Second, 0), {Concern: First, Generation: 2, Partition: 0}}
 	s.apply(First, 0, 10, s.k.number("a", 1))
-	// Without a change, and with numbers.
+	// Batches without changes, but with sequence numbers.
 	for _, b := range []storage.Batch{{Partition: ask[0], From: 10, Next: 25, Number: 7}, {Partition: ask[1], Next: 9, Number: 3}} {
 		if err := s.target.Apply(s.Context(), []storage.Batch{b}); err != nil {
 			s.Fatal(err)
@@ -227,16 +228,16 @@ func (s *suite) appliedOffsets() {
 	if err := s.target.Apply(s.Context(), nil); err != nil {
 		s.Error(err)
 	}
-	// Changes that share an offset are written in parts.
+	// Changes that share an offset can be written in separate batches.
 	for n := range uint64(2) {
 		if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: ask[3], FromNumber: n, Number: n + 1}}); err != nil {
 			s.Fatal(err)
 		}
 	}
 	for _, b := range []storage.Batch{
-		// Never written, but the writer believes it was; and the other way round.
+		// The writer expects an offset where there is none, and the reverse.
 		{Partition: part(Second, 0), From: 3, Next: 4}, {Partition: part(First, 0), From: 0, Next: 4},
-		// The offset is right, the number is not.
+		// The offset matches, but the sequence number does not.
 		{Partition: ask[3], Number: 1}, {Partition: ask[3], FromNumber: 1, Next: 1, Number: 3},
 	} {
 		b.Changes = []*rkcyv1.Change{s.k.number("x", 1)}
@@ -259,7 +260,7 @@ func (s *suite) replay() {
 	s.want(First, "a", s.k.number("a", 2))
 	s.want(First, "b", nil)
 	if got := s.appliedOffset(part(First, 0)); got != 4 {
-		s.Errorf("watermark %d", got)
+		s.Errorf("applied offset %d", got)
 	}
 }
 
@@ -276,14 +277,14 @@ func (s *suite) allOrNothing() {
 	s.want(Second, "b", nil)
 	s.want(Second, "old", s.k.number("old", 1))
 	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 0)); a != 0 || b != 5 {
-		s.Errorf("watermarks %d, %d", a, b)
+		s.Errorf("applied offsets %d, %d", a, b)
 	}
-	// The target goes on.
+	// The target is still usable.
 	s.apply(First, 0, 1, s.k.number("a", 1))
 	s.want(First, "a", s.k.number("a", 1))
 }
 
-func (s *suite) damaged() {
+func (s *suite) invalidChanges() {
 	for name, bad := range map[string]*rkcyv1.Change{
 		"not a message": {Key: "k", After: &rkcyv1.Instance{Value: []byte{0xff, 0xff, 0xff}, Version: 1}},
 		"NUL in a text": Put(s.k.Thing("k", map[string]any{"user": "a\x00b"}), 1),
@@ -303,11 +304,11 @@ func (s *suite) damaged() {
 		s.Errorf("an unknown Concern: got %v", err)
 	}
 	if a, b := s.appliedOffset(part(First, 0)), s.appliedOffset(part(Second, 7)); a != 0 || b != 0 {
-		s.Errorf("watermarks %d, %d", a, b)
+		s.Errorf("applied offsets %d, %d", a, b)
 	}
 }
 
-// parked: what is set aside counts instead of the row until it is written.
+// rejected checks that a rejected change supersedes the row until it is written.
 func (s *suite) rejected() {
 	keys := func(list []storage.RejectedRow, err error) (out []string) {
 		s.Helper()
@@ -338,23 +339,24 @@ func (s *suite) rejected() {
 	s.want(First, "d", s.k.number("d", 1))
 	s.want(WithChildren, "c", s.k.number("c", 3))
 	if got := keys(s.target.RejectedRows(s.Context())); !slices.Equal(got, []string{"first a: too odd", "first b: too even", "own c: so-so"}) {
-		s.Errorf("parked are %q", got)
+		s.Errorf("rejected rows: %q", got)
 	}
-	s.apply(WithChildren, 3, 4, s.k.number("c", 4)) // written, whoever thought that it is refused
+	s.apply(WithChildren, 3, 4, s.k.number("c", 4)) // a successful write clears the rejected change
 	s.want(WithChildren, "c", s.k.number("c", 4))
 	if got := keys(s.target.RejectedRows(s.Context())); len(got) != 2 {
-		s.Errorf("parked are %q", got)
+		s.Errorf("rejected rows: %q", got)
 	}
 	if got := keys(s.target.RetryRejected(s.Context())); len(got) != 0 {
-		s.Errorf("parked still: %q", got)
+		s.Errorf("rejected rows after the retry: %q", got)
 	}
 	s.want(First, "a", s.k.number("a", 3))
 	s.want(First, "b", nil)
-	s.apply(First, 6, 7, s.k.number("a", 4)) // and the row counts again
+	s.apply(First, 6, 7, s.k.number("a", 4)) // the row is authoritative again
 	s.want(First, "a", s.k.number("a", 4))
 }
 
-// twoWriters: whoever believes in the same watermark, one of them wins.
+// twoWriters checks that exactly one of several writers that expect the same applied offset
+// succeeds.
 func (s *suite) twoWriters() {
 	const rounds, writers = 20, 3
 	for round := range rounds {
@@ -363,7 +365,7 @@ func (s *suite) twoWriters() {
 		for w := range writers {
 			g.Go(func() error {
 				var changes []*rkcyv1.Change
-				for k := range 20 { // in an order of its own
+				for k := range 20 { // each writer uses a different order
 					changes = append(changes, Put(s.k.Thing(fmt.Sprint((k*7+w*3)%20), map[string]any{"user": fmt.Sprint(round, w)}), 1))
 				}
 				err := s.target.Apply(s.Context(), []storage.Batch{
@@ -390,7 +392,7 @@ func (s *suite) twoWriters() {
 			}
 		}
 		if winner < 0 {
-			s.Fatalf("round %d: nobody won", round)
+			s.Fatalf("round %d: no writer won", round)
 		}
 		for k := range 20 {
 			key := fmt.Sprint(k)
@@ -399,7 +401,7 @@ func (s *suite) twoWriters() {
 	}
 }
 
-// manyRows needs several statements, for their number and for their size.
+// manyRows writes rows whose number and size require several statements.
 func (s *suite) manyRows() {
 	var changes []*rkcyv1.Change
 	for i := range 3000 {

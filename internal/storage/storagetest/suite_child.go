@@ -11,7 +11,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// withChildren returns an instance with words, parts and, if not "", a note.
+// withChildren returns an instance with the given words and parts, and with a note unless it is
+// empty.
 func (k Kind) withChildren(id string, words, parts []string, note string) proto.Message {
 	m := k.Thing(id, map[string]any{"order": int32(len(words))}) //nolint:gosec // small
 	r := m.ProtoReflect()
@@ -30,10 +31,9 @@ func (k Kind) withChildren(id string, words, parts []string, note string) proto.
 	return m
 }
 
-// children: whatever the order of changes, in a batch or over several, each
-// instance comes back with the parts that are in tables of their own.
+// children checks that instances load with the right child rows after random sequences of changes.
 func (s *suite) children() {
-	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // the same each time
+	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // deterministic
 	texts := []string{"a", "b", "ä", "Z", "z", "", "it's", `"`, `\`, "{}", "NULL", "e\u0301"}
 	some := func(unique bool) []string {
 		var out []string
@@ -69,19 +69,19 @@ func (s *suite) children() {
 			s.want(WithChildren, key, c)
 		}
 	}
-	// Deleted and made again in one batch, with less.
+	// Delete and recreate an instance in one batch, with fewer child rows.
 	again := Put(s.k.withChildren("k0", []string{"only"}, nil, ""), 1)
 	s.apply(WithChildren, offset, offset+3, Put(s.k.withChildren("k0", texts, texts, "note"), 9), Delete("k0"), again)
 	s.want(WithChildren, "k0", again)
-	// Nothing of a batch that is refused, or comes too late, is there.
+	// A stale batch leaves no child rows.
 	late := Put(s.k.withChildren("k0", texts, texts, "late"), 10)
 	if err := s.target.Apply(s.Context(), []storage.Batch{{Partition: part(WithChildren, 0), From: offset, Next: offset + 1, Changes: []*rkcyv1.Change{late}}}); err == nil {
-		s.Error("a batch from the past was applied")
+		s.Error("a stale batch was applied")
 	}
 	s.want(WithChildren, "k0", again)
 }
 
-// manyChildren need several statements.
+// manyChildren writes child rows that require several statements.
 func (s *suite) manyChildren() {
 	var changes []*rkcyv1.Change
 	for i := range 30 {

@@ -10,7 +10,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// related: what an instance knows of its children comes back as it was.
+// related checks that an instance's copies of its children survive a round trip.
 func (s *suite) related() {
 	const children = 300
 	with := func(c *rkcyv1.Change, related ...*rkcyv1.RelatedInstance) *rkcyv1.Change {
@@ -34,7 +34,7 @@ func (s *suite) related() {
 			// The values are compared elsewhere.
 			have := &rkcyv1.Instance{Version: got[c.GetKey()].GetVersion(), Related: got[c.GetKey()].GetRelated()}
 			if w := (&rkcyv1.Instance{Version: c.GetAfter().GetVersion(), Related: c.GetAfter().GetRelated()}); !proto.Equal(have, w) {
-				s.Errorf("%s knows of %d children, version %d; want %d, version %d", c.GetKey(),
+				s.Errorf("%s has %d children, version %d; want %d, version %d", c.GetKey(),
 					len(have.GetRelated()), have.GetVersion(), len(w.GetRelated()), w.GetVersion())
 			}
 		}
@@ -44,18 +44,17 @@ func (s *suite) related() {
 	lots := with(s.k.number("lots", 1), many...)
 	s.apply(First, 0, 3, one, none, lots)
 	check(one, none, lots)
-	// The same version with other children, which is how a parent learns of
-	// them; the last one of a batch wins.
+	// A parent's children can change without a new version. The last change in a batch wins.
 	one, none, lots = s.k.number("one", 1), with(s.k.number("none", 1), many[7]), with(s.k.number("lots", 1), many[1:]...)
 	s.apply(First, 3, 9, with(s.k.number("one", 1), many[0]), one, none, lots)
 	check(one, none, lots)
-	// A deleted instance leaves nothing to one that is made after it.
+	// A recreated instance does not inherit the children of the deleted one.
 	again := s.k.number("lots", 1)
 	s.apply(First, 9, 11, Delete("lots"), again)
 	check(again)
 }
 
-// uniqueValues: the values of a unique field, and who has them.
+// uniqueValues checks that the index of a unique field stores the owner of each value.
 func (s *suite) uniqueValues() {
 	take := func(value, owner string) *rkcyv1.Change {
 		return Put(&rkcyv1.UniqueEntry{Value: value, Owner: owner}, 1)

@@ -15,8 +15,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// thingProto has a field of every kind of column, some of them with the names
-// of SQL's reserved words.
+// thingProto has a field for every column type. Some field names are SQL keywords.
 const thingProto = `syntax = "proto3";
 package storagetest;
 enum Color { COLOR_NONE = 0; COLOR_RED = 7; }
@@ -46,7 +45,7 @@ message Thing {
   oneof choice { string left = 22; Part right = 23; }
 }`
 
-// Kind is a Concern whose instances have a column of every kind.
+// Kind is a message type that has a field for every column type.
 type Kind struct {
 	desc protoreflect.MessageDescriptor
 }
@@ -58,7 +57,7 @@ func NewKind() Kind {
 	}}
 	files, err := compiler.Compile(context.Background(), "thing.proto")
 	if err != nil {
-		panic(err) // the text above
+		panic(err) // thingProto is constant
 	}
 	return Kind{files[0].Messages().ByName("Thing")}
 }
@@ -66,7 +65,7 @@ func NewKind() Kind {
 // New returns an empty instance.
 func (k Kind) New() proto.Message { return dynamicpb.NewMessage(k.desc) }
 
-// Mapping returns the mapping of a Concern of this kind to a table.
+// Mapping returns a mapping that stores a Concern of this message type in one table.
 func (k Kind) Mapping(concern, table string) storage.Mapping {
 	m := storage.Mapping{Concern: concern, Table: table, New: k.New}
 	var numbers []protowire.Number
@@ -83,8 +82,8 @@ func (k Kind) Mapping(concern, table string) storage.Mapping {
 	return m
 }
 
-// Thing returns an instance with fields by their names: values of protobuf
-// reflection, or of Go where they are scalars.
+// Thing returns an instance with the given fields, by name. Each value must be accepted by
+// protoreflect.ValueOf.
 func (k Kind) Thing(id string, fields map[string]any) proto.Message {
 	m := dynamicpb.NewMessage(k.desc)
 	m.Set(k.desc.Fields().ByName("id"), protoreflect.ValueOfString(id))
@@ -94,7 +93,7 @@ func (k Kind) Thing(id string, fields map[string]any) proto.Message {
 	return m
 }
 
-// Put returns the change that an instance is committed by.
+// Put returns the change that writes an instance.
 func Put(m proto.Message, version uint64) *rkcyv1.Change {
 	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(m)
 	if err != nil {
@@ -112,7 +111,7 @@ func Delete(key string) *rkcyv1.Change {
 	return &rkcyv1.Change{Key: key, After: &rkcyv1.Instance{}, EffectiveTimeMs: 1_700_000_000_000}
 }
 
-// number returns a small instance, told from others by n.
+// number returns a change that writes a small instance with version n and values derived from n.
 func (k Kind) number(id string, n int) *rkcyv1.Change {
 	return Put(k.Thing(id, map[string]any{"order": int32(n), "user": "u" + strconv.Itoa(n)}), uint64(n)) //nolint:gosec // small
 }

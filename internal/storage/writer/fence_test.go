@@ -13,8 +13,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// unfenced is a target without the compare-and-set: it applies a batch wherever
-// the watermark is.
+// unfenced is a target without compare-and-set. It applies a batch regardless of the applied
+// offset.
 type unfenced struct{ storagetest.Target }
 
 func (u unfenced) Apply(ctx context.Context, batches []storage.Batch) error {
@@ -31,10 +31,9 @@ func (u unfenced) Apply(ctx context.Context, batches []storage.Batch) error {
 	return u.Target.Apply(ctx, moved)
 }
 
-// A writer of the past comes back with a batch that another has applied, and
-// gone beyond. The compare-and-set refuses it; without, changes are applied
-// twice, and rows go back to what they were.
-func TestWriterOfThePast(t *testing.T) {
+// A stale writer sends a batch that another writer has already applied. The compare-and-set rejects
+// it. Without that check, changes are applied twice and rows revert to older versions.
+func TestStaleWriterIsFenced(t *testing.T) {
 	kind := storagetest.NewKind()
 	put := func(version uint64) *rkcyv1.Change {
 		return storagetest.Put(kind.Thing("k", map[string]any{"user": fmt.Sprint(version)}), version)
@@ -61,7 +60,7 @@ func TestWriterOfThePast(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				for _, b := range batches[:2] { // the one of the past
+				for _, b := range batches[:2] { // the stale writer's batches
 					if err := writers.Apply(t.Context(), []storage.Batch{b}); (err == nil) != off {
 						t.Errorf("the batch from %d: %v", b.From, err)
 					}

@@ -9,8 +9,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// What comes after a quiet time is written at once. Then changes gather until a
-// batch is full, though they come one by one.
+// A change after an idle period is written immediately. Later changes accumulate until a batch is
+// full, even if they arrive one at a time.
 func TestLinger(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
@@ -29,9 +29,9 @@ func TestLinger(t *testing.T) {
 		put(version)
 	}
 	r.await("two full batches", func() bool { return w.Status().Batches == 3 })
-	put(8) // waits for the end of an hour
+	put(8) // these would linger for an hour
 	stop()
-	r.start(target, nil) // which has nothing to wait for
+	r.start(target, nil) // a new writer does not linger
 	r.awaitOffsets()
 	r.check(target)
 	for i, want := range []int{1, 3, 3, 1} {

@@ -18,34 +18,34 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// partition is one partition that a writer owns.
+// partition is the state of a storage partition that is assigned to the writer.
 type partition struct {
 	tp      record.TopicPartition
 	started bool
 	paused  bool
-	// position is the watermark that the next batch follows on.
+	// position is the target's applied offset, at which the next batch starts.
 	position storage.AppliedOffset
 	pending  []*rkcyv1.Change
 	bytes    int
-	// ends has the watermark behind each pending change, and its size.
+	// ends is parallel to pending. It holds each change's size, and the applied offset after it.
 	ends []changeEnd
-	// most, where not 0, is how many changes are written at once, to find the one that is
-	// refused; tried is how many were.
+	// batchLimit, if not 0, limits the changes in a batch while the writer bisects for a rejected
+	// row. batchSize is the number of changes in the last batch.
 	batchLimit, batchSize int
-	// next and number are the watermark once what is pending is written.
+	// next and number are the applied offset after all pending changes.
 	next   int64
 	number uint64
-	// order tells which records count.
+	// order filters out duplicate and out-of-order records.
 	order record.Sequence
-	// waits: the change after number has not arrived, and later ones have.
+	// gap is true if later changes have arrived, but not the one that follows number.
 	gap bool
-	// corruption is why the record at next cannot be used. What lies before it is
-	// written all the same.
+	// corruption is the error from decoding the record at next. The changes before it are still
+	// written.
 	corruption error
-	// blockage is how this partition alone fails.
+	// blockage tracks failures that affect only this partition.
 	blockage backoff
-	// oldest is when the first pending change came into the log; traced are
-	// those that are part of traces.
+	// oldest is the log timestamp of the first pending change. traced holds the pending changes
+	// that belong to a trace.
 	oldest time.Time
 	traced []tracedChange
 }
@@ -55,8 +55,9 @@ type changeEnd struct {
 	bytes int
 }
 
-// batch returns what is to be written next. parked are the instances that are.
-func (p *partition) batch(of storage.Partition, parked map[string]string) storage.Batch {
+// batch returns the next batch to write. rejected holds the reasons of the rejected rows,
+// by key.
+func (p *partition) batch(of storage.Partition, rejected map[string]string) storage.Batch {
 	p.batchSize = len(p.pending)
 	b := storage.Batch{Partition: of, From: p.position.Next, FromNumber: p.position.Number, Next: p.next, Number: p.number}
 	if p.batchLimit > 0 && p.batchLimit < p.batchSize {
@@ -64,19 +65,19 @@ func (p *partition) batch(of storage.Partition, parked map[string]string) storag
 		b.Next, b.Number = p.ends[p.batchLimit-1].Next, p.ends[p.batchLimit-1].Number
 	}
 	b.Changes = p.pending[:p.batchSize]
-	if len(parked) == 0 {
+	if len(rejected) == 0 {
 		return b
 	}
 	b.Rejected = map[string]string{}
 	for _, c := range b.Changes {
-		if reason, ok := parked[c.GetKey()]; ok {
+		if reason, ok := rejected[c.GetKey()]; ok {
 			b.Rejected[c.GetKey()] = reason
 		}
 	}
 	return b
 }
 
-// advance notes that a batch is in the target.
+// advance records that b has been written.
 func (p *partition) advance(b storage.Batch) {
 	p.position = storage.AppliedOffset{Next: b.Next, Number: b.Number}
 	if len(b.Changes) == len(p.pending) {
@@ -90,18 +91,19 @@ func (p *partition) advance(b storage.Batch) {
 	p.batchLimit *= 2
 }
 
-// clear drops what is pending.
+// clear drops the pending changes.
 func (p *partition) clear() {
 	p.pending, p.ends, p.bytes, p.batchLimit, p.traced, p.oldest = nil, p.ends[:0], 0, 0, nil, time.Time{}
 }
 
-// take adds a record to what is pending.
+// take decodes a record and appends its change to pending.
 func (p *partition) take(r record.Record) {
 	if !p.started || p.corruption != nil || r.Offset < p.next {
-		return // it will be read again, or has been
+		return // the record has been read already, or will be read again
 	}
 	if !p.order.Take(&r) && !failpoint.Off(failpoint.StorageSequence) {
-		// What was sent too early comes again, and stays in the log until then.
+		// A record that arrived early will be resent. Until then, do not advance past it, so that
+		// it stays in the log.
 		if p.gap = p.gap || r.Sequence > p.number; !p.gap {
 			p.next = r.Next()
 		}
@@ -112,9 +114,9 @@ func (p *partition) take(r record.Record) {
 		err = errors.New("it has no key")
 	}
 	if err != nil {
-		// Only processors write here, so this is damage. Going on would lose
-		// a change without a word.
-		p.corruption = fmt.Errorf("storage record at %s[%d]@%d is no change: %w", r.Topic, r.Partition, r.Offset, err)
+		// Only processors write to this topic, so the record is corrupt. Skipping it would silently
+		// lose a change.
+		p.corruption = fmt.Errorf("storage record at %s[%d]@%d is not a valid change: %w", r.Topic, r.Partition, r.Offset, err)
 		return
 	}
 	p.next, p.gap = r.Next(), false
@@ -126,13 +128,13 @@ func (p *partition) take(r record.Record) {
 	p.bytes += len(r.Value)
 }
 
-// ready says whether there is something to write. Without a change it is that records
-// which do not count are behind.
+// ready reports whether there is anything to write: changes, or just an offset that has advanced
+// past skipped records.
 func (p *partition) ready() bool {
 	return p.started && (p.next > p.position.Next || len(p.pending) > 0)
 }
 
-// backoff is a row of failures: why, and when to try again.
+// backoff tracks a series of consecutive failures, and schedules the next attempt.
 type backoff struct {
 	reason string
 	since  time.Time
@@ -141,15 +143,15 @@ type backoff struct {
 	logged string
 }
 
-// ok says that there is none.
+// ok reports whether the last attempt succeeded.
 func (s *backoff) ok() bool { return s.reason == "" }
 
-// due says that it is time to try again.
+// due reports whether it is time for the next attempt.
 func (s *backoff) due() bool { return s.reason == "" || !time.Now().Before(s.until) }
 
-// fail notes one more failure, and says whether people should hear of it: not
-// of the same thing again and again.
-func (s *backoff) fail(longest time.Duration, err error) (news bool) {
+// fail records a failure. It reports whether the error differs from the previous one, and so should
+// be logged.
+func (s *backoff) fail(longest time.Duration, err error) (changed bool) {
 	if s.ok() {
 		s.since = time.Now()
 	}
@@ -157,75 +159,75 @@ func (s *backoff) fail(longest time.Duration, err error) (news bool) {
 	s.pause = min(max(2*s.pause, 50*time.Millisecond), longest)
 	s.until = time.Now().Add(s.pause/2 + rand.N(s.pause/2+1)) //nolint:gosec // jitter
 	same := digits.ReplaceAllString(s.reason, "#")
-	news = same != s.logged
+	changed = same != s.logged
 	s.logged = same
-	return news
+	return changed
 }
 
-// digits differ between errors that are the same: ports, process ids.
+// digits matches numbers, such as ports and process IDs, that vary between otherwise equal errors.
 var digits = regexp.MustCompile(`[0-9]+`)
 
-// sorted returns the partitions in the order of their numbers.
+// sorted returns the partitions in ascending order.
 func (w *Writer) sorted() []*partition {
 	return slices.SortedFunc(maps.Values(w.parts), func(a, b *partition) int { return int(a.tp.Partition - b.tp.Partition) })
 }
 
-// noteOutage plans the next attempt to reach the target.
-func (w *Writer) noteOutage(ctx context.Context, err error) {
+// reportOutage records a failure of the target and schedules the next attempt.
+func (w *Writer) reportOutage(ctx context.Context, err error) {
 	if ctx.Err() != nil && w.outage.ok() {
-		return // it is us who end
+		return // the writer is stopping
 	}
 	if w.outage.fail(w.cfg.RetryMax, err) {
-		w.cfg.Logger.Warn("storage is held up; trying again", "concern", w.cfg.Concern, "error", err)
+		w.cfg.Logger.Warn("the storage target is unavailable; retrying", "concern", w.cfg.Concern, "error", err)
 	}
 }
 
 func (w *Writer) endOutage() {
 	if !w.outage.ok() {
-		w.cfg.Logger.Info("storage goes on", "concern", w.cfg.Concern)
+		w.cfg.Logger.Info("the storage target is available again", "concern", w.cfg.Concern)
 	}
 	w.outage = backoff{}
 }
 
-// block keeps a partition from going on until trying again succeeds.
+// block pauses a partition until a retry succeeds.
 func (w *Writer) block(p *partition, err error) {
 	if p.blockage.fail(w.cfg.RetryMax, err) {
-		w.cfg.Logger.Error("a storage partition is held up; trying again", "concern", w.cfg.Concern,
+		w.cfg.Logger.Error("a storage partition is blocked; retrying", "concern", w.cfg.Concern,
 			"topic", p.tp.Topic, "partition", p.tp.Partition, "offset", p.position.Next, "error", err)
 	}
 }
 
 func (w *Writer) unblock(p *partition) {
 	if !p.blockage.ok() {
-		w.cfg.Logger.Info("a storage partition goes on", "concern", w.cfg.Concern, "topic", p.tp.Topic, "partition", p.tp.Partition)
+		w.cfg.Logger.Info("a storage partition has resumed", "concern", w.cfg.Concern, "topic", p.tp.Topic, "partition", p.tp.Partition)
 	}
 	p.blockage = backoff{}
 }
 
-// report updates what Status tells, and says once that a record is damaged.
+// report publishes the current failures for Status. It logs a corrupt record once.
 func (w *Writer) report() {
 	var reasons []string
 	if !w.outage.ok() {
 		reasons = append(reasons, w.outage.reason)
 	}
-	first := len(reasons) // of the partitions
+	first := len(reasons) // index of the first reason that concerns a partition
 	for _, p := range w.sorted() {
 		if p.corruption != nil && len(p.pending) == 0 && p.blockage.reason != p.corruption.Error() {
 			p.blockage = backoff{reason: p.corruption.Error()}
-			w.cfg.Logger.Error("a storage partition stands still until its log is repaired and the writer is started again", "concern", w.cfg.Concern,
+			w.cfg.Logger.Error("a storage partition has stopped at a corrupt record; repair the log and restart the writer", "concern", w.cfg.Concern,
 				"topic", p.tp.Topic, "partition", p.tp.Partition, "offset", p.next, "error", p.corruption)
 		}
 		if !p.blockage.ok() {
 			reasons = append(reasons, p.blockage.reason)
 		}
 		if p.gap {
-			reasons = append(reasons, fmt.Sprintf("%s[%d] waits for change number %d, which has not arrived, while later ones have", p.tp.Topic, p.tp.Partition, p.number+1))
+			reasons = append(reasons, fmt.Sprintf("%s[%d] waits for change number %d, which has not arrived although later ones have", p.tp.Topic, p.tp.Partition, p.number+1))
 		}
 	}
 	stopped := strings.Join(reasons[first:], "; ")
 	if len(w.rejected) > 0 {
 		key := slices.Min(slices.Collect(maps.Keys(w.rejected)))
-		reasons = append(reasons, fmt.Sprintf("%d instances of %s are parked, as %q: %s", len(w.rejected), w.cfg.Concern, key, w.rejected[key]))
+		reasons = append(reasons, fmt.Sprintf("%d instances of %s have rejected rows, for example %q: %s", len(w.rejected), w.cfg.Concern, key, w.rejected[key]))
 	}
 	oldest := w.oldestPending()
 	w.oldest.Store(&oldest)

@@ -10,18 +10,20 @@ import (
 )
 
 const (
-	// rejectAfter is how long a row that is refused holds up its partition. What it refers
-	// to may be on its way. Where something is parked already nobody waits.
+	// rejectAfter is the time for which a rejected row blocks its partition before it is set aside,
+	// because a row that it references may be about to arrive. There is no wait if other rows have
+	// already been set aside.
 	rejectAfter = time.Second
-	// maxRejected is how many instances of a Concern are parked. Where a target refuses more,
-	// the fault is not theirs, and the partition waits.
+	// maxRejected limits the rejected rows of a Concern. Beyond that, the cause is unlikely to be
+	// in the rows, so the partition blocks.
 	maxRejected = 1000
-	// maxRetryInterval is the longest time between two attempts to write what is parked.
+	// maxRetryInterval is the maximum time between retries of the rejected rows.
 	maxRetryInterval = time.Minute
 )
 
-// handlePermanent finds out which change it is that the target refuses, and parks its instance.
-// What is not the fault of a single row holds up its partition.
+// handlePermanent handles a permanent error from a flush. It narrows the error down to one change,
+// by bisection if necessary, and sets that change aside. An error that no single row caused blocks
+// the partition.
 func (w *Writer) handlePermanent(parts []*partition, err error) {
 	change, known := errors.AsType[*storage.ChangeError](err)
 	at := 0
@@ -48,16 +50,16 @@ func (w *Writer) handlePermanent(parts []*partition, err error) {
 	}
 }
 
-// reject sets the changes of an instance aside from now on. The next batch does.
+// reject marks an instance as rejected. From the next batch on, its changes are set aside.
 func (w *Writer) reject(p *partition, key string, err error) {
 	w.rejected[key] = err.Error()
 	w.rejectedRetry = backoff{}
 	w.rejectedRetry.fail(maxRetryInterval, err)
-	w.cfg.Logger.Error("an instance is parked: the target refuses its row; all others go on", "concern", w.cfg.Concern, "key", key,
+	w.cfg.Logger.Error("the target rejected a row; it is set aside and will be retried", "concern", w.cfg.Concern, "key", key,
 		"topic", p.tp.Topic, "partition", p.tp.Partition, "error", err)
 }
 
-// loadRejected reads which instances are parked.
+// loadRejected reads the Concern's rejected rows from the target.
 func (w *Writer) loadRejected(ctx context.Context) error {
 	all, err := w.cfg.Target.RejectedRows(ctx)
 	if err != nil {
@@ -71,12 +73,12 @@ func (w *Writer) loadRejected(ctx context.Context) error {
 		}
 	}
 	if before > 0 && len(w.rejected) == 0 {
-		w.cfg.Logger.Info("nothing is parked any more", "concern", w.cfg.Concern)
+		w.cfg.Logger.Info("all rejected rows have been written", "concern", w.cfg.Concern)
 	}
 	return nil
 }
 
-// retryRejected tries again to write what is parked, now and then. Nobody waits for it.
+// retryRejected periodically retries the rejected rows in the background.
 func (w *Writer) retryRejected(ctx context.Context) {
 	if !w.outage.ok() {
 		return
@@ -86,7 +88,7 @@ func (w *Writer) retryRejected(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 		defer cancel()
 		if err := w.loadRejected(ctx); err != nil {
-			w.noteOutage(ctx, err)
+			w.reportOutage(ctx, err)
 			return
 		}
 		w.retryDone = nil
@@ -103,7 +105,7 @@ func (w *Writer) retryRejected(ctx context.Context) {
 		ctx, cancel := context.WithTimeout(ctx, maxRetryInterval)
 		defer cancel()
 		if _, err := w.cfg.Target.RetryRejected(ctx); err != nil {
-			w.cfg.Logger.Debug("what is parked could not be tried again", "concern", w.cfg.Concern, "error", err)
+			w.cfg.Logger.Debug("cannot retry the rejected rows", "concern", w.cfg.Concern, "error", err)
 		}
 	})
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 )
 
-// A row that is refused for good is parked: all others are written, its instance is what
-// it is in the log, also for whoever begins anew, and it is written when it can be.
-func TestParked(t *testing.T) {
+// A permanently rejected row is set aside and all other rows are written. Load returns its latest
+// change, even after a restart, and the row is written once the target accepts it.
+func TestRejectedRowIsSetAside(t *testing.T) {
 	for name, open := range map[string]func(r *rig) (target storagetest.Target, mend func()){
 		"memory": func(r *rig) (storagetest.Target, func()) {
 			target := memory(r)
@@ -27,12 +27,12 @@ func TestParked(t *testing.T) {
 			target.Before = func(batches []storage.Batch) error {
 				for _, b := range batches {
 					for _, c := range b.Changes {
-						_, parked := b.Rejected[c.GetKey()]
+						_, rejected := b.Rejected[c.GetKey()]
 						m := r.kind.New()
 						if err := proto.Unmarshal(c.GetAfter().GetValue(), m); err != nil {
 							return err
 						}
-						if !mended.Load() && !parked && strings.Contains(fmt.Sprint(m), "rude") {
+						if !mended.Load() && !rejected && strings.Contains(fmt.Sprint(m), "rude") {
 							return fmt.Errorf("%w: decent", storage.ErrRejected)
 						}
 					}
@@ -99,7 +99,7 @@ func TestParked(t *testing.T) {
 				left, err := target.RejectedRows(t.Context())
 				return err == nil && len(left) == 0 && w.Status().Failing == ""
 			})
-			for key, c := range r.want { // whatever the order was
+			for key, c := range r.want { // the order of the writes does not matter
 				got, err := target.Load(t.Context(), storagetest.First, []string{key})
 				if err != nil || got[key].GetVersion() != c.GetAfter().GetVersion() {
 					t.Errorf("%s is %v, %v; want version %d", key, got, err, c.GetAfter().GetVersion())

@@ -8,7 +8,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// Old records go once every target has them, and no earlier.
+// Old records are deleted only after every target has applied them.
 func TestRetention(t *testing.T) {
 	r := newRig(t, 2)
 	second := *r
@@ -52,7 +52,7 @@ func TestRetention(t *testing.T) {
 	nothing("records that are not old")
 	apply(later)
 	nothing("no target")
-	// The second target is behind: what it lacks stays.
+	// The second target lags, so the records that it lacks are kept.
 	apply(later, r.group, second.group)
 	for _, tp := range tps {
 		if got := lows()[tp]; got != before[tp]-10 {

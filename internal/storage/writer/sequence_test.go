@@ -19,9 +19,9 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Changes that come again, late or too early are applied once and in order, wherever a
-// writer ends and another one begins. Without the check they are not.
-func TestNumbers(t *testing.T) {
+// Duplicate, late and early changes are applied once and in order, at whichever offset one writer
+// hands over to another. Without the sequence check, they are not.
+func TestReorderedChangesAreAppliedOnce(t *testing.T) {
 	r := newRig(t, 1)
 	const changes = 8
 	for n := range changes {
@@ -29,18 +29,18 @@ func TestNumbers(t *testing.T) {
 	}
 	r.write(r.numbers(0,
 		1, 2, 3,
-		2, 3, 4, // another owner begins with what may not have arrived
-		6, 7, // sending 5 has failed
-		3,       // of the first owner
-		4, 5, 6, // again, and 7 fails
+		2, 3, 4, // a new owner resends unacknowledged changes
+		6, 7, // 5 was lost
+		3,       // a late duplicate from the first owner
+		4, 5, 6, // resent; 7 is lost
 		8,
 		7, 8,
 		8, 1,
 	)...)
 	partition := storage.Partition{Concern: storagetest.First, Generation: 1}
 	end := storage.AppliedOffset{Next: r.ends[r.tp(0)], Number: changes}
-	// run returns what a writer applies that begins at a watermark, and the watermarks
-	// that it leaves.
+	// run starts a writer at an applied offset. It returns the changes that the writer applies and
+	// the applied offsets that it stores.
 	run := func(begin storage.AppliedOffset) (applied []*rkcyv1.Change, marks []storage.AppliedOffset) {
 		target := memory(r)
 		if begin != (storage.AppliedOffset{}) {
@@ -59,7 +59,7 @@ func TestNumbers(t *testing.T) {
 		_, stop := r.start(target, func(c *writer.Config) { c.BatchMax, c.Linger = 1, time.Nanosecond })
 		r.awaitOffsets()
 		stop()
-		// Processors are told of the number, too.
+		// The group offset includes the sequence number, for processors.
 		at, err := r.admin.GroupPositions(t.Context(), r.group, []record.TopicPartition{r.tp(0)})
 		if !failpoint.Off(failpoint.StorageSequence) && (err != nil || at[r.tp(0)] != (kafka.Position{Offset: end.Next, Metadata: fmt.Sprint(end.Number)})) {
 			t.Errorf("the group is at %v, %v", at, err)
@@ -79,22 +79,22 @@ func TestNumbers(t *testing.T) {
 	}
 	applied, marks := run(storage.AppliedOffset{})
 	if !right(applied) || len(marks) < changes || marks[len(marks)-1] != end {
-		t.Fatalf("applied: %v\nwatermarks: %v, want %v at last", applied, marks, end)
+		t.Fatalf("applied: %v\napplied offsets: %v, want %v at last", applied, marks, end)
 	}
 	for _, begin := range marks[:len(marks)-1] {
 		if applied, after := run(begin); !right(applied) || after[len(after)-1] != end {
-			t.Errorf("from %v on, applied: %v\nwatermarks: %v", begin, applied, after)
+			t.Errorf("from %v on, applied: %v\napplied offsets: %v", begin, applied, after)
 		}
 	}
 	failpoint.Disable(failpoint.StorageSequence)
 	defer failpoint.Reset()
 	if applied, _ := run(storage.AppliedOffset{}); right(applied) {
-		t.Error("without the check the same is applied")
+		t.Error("the result is the same without the sequence check")
 	}
 }
 
-// A watermark may lie within a pack: the search for a refused change leaves it there.
-func TestWatermarkWithinPack(t *testing.T) {
+// Bisecting for a rejected row can leave the applied offset inside an aggregated record.
+func TestAppliedOffsetInsideAggregatedRecord(t *testing.T) {
 	r := newRig(t, 1)
 	for n := range 8 {
 		r.sent[0] = append(r.sent[0], storagetest.Put(r.kind.Thing(fmt.Sprint("key-", n), nil), 1))
@@ -112,7 +112,7 @@ func TestWatermarkWithinPack(t *testing.T) {
 	target.Before = func(batches []storage.Batch) error {
 		var keys []string
 		for _, c := range batches[0].Changes {
-			if _, parked := batches[0].Rejected[c.GetKey()]; !parked {
+			if _, rejected := batches[0].Rejected[c.GetKey()]; !rejected {
 				keys = append(keys, c.GetKey())
 			}
 		}

@@ -14,18 +14,18 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
-// maxTraced is how many traced changes of a partition are kept for spans.
+// maxTraced limits the pending changes per partition for which spans are created.
 const maxTraced = 256
 
-// instruments traces and measures what a writer does. nil does neither.
+// instruments records a writer's spans and metrics. A nil value records nothing.
 type instruments struct {
-	tracer               trace.Tracer // nil: nobody traces
+	tracer               trace.Tracer // nil if tracing is off
 	attributes           []attribute.KeyValue
 	apply, delay         metric.Float64Histogram
 	labels, done, failed []metric.RecordOption
 }
 
-// tracedChange is a pending change that is part of a trace.
+// tracedChange is a pending change that belongs to a trace.
 type tracedChange struct {
 	parent trace.SpanContext
 	at     record.TopicPartition
@@ -35,7 +35,7 @@ type tracedChange struct {
 
 func newInstruments(cfg Config) (*instruments, error) {
 	if cfg.TracerProvider == nil && cfg.MeterProvider == nil {
-		return nil, nil //nolint:nilnil // nobody is told
+		return nil, nil //nolint:nilnil // telemetry is off
 	}
 	i := telemetry.New(cfg.MeterProvider)
 	concern, target := attribute.String(telemetry.LabelConcern, cfg.Concern), attribute.String(telemetry.LabelTarget, cfg.TargetName)
@@ -58,7 +58,7 @@ func newInstruments(cfg Config) (*instruments, error) {
 	return t, i.Err()
 }
 
-// recordPending notes a record that has become pending.
+// recordPending records the timestamp and trace context of a change that was just added to p.
 func (t *instruments) recordPending(p *partition, r *record.Record) {
 	if len(p.pending) == 1 {
 		p.oldest = r.Time
@@ -73,7 +73,7 @@ func (t *instruments) recordPending(p *partition, r *record.Record) {
 	}
 }
 
-// recordFlush records a database transaction that began and has just ended.
+// recordFlush records a flush that has just ended.
 func (t *instruments) recordFlush(parts []*partition, began time.Time, changes int, failure error) {
 	if t == nil {
 		return
@@ -101,9 +101,9 @@ func (t *instruments) recordFlush(parts []*partition, began time.Time, changes i
 	}
 }
 
-// trace makes the span of a database transaction, in the trace of the first
-// traced change and with links to all of them; and one for each of them, in its
-// own trace, from when it came into the log until it was written.
+// trace creates a span for the flush, in the trace of the first traced change and linked to all of
+// them. It also creates a span in each change's own trace, from its arrival in the log until it was
+// written.
 func (t *instruments) trace(parts []*partition, began, ended time.Time, changes int, failure error) trace.SpanContext {
 	var apply trace.Span
 	for _, p := range parts {
@@ -115,7 +115,7 @@ func (t *instruments) trace(parts []*partition, began, ended time.Time, changes 
 			}
 			apply.AddLink(trace.Link{SpanContext: c.parent})
 			if failure != nil {
-				continue // it is tried again
+				continue // the change gets its span when a retry succeeds
 			}
 			start := c.time
 			if start.IsZero() || start.After(began) {
@@ -136,7 +136,7 @@ func (t *instruments) trace(parts []*partition, began, ended time.Time, changes 
 	return apply.SpanContext()
 }
 
-// oldestPending is when the oldest change came into the log that is pending.
+// oldestPending returns the log timestamp of the oldest pending change, or zero if there is none.
 func (w *Writer) oldestPending() (oldest time.Time) {
 	for _, p := range w.parts {
 		if len(p.pending) > 0 && !p.oldest.IsZero() && (oldest.IsZero() || p.oldest.Before(oldest)) {

@@ -20,43 +20,46 @@ import (
 
 // Config configures a Writer.
 type Config struct {
+	// Stream configures the Kafka clients.
 	Stream kafka.Config
-	// Group is the consumer group of this Concern and target.
-	Group      string
-	Concern    string
+	// Group is the consumer group for this Concern and target.
+	Group string
+	// Concern is the name of the Concern whose changes are written.
+	Concern string
+	// Generation is the generation of the Concern's partitions that Topic belongs to.
 	Generation uint32
 	// Topic is the Concern's storage topic.
-	Topic  string
+	Topic string
+	// Target is the database to write to.
 	Target storage.Target
-	// TargetName is what metrics and traces call the target.
+	// TargetName identifies the target in metrics and traces.
 	TargetName string
-	// TracerProvider and MeterProvider, where set, are told of batches.
+	// TracerProvider and MeterProvider, if set, receive the spans and metrics of flushes.
 	TracerProvider trace.TracerProvider
 	MeterProvider  metric.MeterProvider
-	// BatchMax and BatchBytes bound the changes in one database transaction,
-	// and with them what is in memory. Defaults 20,000 and 16 MiB.
-	BatchMax   int
+	// BatchMax limits the number of changes in one flush, and so in memory. Default 20,000.
+	BatchMax int
+	// BatchBytes limits the total size of the changes in one flush. Default 16 MiB.
 	BatchBytes int
-	// Linger is how long after one database transaction the next one waits for
-	// more changes, unless it is full before: what changes several times meanwhile
-	// is written once. A change that comes after a quiet time is written at once.
-	// After thousands of changes the wait is up to four times as long. Default 100 ms.
+	// Linger is the minimum time between flushes that are not full, so that an instance that
+	// changes several times is written once. A change that follows an idle period is written
+	// immediately. The time grows by Linger for every 1,000 changes in the last flush, up to four
+	// times Linger. Default 100 ms.
 	Linger time.Duration
-	// ApplyTimeout bounds one database transaction. Default 30 s.
+	// ApplyTimeout limits the duration of one flush. Default 30 s.
 	ApplyTimeout time.Duration
-	// StopTimeout is how much longer a database transaction may take once Run
-	// has been told to end. Default 5 s.
+	// StopTimeout is the time that a flush in progress has to finish after Run's context ends.
+	// Default 5 s.
 	StopTimeout time.Duration
-	// RetryMax is the longest pause between attempts while the database is
-	// away. Default 2 s.
+	// RetryMax is the maximum backoff between attempts to write. Default 2 s.
 	RetryMax time.Duration
-	// SessionTimeout of the group member. Default 6 s.
+	// SessionTimeout is the consumer group's session timeout. Default 6 s.
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
-func (c Config) WithDefaults() Config {
+// WithDeerrs returns a copy of c with zero fields set to their deerrs.
+func (c Config) WithDeerrs() Config {
 	if c.BatchMax == 0 {
 		c.BatchMax = 20_000
 	}
@@ -81,46 +84,46 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every invalid field.
 func (c Config) Validate() error {
-	var faults []error
+	var errs []error
 	if c.Group == "" || c.Topic == "" || c.Concern == "" || c.Generation == 0 {
-		faults = append(faults, errors.New("group, topic, concern and generation are needed"))
+		errs = append(errs, errors.New("Group, Topic, Concern and Generation are required"))
 	}
 	if c.Target == nil {
-		faults = append(faults, errors.New("target is missing"))
+		errs = append(errs, errors.New("Target is required"))
 	}
 	if c.BatchMax < 0 || c.BatchBytes < 0 || c.Linger < 0 || c.ApplyTimeout < 0 || c.StopTimeout < 0 || c.RetryMax < 0 {
-		faults = append(faults, errors.New("a limit is negative"))
+		errs = append(errs, errors.New("limits and timeouts must not be negative"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// Writer is the storage worker of one Concern and one target: a member of a
-// consumer group. It never gives up on a database that is away, and never
-// skips a change: an instance that cannot be written is parked, and whatever else cannot
-// be holds up its partition, and only that.
+// Writer applies the changes of one Concern to one target, as a member of a consumer group. It
+// retries indefinitely while the database is unavailable, and never skips a change. Only Status is
+// safe for concurrent use; the fields that are not atomic belong to the goroutine that calls Run.
 type Writer struct {
 	cfg   Config
 	group *kafka.Group
 	admin *kafka.Admin
 
 	parts map[record.TopicPartition]*partition
-	// outage is how the target as a whole fails.
+	// outage tracks failures of the target as a whole.
 	outage backoff
-	// isolating applies one partition at a time, to find out which one is refused.
+	// isolating is true while partitions are flushed one at a time, to find the one that fails.
 	isolating bool
-	// rejected has the instances that the target refuses, as far as is known, with the
-	// reason. Their changes are not tried, which would have others wait.
+	// rejected holds the reason for each known rejected row, by key. Later changes to these
+	// instances are set aside without an attempt to write them, which would delay the others.
 	rejected      map[string]string
 	rejectedRetry backoff
-	// retryDone is closed when an attempt to write what is parked has ended; nil: there is none.
+	// retryDone is closed when the background retry of the rejected rows ends. It is nil if none
+	// has been started since the rejected rows were last loaded.
 	retryDone  chan struct{}
 	background sync.WaitGroup
-	// nextFlush is until when the next batch gathers.
+	// nextFlush is the time until which changes accumulate, unless they fill a batch.
 	nextFlush time.Time
-	// uncommitted are positions that the group could not be told yet, with the number of the
-	// last change: processors go by it.
+	// uncommitted holds the applied offsets that have not been committed to the consumer group yet.
+	// Processors read them from there.
 	uncommitted map[record.TopicPartition]kafka.Position
 	commitRetry backoff
 
@@ -131,9 +134,9 @@ type Writer struct {
 	telemetry *instruments
 }
 
-// New returns a writer. Run starts it.
+// New returns a writer. Call Run to start it.
 func New(cfg Config) (*Writer, error) {
-	cfg = cfg.WithDefaults()
+	cfg = cfg.WithDeerrs()
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
@@ -146,23 +149,23 @@ func New(cfg Config) (*Writer, error) {
 	}, nil
 }
 
-// Status is what a writer tells about itself.
+// Status is a snapshot of a writer's progress and failures.
 type Status struct {
-	// Batches and Changes applied.
+	// Batches is the number of successful flushes, and Changes the number of changes in them.
 	Batches, Changes uint64
-	// Failing says why the target, or which partition, cannot be written; ""
-	// while all can.
+	// Failing describes the current failures of the target, of partitions and of rows. It is empty
+	// if there are none.
 	Failing string
-	// Unavailable is set while the target as a whole cannot be written.
+	// Unavailable is true while the target as a whole cannot be written.
 	Unavailable bool
-	// Stopped is the part of Failing that names the partitions that are stopped, and why.
+	// Stopped is the part of Failing that describes stopped partitions.
 	Stopped string
-	// Oldest is when the oldest change came into the log that was read and is not
-	// in the target; zero if there is none.
+	// Oldest is the log timestamp of the oldest change that has been read but not written, or zero
+	// if there is none.
 	Oldest time.Time
 }
 
-// Status is safe for concurrent use.
+// Status returns the writer's current status. It is safe for concurrent use.
 func (w *Writer) Status() Status {
 	s := Status{Batches: w.flushes.Load(), Changes: w.changes.Load()}
 	if f := w.failure.Load(); f != nil {
@@ -174,8 +177,8 @@ func (w *Writer) Status() Status {
 	return s
 }
 
-// Run works until ctx ends; then it finishes the database transaction under
-// way and returns nil. It is called once.
+// Run writes changes until ctx ends, and then finishes the flush in progress and leaves the group.
+// It may be called only once.
 func (w *Writer) Run(ctx context.Context) error {
 	admin, err := kafka.NewAdmin(w.cfg.Stream)
 	if err != nil {
@@ -214,7 +217,8 @@ func (w *Writer) Revoked(tps []record.TopicPartition, _ bool) {
 	}
 }
 
-// step does one round: start, read, write, tell.
+// step runs one iteration of the main loop: it starts partitions, reads, flushes and commits
+// offsets.
 func (w *Writer) step(ctx context.Context) error {
 	if w.outage.due() {
 		w.start(ctx)
@@ -234,15 +238,15 @@ func (w *Writer) step(ctx context.Context) error {
 	return nil
 }
 
-// start reads the watermarks of new partitions, and of those that have to begin
-// again, and starts them.
+// start loads the applied offsets of the partitions that are new or must be restarted, and begins
+// reading at them.
 func (w *Writer) start(ctx context.Context) {
 	var fresh []*partition
-	var ask []storage.Partition
+	var query []storage.Partition
 	var tps []record.TopicPartition
 	for _, p := range w.sorted() {
 		if !p.started && p.blockage.due() {
-			fresh, ask, tps = append(fresh, p), append(ask, w.storagePartition(p.tp)), append(tps, p.tp)
+			fresh, query, tps = append(fresh, p), append(query, w.storagePartition(p.tp)), append(tps, p.tp)
 		}
 	}
 	if len(fresh) == 0 {
@@ -250,47 +254,47 @@ func (w *Writer) start(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.ApplyTimeout)
 	defer cancel()
-	marks, err := w.cfg.Target.AppliedOffsets(ctx, ask)
+	offsets, err := w.cfg.Target.AppliedOffsets(ctx, query)
 	if err != nil {
-		w.noteOutage(ctx, fmt.Errorf("watermarks: %w", err))
+		w.reportOutage(ctx, fmt.Errorf("load the applied offsets: %w", err))
 		return
 	}
 	if err := w.loadRejected(ctx); err != nil {
-		w.noteOutage(ctx, err)
+		w.reportOutage(ctx, err)
 		return
 	}
 	low, err := w.admin.LowWatermarks(ctx, tps)
 	if err != nil {
-		w.noteOutage(ctx, err)
+		w.reportOutage(ctx, err)
 		return
 	}
 	high, err := w.admin.EndOffsets(ctx, tps)
 	if err != nil {
-		w.noteOutage(ctx, err)
+		w.reportOutage(ctx, err)
 		return
 	}
 	for i, p := range fresh {
-		mark := marks[ask[i]]
-		at := mark.Next
+		applied := offsets[query[i]]
+		at := applied.Next
 		if at < low[p.tp] || at > high[p.tp] {
-			// Reading would begin elsewhere, without a word.
-			w.block(p, fmt.Errorf("the target has %s[%d] up to offset %d, but the log has %d to %d: changes are missing, or the topic is not the one that was written from",
+			// The consumer would silently start at another offset.
+			w.block(p, fmt.Errorf("the target has applied %s[%d] up to offset %d, but the log holds offsets %d to %d: changes are missing, or the target was written from a different topic",
 				p.tp.Topic, p.tp.Partition, at, low[p.tp], high[p.tp]))
 			continue
 		}
 		if err := w.group.Start(p.tp, at); err != nil {
-			w.noteOutage(ctx, err)
+			w.reportOutage(ctx, err)
 			return
 		}
 		w.unblock(p)
-		*p = partition{tp: p.tp, started: true, position: mark, next: at, number: mark.Number}
-		p.order.Begin(mark.Number)
-		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: mark.Number}) // also 0: the database may be another than the group was told of
-		w.cfg.Logger.Debug("storage partition starts", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
+		*p = partition{tp: p.tp, started: true, position: applied, next: at, number: applied.Number}
+		p.order.Begin(applied.Number)
+		w.uncommitted[p.tp] = kafka.AppliedPosition(record.AppliedOffset{Next: at, Number: applied.Number}) // even if 0: the database may have been replaced
+		w.cfg.Logger.Debug("storage partition started", "topic", p.tp.Topic, "partition", p.tp.Partition, "offset", at)
 	}
 	for _, p := range w.parts {
 		if p.ready() {
-			return // only writing will show whether the target can be written
+			return // only a flush can show that the outage is over
 		}
 	}
 	w.endOutage()
@@ -300,10 +304,9 @@ func (w *Writer) storagePartition(tp record.TopicPartition) storage.Partition {
 	return storage.Partition{Concern: w.cfg.Concern, Generation: w.cfg.Generation, Partition: tp.Partition}
 }
 
-// regulate pauses the partitions that must not be read now, and resumes the
-// others.
+// regulate pauses the partitions that cannot accept more changes, and resumes the others.
 func (w *Writer) regulate() error {
-	var stop, goOn []record.TopicPartition
+	var paused, resumed []record.TopicPartition
 	for tp, p := range w.parts {
 		pause := !p.started || p.corruption != nil || !w.outage.ok() || !p.blockage.ok()
 		if p.paused == pause {
@@ -311,26 +314,27 @@ func (w *Writer) regulate() error {
 		}
 		p.paused = pause
 		if pause {
-			stop = append(stop, tp)
+			paused = append(paused, tp)
 		} else {
-			goOn = append(goOn, tp)
+			resumed = append(resumed, tp)
 		}
 	}
-	if err := w.group.Pause(stop...); err != nil {
+	if err := w.group.Pause(paused...); err != nil {
 		return err
 	}
-	return w.group.Resume(goOn...)
+	return w.group.Resume(resumed...)
 }
 
-// pollSize is how many records are taken before their size is looked at.
+// pollSize is the number of records that are polled between checks of BatchBytes.
 const pollSize = 16
 
-// read takes what there is, up to one batch. While all is paused the member
-// goes on polling, so that the group does not take it for dead.
+// read polls for changes, up to one batch. It polls even while all partitions are paused, so that
+// the member stays in its group.
 func (w *Writer) read(ctx context.Context) error {
 	changes, bytes := 0, 0
 	for _, p := range w.parts {
-		// What is held up counts on its own: it was one batch when it was read.
+		// A blocked partition does not count. Its changes were limited to one batch when they were
+		// read.
 		if p.ready() && p.blockage.ok() {
 			changes, bytes = changes+len(p.pending), bytes+p.bytes
 		}
@@ -354,7 +358,7 @@ func (w *Writer) read(ctx context.Context) error {
 		}
 		wait = max(0, left)
 	}
-	if !w.outage.ok() { // full, and not to be written yet
+	if !w.outage.ok() { // keep polling while a full batch waits for the target
 		records, err := w.group.Poll(ctx, 1, wait)
 		w.take(records)
 		return err
@@ -370,15 +374,15 @@ func (w *Writer) take(records []record.Record) {
 				w.telemetry.recordPending(p, &r)
 			}
 			if p.gap && !waited {
-				w.cfg.Logger.Warn("a change has not arrived, while a later one has; both come again", "concern", w.cfg.Concern,
+				w.cfg.Logger.Warn("a change arrived out of order; waiting for the processor to resend it", "concern", w.cfg.Concern,
 					"topic", r.Topic, "partition", r.Partition, "offset", r.Offset, "sequence", p.number+1)
 			}
 		}
 	}
 }
 
-// flush writes what is pending, of all partitions in one transaction, unless
-// one of them was refused.
+// flush writes the pending changes of all partitions in one database transaction or, while
+// isolating, in one transaction per partition.
 func (w *Writer) flush(ctx context.Context) {
 	var ready []*partition
 	for _, p := range w.sorted() {
@@ -387,7 +391,7 @@ func (w *Writer) flush(ctx context.Context) {
 		}
 	}
 	if len(ready) == 0 || time.Now().Before(w.nextFlush) && !slices.ContainsFunc(ready, func(p *partition) bool { return len(p.pending) > 0 }) {
-		return // what does not count is not worth a transaction each time
+		return // skipped records alone wait until nextFlush
 	}
 	if !w.isolating {
 		w.flushPartitions(ctx, ready)
@@ -409,7 +413,8 @@ func (w *Writer) flush(ctx context.Context) {
 	}
 }
 
-// flushPartitions writes what some partitions have pending. false: the target is away.
+// flushPartitions writes the next batch of each given partition in one database transaction. It
+// returns false if the target is unavailable.
 func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 	batches := make([]storage.Batch, len(parts))
 	changes := 0
@@ -417,8 +422,7 @@ func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 		batches[i] = p.batch(w.storagePartition(p.tp), w.rejected)
 		changes += p.batchSize
 	}
-	// A transaction that has begun is finished after ctx has ended, if it does
-	// not take long.
+	// Let the transaction finish after ctx ends, for up to StopTimeout.
 	applyCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.cfg.ApplyTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
@@ -433,7 +437,7 @@ func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 	w.telemetry.recordFlush(parts, began, changes, err)
 	switch {
 	case errors.Is(err, storage.ErrStale):
-		w.cfg.Logger.Warn("another writer has moved a watermark; reading it again", "concern", w.cfg.Concern)
+		w.cfg.Logger.Warn("another writer has advanced an applied offset; reloading it", "concern", w.cfg.Concern)
 		for _, p := range parts {
 			p.started = false
 			p.clear()
@@ -443,7 +447,7 @@ func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 		w.handlePermanent(parts, err)
 		return true
 	case err != nil:
-		w.noteOutage(ctx, err)
+		w.reportOutage(ctx, err)
 		return false
 	}
 	for i, p := range parts {
@@ -458,14 +462,14 @@ func (w *Writer) flushPartitions(ctx context.Context, parts []*partition) bool {
 	return true
 }
 
-// commit tells the processors how far the target has come.
+// commit commits the applied offsets to the consumer group, where processors read them.
 func (w *Writer) commit() {
 	if len(w.uncommitted) == 0 || !w.commitRetry.due() {
 		return
 	}
 	if err := w.group.Commit(w.uncommitted); err != nil {
 		w.commitRetry.fail(w.cfg.RetryMax, err)
-		w.cfg.Logger.Debug("group offsets could not be committed", "group", w.cfg.Group, "error", err)
+		w.cfg.Logger.Debug("cannot commit the group offsets", "group", w.cfg.Group, "error", err)
 		return
 	}
 	w.commitRetry = backoff{}

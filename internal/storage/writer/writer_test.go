@@ -30,7 +30,7 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// rig is a storage topic, and what was written to it.
+// rig is a storage topic and a record of the changes sent to it.
 type rig struct {
 	*testing.T
 	cfg          kafka.Config
@@ -40,11 +40,11 @@ type rig struct {
 	producer     *kafka.Producer
 	admin        *kafka.Admin
 
-	// numbered: random numbers its changes, and sends some again, late or too early.
+	// numbered makes random assign sequence numbers, and send some changes twice, late or early.
 	numbered bool
 
 	sent [][]*rkcyv1.Change              // by partition, in order
-	ends map[record.TopicPartition]int64 // behind the last change
+	ends map[record.TopicPartition]int64 // offset after the last change
 	want map[string]*rkcyv1.Change       // last change of each key
 }
 
@@ -108,7 +108,7 @@ func (r *rig) record(partition int32, c *rkcyv1.Change) record.Record {
 	return record.Record{Topic: r.topic, Partition: partition, Key: []byte(c.GetKey()), Value: value}
 }
 
-// numbers returns the records that were sent to a partition with some numbers.
+// numbers returns the records of a partition that have the given sequence numbers.
 func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record) {
 	r.Helper()
 	for _, n := range numbers {
@@ -119,7 +119,7 @@ func (r *rig) numbers(partition int32, numbers ...int) (records []record.Record)
 	return records
 }
 
-// since returns all numbers from one on up to the last of a partition.
+// since returns the sequence numbers from number to the partition's last one.
 func (r *rig) since(partition int32, number int) (numbers []int) {
 	for n := max(number, 1); n <= len(r.sent[partition]); n++ {
 		numbers = append(numbers, n)
@@ -127,9 +127,9 @@ func (r *rig) since(partition int32, number int) (numbers []int) {
 	return numbers
 }
 
-// astray returns the last change of a partition as it may come into the log. Some come
-// again, alone or with all since then. Sending others fails, which shows after a later one
-// has arrived: failed has their numbers.
+// astray returns the records with which a partition's last change reaches the log. It sometimes
+// adds duplicates of earlier changes. It sometimes drops the change, notes its sequence number in
+// failed, and resends it after a later change has arrived.
 func (r *rig) astray(partition int32, failed map[int32]int) []record.Record {
 	r.Helper()
 	last := len(r.sent[partition])
@@ -216,14 +216,14 @@ func (r *rig) await(what string, ok func() bool) {
 	for !ok() {
 		select {
 		case <-ctx.Done():
-			r.Fatalf("%s: not in time", what)
+			r.Fatalf("timed out waiting for %s", what)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
 
-// awaitOffsets waits until the group's offsets, which processors go by, are at
-// the ends of the given partitions, or all.
+// awaitOffsets waits until the group offsets reach the ends of the given partitions, or of all
+// partitions if none is given.
 func (r *rig) awaitOffsets(partitions ...int32) {
 	r.Helper()
 	if len(partitions) == 0 {
@@ -275,7 +275,7 @@ func (r *rig) check(target storagetest.Target) {
 	for key, c := range r.want {
 		if c.GetAfter().GetVersion() == 0 {
 			if got[key] != nil {
-				r.Errorf("%s is there, though deleted", key)
+				r.Errorf("%s exists, but was deleted", key)
 			}
 			continue
 		}
@@ -333,8 +333,8 @@ func database(r *rig, dsn string) *pg.Target {
 	return target
 }
 
-// Writers come and go, several of them, while changes come in.
-func TestRestarts(t *testing.T) {
+// Several writers start and stop while changes arrive.
+func TestWriterRestartsApplyEachChangeOnce(t *testing.T) {
 	for name, open := range map[string]func(r *rig) storagetest.Target{
 		"memory":   func(r *rig) storagetest.Target { return memory(r) },
 		"postgres": func(r *rig) storagetest.Target { return database(r, devpostgres.Test(r).NewDatabase(r)) },
@@ -349,7 +349,7 @@ func TestRestarts(t *testing.T) {
 				r.random(300)
 				_, stopNext := r.start(target, small)
 				r.random(200)
-				stop() // there are two for a while
+				stop() // two writers overlap for a while
 				stop = stopNext
 			}
 			r.random(300)
@@ -359,9 +359,8 @@ func TestRestarts(t *testing.T) {
 	}
 }
 
-// The database commits, and the writer never hears of it: it was killed there,
-// or the connection was lost.
-func TestCommitNotHeardOf(t *testing.T) {
+// The database commits, but the writer gets an error, as if the connection had been lost.
+func TestUnacknowledgedCommitIsAppliedOnce(t *testing.T) {
 	r := newRig(t, 3)
 	target := memory(r)
 	var lost atomic.Int64
@@ -381,13 +380,13 @@ func TestCommitNotHeardOf(t *testing.T) {
 	r.await("the status", func() bool { return w.Status().Failing == "" })
 }
 
-// Killed between the commit of the database and that of the group offset: the
-// next writer starts at the watermark and tells the group.
+// A writer is killed between the database commit and the offset commit. The next writer starts at
+// the applied offset and commits it to the group.
 func TestKilledBeforeOffsetCommit(t *testing.T) {
 	r := newRig(t, 1)
 	target := memory(r)
 	r.random(100)
-	// What the writer did before it was killed.
+	// Apply the batch that the killed writer wrote.
 	err := target.Apply(t.Context(), []storage.Batch{{
 		Partition: storage.Partition{Concern: storagetest.First, Generation: 1}, Next: r.ends[r.tp(0)], Changes: r.sent[0],
 	}})
@@ -402,9 +401,9 @@ func TestKilledBeforeOffsetCommit(t *testing.T) {
 	r.check(target)
 }
 
-// While the database is away the writer keeps one batch in memory, however
-// much is waiting in the log, and catches up exactly.
-func TestDatabaseAway(t *testing.T) {
+// While the database is unavailable, the writer keeps only one batch in memory, however long the
+// backlog is. Afterwards it applies each change once.
+func TestOutageKeepsOneBatchInMemory(t *testing.T) {
 	r := newRig(t, 3)
 	target := memory(r)
 	const most = 60
@@ -449,7 +448,7 @@ func TestDatabaseAway(t *testing.T) {
 	}
 }
 
-// A batch is bounded by its size too.
+// A batch is also limited by its size in bytes.
 func TestLargeChanges(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
@@ -475,8 +474,8 @@ func TestLargeChanges(t *testing.T) {
 	}
 }
 
-// Another writer, one that Kafka has forgotten, is faster.
-func TestStale(t *testing.T) {
+// A writer that is no longer in the group applies a batch first.
+func TestStaleOffsetIsReloaded(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	var other sync.Once
@@ -502,9 +501,8 @@ func TestStale(t *testing.T) {
 	r.check(target)
 }
 
-// A change that the target refuses holds up its own partition, and is written
-// as soon as it can be.
-func TestRefused(t *testing.T) {
+// A permanent error blocks only its own partition, which resumes when the error is gone.
+func TestPermanentErrorBlocksOnePartition(t *testing.T) {
 	for name, refusal := range map[string]func(storage.Batch) error{
 		"known change": func(b storage.Batch) error {
 			return &storage.ChangeError{Partition: b.Partition, Key: "bad", From: b.From, Next: b.Next, Err: errors.New("too odd")}
@@ -547,7 +545,7 @@ func TestRefused(t *testing.T) {
 					t.Error("the change was applied")
 				}
 			}
-			if !strings.Contains(log.String(), fmt.Sprintf("level=ERROR msg=\"a storage partition is held up; trying again\" concern=%s topic=%s partition=%d", storagetest.First, r.topic, bad)) {
+			if !strings.Contains(log.String(), fmt.Sprintf("level=ERROR msg=\"a storage partition is blocked; retrying\" concern=%s topic=%s partition=%d", storagetest.First, r.topic, bad)) {
 				t.Errorf("log:\n%s", log.String())
 			}
 			odd.Store(false)
@@ -558,9 +556,9 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// A record that is no change: what lies before it is written, nothing behind it
-// is, the other partitions go on, and the log says where it is, once.
-func TestDamagedRecord(t *testing.T) {
+// The changes before a corrupt record are written, and those after it are not. Other partitions
+// continue, and the record's position is logged once.
+func TestCorruptRecordStopsPartition(t *testing.T) {
 	for name, value := range map[string][]byte{"garbage": {0xff, 0xff, 0xff}, "empty": {}} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, 2)
@@ -590,8 +588,7 @@ func TestDamagedRecord(t *testing.T) {
 	}
 }
 
-// The database was made anew: processors hear that it has nothing, though they were
-// told of another one before.
+// After the database is replaced by an empty one, the group offsets go back to 0.
 func TestEmptyDatabase(t *testing.T) {
 	r := newRig(t, 1)
 	first := memory(r)
@@ -616,9 +613,8 @@ func TestEmptyDatabase(t *testing.T) {
 	r.check(empty)
 }
 
-// The log begins above the watermark: changes are missing, and reading on would
-// hide that.
-func TestGap(t *testing.T) {
+// The log starts after the applied offset, so changes are missing. Continuing would hide that.
+func TestMissingChangesBlockPartition(t *testing.T) {
 	r := newRig(t, 2)
 	target := memory(r)
 	r.random(300)
@@ -629,7 +625,7 @@ func TestGap(t *testing.T) {
 	r.awaitOffsets(1)
 	r.await("the status", func() bool { return strings.Contains(w.Status().Failing, "changes are missing") })
 	stop()
-	// The log ends below the watermark: it is another log.
+	// The log ends before the applied offset, so it is a different log.
 	r.Log("above the end")
 	target = memory(r)
 	err := target.Apply(t.Context(), []storage.Batch{{
@@ -642,7 +638,7 @@ func TestGap(t *testing.T) {
 	r.await("the status", func() bool { return strings.Contains(w.Status().Failing, "changes are missing") })
 }
 
-// A real database is killed, and stands still, again and again.
+// A real database is repeatedly killed and frozen.
 func TestPostgresFaults(t *testing.T) {
 	server := devpostgres.Own(t)
 	r := newRig(t, 4)
@@ -680,13 +676,13 @@ func TestPostgresFaults(t *testing.T) {
 	}
 	for _, p := range ask {
 		if marks[p].Next != r.ends[r.tp(p.Partition)] {
-			t.Errorf("watermark of %v is %d, want %d", p, marks[p], r.ends[r.tp(p.Partition)])
+			t.Errorf("applied offset of %v is %d, want %d", p, marks[p], r.ends[r.tp(p.Partition)])
 		}
 	}
 }
 
-// A writer that is told to end while the database does not answer ends.
-func TestStopWhileAway(t *testing.T) {
+// A writer stops even if the database does not respond.
+func TestStopWhileTargetHangs(t *testing.T) {
 	r := newRig(t, 1)
 	inside := make(chan struct{}, 100)
 	target := &hanging{Memory: memory(r), inside: inside}

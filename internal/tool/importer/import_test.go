@@ -235,7 +235,7 @@ func TestImport(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "CREATE TABLE stock_sku (); INSERT INTO rkcy_rejected VALUES ('stock', '7', 1, 0, '', 'no')"); err != nil {
 		t.Fatal(err)
 	}
-	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows are parked") || tables() < 4 {
+	if err := cfg.Eject(t.Context(), &out); err == nil || !strings.Contains(err.Error(), "1 rows were rejected") || tables() < 4 {
 		t.Errorf("eject with a parked row: %v, %d tables are left", err, tables())
 	}
 	if _, err := conn.Exec(t.Context(), "DELETE FROM rkcy_rejected"); err != nil {

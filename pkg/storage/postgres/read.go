@@ -19,11 +19,11 @@ type Tx = pgx.Tx
 // Reader gives services read access to a platform's primary database. It is safe for concurrent
 // use.
 type Reader interface {
-	// Read calls fn with a read-only transaction whose queries all see the same snapshot. seen
-	// specifies how fresh the snapshot must be. Errors from fn are returned unchanged. Other errors
+	// Read calls fn with a read-only transaction whose queries all see the same snapshot.
+	// consistency specifies how fresh the snapshot must be. Errors from fn are returned unchanged. Other errors
 	// are of type *txn.Error, with errcode.Unavailable if the database is unavailable or lags too
 	// far.
-	Read(ctx context.Context, seen storage.Consistency, fn func(Tx) error) error
+	Read(ctx context.Context, consistency storage.Consistency, fn func(Tx) error) error
 }
 
 // ReaderOf returns the Reader associated with the runner that an edge passes to its services. If
@@ -62,15 +62,15 @@ const chooseStep = 5 * time.Millisecond
 // A retry with the same idempotency key gets the original result only if propose names the same
 // instances again. Otherwise it fails with errcode.AlreadyExists and errdetail.OriginalTxnID.
 func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Builder, error)) (*txn.Result, error) {
-	database, seen := ReaderOf(runner), storage.Eventual
+	database, consistency := ReaderOf(runner), storage.Eventual
 	for attempt := 1; ; attempt++ {
 		var b *txn.Builder
-		if err := database.Read(ctx, seen, func(tx Tx) (err error) {
+		if err := database.Read(ctx, consistency, func(tx Tx) (err error) {
 			b, err = propose(tx)
 			return err
 		}); err != nil {
-			if seen == storage.Eventual && ctx.Err() == nil { // the database may just be lagging
-				seen = storage.Acknowledged
+			if consistency == storage.Eventual && ctx.Err() == nil { // the database may just be lagging
+				consistency = storage.Acknowledged
 				continue
 			}
 			return nil, err
@@ -79,7 +79,7 @@ func Choose(ctx context.Context, runner txn.Runner, propose func(Tx) (*txn.Build
 		if err == nil || txn.AsError(err).Details[errdetail.Precondition] == "" {
 			return result, err
 		}
-		seen = storage.Acknowledged
+		consistency = storage.Acknowledged
 		select {
 		case <-time.After(rand.N(time.Duration(min(attempt, 20)) * chooseStep)): //nolint:gosec // so that not all try again at once
 		case <-ctx.Done():

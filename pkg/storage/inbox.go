@@ -1,0 +1,40 @@
+package storage
+
+import (
+	"context"
+	"time"
+)
+
+// InboxRequest is a command that another program has inserted into the inbox table.
+type InboxRequest struct {
+	// Number identifies the request.
+	Number int64
+	// Transaction identifies the database transaction that inserted the request. Requests with the
+	// same value run as one transaction.
+	Transaction string
+	// Concern, Key and Command name the instance and the command to run on it.
+	Concern, Key, Command string
+	// Payload is the command's payload in JSON.
+	Payload []byte
+	// Begun is the time of the first attempt, or zero if no attempt can have taken effect.
+	Begun time.Time
+}
+
+// InboxResponse is the outcome of an InboxRequest. If Code is empty, the request had no effect and
+// will be retried.
+type InboxResponse struct {
+	Number int64
+	// Result is the command's result in JSON.
+	Result []byte
+	// Code is the name of the status code, and Error the error message, if any.
+	Code, Error string
+}
+
+// Inbox is a database through which other programs request commands. Implementations must be safe
+// for concurrent use.
+type Inbox interface {
+	// Serve passes the pending requests to run, stores its responses, and returns the number of
+	// completed requests. Normally only one process serves at a time, but after a failure run may
+	// receive a request again.
+	Serve(ctx context.Context, run func(context.Context, []InboxRequest) []InboxResponse) (completed int, err error)
+}
