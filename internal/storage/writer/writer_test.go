@@ -433,7 +433,7 @@ func TestOutageKeepsOneBatchInMemory(t *testing.T) {
 	if got := w.Status().Failing; !strings.Contains(got, "refused") {
 		t.Errorf("status is %q", got)
 	}
-	if n := strings.Count(log.String(), "held up"); n != 1 {
+	if n := strings.Count(log.String(), "is unavailable"); n != 1 {
 		t.Errorf("logged %d times:\n%s", n, log.String())
 	}
 	away.Store(false)
