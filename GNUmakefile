@@ -117,11 +117,13 @@ check-openapi: ## validate the OpenAPI document, and test a generated Python cli
 
 .PHONY: kafka
 kafka: ## start a local Apache Kafka from its jars (needs JDK 17 and Maven)
-	$(GO) run ./internal/dev/devbroker/cmd kafka start
+	$(GO) build -C test -o ../build/tools/kafka ./kafka
+	build/tools/kafka start
 
 .PHONY: kafka-stop
 kafka-stop: ## stop the local Apache Kafka
-	$(GO) run ./internal/dev/devbroker/cmd kafka stop
+	$(GO) build -C test -o ../build/tools/kafka ./kafka
+	build/tools/kafka stop
 
 .PHONY: clean
 clean: ## remove the build directory

@@ -27,7 +27,7 @@ FAIL
 	if out.String() != said {
 		t.Errorf("the output of go test was altered:\n%s", out.String())
 	}
-	const do = "A=1 go run ./internal/dev/devbroker/cmd kafka run -- go test -count=1 ./"
+	const do = "A=1 go run -C test ./kafka run -- go test -C .. -count=1 ./"
 	want := []string{do + "pkg/concern -race -sim.seed=42 -run '^TestWhole$'", do + `pkg/concern -race -sim.seed=42 -run '^TestParts$/^a_\(b\)$/^c$'`, do + "internal/kafka -race"}
 	if !slices.Equal(r.again, want) {
 		t.Errorf("again:\n%s\nwant:\n%s", strings.Join(r.again, "\n"), strings.Join(want, "\n"))

@@ -220,12 +220,16 @@ var seedFlag = regexp.MustCompile(`-(sim\.)?seed=\d+`)
 // again returns the commands that rerun only the failed tests of a package.
 func (c call) again(name string, failed []string, seed string) (commands []string) {
 	words := slices.Clone(c.env)
-	if c.kafka {
-		words = append(words, "go run ./internal/dev/devbroker/cmd kafka run --")
-	}
-	words = append(words, "go test")
-	if inside, ok := strings.CutPrefix(name, "test/"); ok {
-		words, name = append(words, "-C test"), inside
+	name, inTestModule := strings.CutPrefix(name, "test/")
+	switch {
+	case c.kafka && inTestModule:
+		words = append(words, "go run -C test ./kafka run -- go test")
+	case c.kafka:
+		words = append(words, "go run -C test ./kafka run -- go test -C ..")
+	case inTestModule:
+		words = append(words, "go test -C test")
+	default:
+		words = append(words, "go test")
 	}
 	words = append(append(words, "-count=1", "./"+name), c.flags...)
 	if seed != "" {

@@ -1,7 +1,7 @@
-// Command cmd starts and stops Apache Kafka for development and tests.
+// Command kafka starts and stops Apache Kafka for development and tests.
 //
-//	go run ./internal/dev/devbroker/cmd kafka start
-//	go run ./internal/dev/devbroker/cmd kafka run -- go test ./...
+//	make kafka
+//	go run -C test ./kafka run -- go test -C .. ./internal/kafka
 package main
 
 import (
@@ -26,7 +26,7 @@ func main() {
 		os.Exit(exitCode(exit))
 	}
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "devbroker:", err)
+		fmt.Fprintln(os.Stderr, "kafka:", err)
 		os.Exit(1)
 	}
 }
@@ -41,10 +41,8 @@ func exitCode(exit *exec.ExitError) int {
 
 func root(logger *slog.Logger) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "devbroker", Short: "Manage brokers for development and tests", SilenceErrors: true, SilenceUsage: true,
+		Use: "kafka", Short: "Run Apache Kafka for development and tests", SilenceErrors: true, SilenceUsage: true,
 	}
-	kafka := &cobra.Command{Use: "kafka", Short: "Run Apache Kafka from its jars"}
-	kafka.AddCommand(start(logger), stop(), status(), run(logger))
-	cmd.AddCommand(kafka)
+	cmd.AddCommand(start(logger), stop(), status(), run(logger))
 	return cmd
 }

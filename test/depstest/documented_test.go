@@ -10,18 +10,19 @@ import (
 
 var exampleFunc = regexp.MustCompile(`(?m)^func Example`)
 
-// Every public package says what it is, and has an example that is compiled.
+// Every public package has a package comment and an example.
 func TestPublicPackagesAreDocumented(t *testing.T) {
 	n := 0
-	for name := range list(t) {
+	for _, p := range list(t, root) {
+		name := p.name()
 		if !strings.HasPrefix(name, "pkg/") {
 			continue
 		}
 		n++
-		dir := filepath.Join("../../..", name)
+		dir := filepath.Join(root, name)
 		doc, err := os.ReadFile(filepath.Join(dir, "doc.go"))
 		if err != nil || !strings.HasPrefix(string(doc), "// Package "+filepath.Base(name)+" ") {
-			t.Errorf("%s has no doc.go that begins with what the package is: %v", name, err)
+			t.Errorf("%s has no doc.go that starts with the package comment: %v", name, err)
 		}
 		examples, err := os.ReadFile(filepath.Join(dir, "example_test.go"))
 		if err != nil || !exampleFunc.Match(examples) {
@@ -29,6 +30,6 @@ func TestPublicPackagesAreDocumented(t *testing.T) {
 		}
 	}
 	if n < 12 {
-		t.Errorf("%d public packages only", n)
+		t.Errorf("found only %d public packages", n)
 	}
 }
