@@ -41,6 +41,11 @@ type options struct {
 	// Kafka holds librdkafka settings for the node and the load generator.
 	Kafka map[string]string `json:"kafka_settings,omitempty"`
 
+	paths paths
+}
+
+// paths names the files and directories that a run writes. They are not part of the result.
+type paths struct {
 	out, dataDir, plot     string
 	cpuProfile, memProfile string
 }
@@ -116,12 +121,12 @@ func parseOptions(args []string) (options, error) {
 	f.StringVar(&partitionCounts, "partition-counts", "4,64", "numbers of partitions to compare")
 	f.StringVar(&steps, "steps", "1,2,4,8,16", "numbers of steps of a transaction to compare")
 	f.DurationVar(&o.Phase, "phase", 0, "duration of each phase of the database workload (default 8s, quick 3s)")
-	f.StringVar(&o.plot, "plot", "", "file for the plot of response times while the database fails (default: database.svg next to the result)")
+	f.StringVar(&o.paths.plot, "plot", "", "file for the plot of response times while the database fails (default: database.svg next to the result)")
 	f.StringVar(&settings, "kafka-settings", "", "librdkafka settings for the node and the load generator, as name=value,… (not applied to the bare commit)")
-	f.StringVar(&o.out, "out", "build/bench", "directory for the result")
-	f.StringVar(&o.dataDir, "data-dir", "", "directory for brokers and databases (default: a temporary one)")
-	f.StringVar(&o.cpuProfile, "cpuprofile", "", "directory for CPU profiles of the node and the load generator")
-	f.StringVar(&o.memProfile, "memprofile", "", "directory for the node's allocation profiles, before and after each measurement (go tool pprof -base)")
+	f.StringVar(&o.paths.out, "out", "build/bench", "directory for the result")
+	f.StringVar(&o.paths.dataDir, "data-dir", "", "directory for brokers and databases (default: a temporary one)")
+	f.StringVar(&o.paths.cpuProfile, "cpuprofile", "", "directory for CPU profiles of the node and the load generator")
+	f.StringVar(&o.paths.memProfile, "memprofile", "", "directory for the node's allocation profiles, before and after each measurement (go tool pprof -base)")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}
@@ -167,8 +172,8 @@ func parseOptions(args []string) (options, error) {
 	if instances == "" {
 		instances = choose(o.Quick, "1000,20000", "1000,100000,1000000,5000000")
 	}
-	if o.plot == "" {
-		o.plot = filepath.Join(o.out, "database.svg")
+	if o.paths.plot == "" {
+		o.paths.plot = filepath.Join(o.paths.out, "database.svg")
 	}
 	for _, list := range []struct {
 		flag, text string
@@ -206,7 +211,7 @@ func parseOptions(args []string) (options, error) {
 	if o.Workers > o.Partitions {
 		faults = append(faults, fmt.Errorf("%d workers cannot share %d partitions", o.Workers, o.Partitions))
 	}
-	for _, dir := range []string{o.cpuProfile, o.memProfile, o.out} {
+	for _, dir := range []string{o.paths.cpuProfile, o.paths.memProfile, o.paths.out} {
 		if dir != "" {
 			faults = append(faults, os.MkdirAll(dir, 0o750))
 		}

@@ -69,10 +69,10 @@ func (r *runner) measure(ctx context.Context, kind, system, workload string, inF
 // profileLoad starts a CPU profile of this process, the load generator, if one was requested. stop
 // ends it.
 func (r *runner) profileLoad(name string) (stop func(), err error) {
-	if r.o.cpuProfile == "" {
+	if r.o.paths.cpuProfile == "" {
 		return func() {}, nil
 	}
-	file, err := os.Create(filepath.Join(r.o.cpuProfile, strings.ReplaceAll(name, " ", "-")+".load.pprof"))
+	file, err := os.Create(filepath.Join(r.o.paths.cpuProfile, strings.ReplaceAll(name, " ", "-")+".load.pprof"))
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func (r *runner) profileLoad(name string) (stop func(), err error) {
 }
 
 func run(ctx context.Context, o options) (err error) {
-	r := &runner{o: o, dir: o.dataDir, result: newResult(o), logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	r := &runner{o: o, dir: o.paths.dataDir, result: newResult(o), logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	r.result.Load[0] = loadAverage()
 	if r.dir == "" {
 		if r.dir, err = os.MkdirTemp("", "rkcy-bench-"); err != nil {
@@ -130,7 +130,7 @@ func run(ctx context.Context, o options) (err error) {
 	}
 	r.result.Load[1] = loadAverage()
 	r.result.judge()
-	file, err := r.result.write(o.out)
+	file, err := r.result.write(o.paths.out)
 	if err != nil {
 		return err
 	}
@@ -550,19 +550,19 @@ func (g *gameRun) cellOf(ctx context.Context, system, workload string, inFlight,
 
 // profile starts or finishes the node's requested profiles.
 func (g *gameRun) profile(name string, last bool) error {
-	if g.o.memProfile != "" {
-		if err := g.profileTo(opMemory, g.o.memProfile, name+choose(last, ".after", ".before")+".pprof"); err != nil {
+	if g.o.paths.memProfile != "" {
+		if err := g.profileTo(opMemory, g.o.paths.memProfile, name+choose(last, ".after", ".before")+".pprof"); err != nil {
 			return err
 		}
 	}
 	switch {
-	case g.o.cpuProfile == "":
+	case g.o.paths.cpuProfile == "":
 		return nil
 	case last:
 		_, err := g.node.ask(request{Op: opCPUStop})
 		return err
 	default:
-		return g.profileTo(opCPUStart, g.o.cpuProfile, name+".pprof")
+		return g.profileTo(opCPUStart, g.o.paths.cpuProfile, name+".pprof")
 	}
 }
 

@@ -88,7 +88,7 @@ func (r *runner) failing(ctx context.Context, kind, bootstrap string) (err error
 		if err := errors.Join(checkSums(ctx, g.client, n), b.checkSums(ctx, n)); err != nil {
 			return err
 		}
-		return os.WriteFile(r.o.plot, databasePlot(ours, theirs, bounds), 0o600)
+		return os.WriteFile(r.o.paths.plot, databasePlot(ours, theirs, bounds), 0o600)
 	})
 }
 
