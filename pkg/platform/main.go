@@ -86,6 +86,6 @@ func (e *ExitError) As(target any) bool {
 const (
 	ExitOther       = edgecmd.ExitOther
 	ExitUsage       = edgecmd.ExitUsage
-	ExitRefused     = edgecmd.ExitRefused
+	ExitRejected    = edgecmd.ExitRefused
 	ExitUnavailable = edgecmd.ExitUnavailable
 )

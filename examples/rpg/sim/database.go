@@ -44,7 +44,7 @@ func openAll(cfg Config) ([]*database, func(), error) {
 		cancel()
 		if err != nil {
 			closeAll()
-			code := platform.ExitRefused
+			code := platform.ExitRejected
 			if txn.CodeOf(err) == errcode.Unavailable {
 				code = platform.ExitUnavailable
 			}

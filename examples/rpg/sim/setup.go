@@ -109,7 +109,7 @@ func (s *simulation) insist(ctx context.Context, what string, call func(context.
 		switch status.Code(err) {
 		case codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted, codes.Aborted, codes.Canceled:
 		default:
-			code = platform.ExitRefused
+			code = platform.ExitRejected
 		}
 		timer := time.NewTimer(pause)
 		select {
@@ -117,7 +117,7 @@ func (s *simulation) insist(ctx context.Context, what string, call func(context.
 		case <-ctx.Done():
 		}
 		timer.Stop()
-		if code == platform.ExitRefused || ctx.Err() != nil {
+		if code == platform.ExitRejected || ctx.Err() != nil {
 			s := status.Convert(err)
 			return &platform.ExitError{Code: code, Err: fmt.Errorf("%s: %v: %s", what, s.Code(), s.Message())}
 		}
