@@ -26,7 +26,7 @@ var ErrNotTaken = errors.New("kafka: the owner did not accept the record; send i
 const (
 	// ownerPause is the time for which a lane uses only the log after an owner failed to respond.
 	ownerPause = time.Second
-	// laneLife is how long a lane keeps its writer id. Partitions evict the oldest ids first, so
+	// laneLife is the lifetime of a lane's writer id. Partitions evict the oldest ids first, so
 	// renewing the id keeps a long-running edge from being evicted.
 	laneLife = 12 * time.Hour
 )

@@ -47,7 +47,7 @@ func TestAggregatedRecordMatchesItsProto(t *testing.T) {
 		}
 	}
 	if !proto.Equal(decoded, want) {
-		t.Errorf("a pack of\n%v\nis read as\n%v", want, decoded)
+		t.Errorf("an aggregated record of\n%v\nis read as\n%v", want, decoded)
 	}
 	standard, err := proto.Marshal(want)
 	if err != nil {
@@ -63,13 +63,13 @@ func TestAggregatedRecordMatchesItsProto(t *testing.T) {
 		}
 	}
 	if in[0].Next() != 9 || in[2].Next() != 10 {
-		t.Errorf("one goes on at %d before the end of a pack, and at %d after it", in[0].Next(), in[2].Next())
+		t.Errorf("Next is %d inside an aggregated record and %d at its end", in[0].Next(), in[2].Next())
 	}
 }
 
 func TestAggregateKeepsOrderAndBounds(t *testing.T) {
-	r := func(topic string, partition int32, value string, packs bool) Record {
-		return Record{Topic: topic, Partition: partition, Key: []byte("k"), Value: []byte(value), Aggregatable: packs}
+	r := func(topic string, partition int32, value string, aggregatable bool) Record {
+		return Record{Topic: topic, Partition: partition, Key: []byte("k"), Value: []byte(value), Aggregatable: aggregatable}
 	}
 	long := strings.Repeat("x", MaxAggregateBytes/2)
 	in := []Record{
@@ -95,7 +95,7 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 	sizes := map[string][]int{}
 	for _, r := range out {
 		if len(r.Value) > MaxAggregateBytes+MaxAggregateBytes/2 {
-			t.Errorf("a pack has %d bytes", len(r.Value))
+			t.Errorf("an aggregated record has %d bytes", len(r.Value))
 		}
 		if string(r.Key) != aggregateKey {
 			read, sizes[r.Topic] = append(read, r), append(sizes[r.Topic], 1)
@@ -112,7 +112,7 @@ func TestAggregateKeepsOrderAndBounds(t *testing.T) {
 		t.Errorf("written %.500v\nwant %.500v", got, want)
 	}
 	if got := fmt.Sprint(sizes); got != fmt.Sprintf("map[a:[2 1 1 2 1 1 1] b:[1] c:[%d 1] d:[2 2 1]]", maxAggregateRecords) {
-		t.Errorf("records in the log have %s in them", got)
+		t.Errorf("inner records per log record: %s", got)
 	}
 }
 
@@ -125,7 +125,7 @@ func FuzzSplit(f *testing.F) {
 		first := Record{Topic: "a"}
 		out, err := split([]Record{first}, Record{Topic: "t", Offset: 7, Value: raw})
 		if !sameRecords(out[:1], []Record{first}) {
-			t.Fatal("what was there is changed")
+			t.Fatal("split modified the existing elements")
 		}
 		if err != nil {
 			if len(out) != 1 {
@@ -144,7 +144,7 @@ func FuzzSplit(f *testing.F) {
 	})
 }
 
-// Changes keep their order, numbers and times, and other programs can read them as the protocol says.
+// Changes keep their order, sequence numbers and timestamps, and the protobuf library can decode them.
 func TestAggregateChanges(t *testing.T) {
 	var in []Record
 	for i, key := range strings.Fields("a b c a a LARGE d e") {
@@ -162,21 +162,21 @@ func TestAggregateChanges(t *testing.T) {
 	want := slices.Concat(in, other)
 	for _, r := range AggregateChanges(in[:2], other, in[2:]) {
 		r.Time = time.UnixMilli(r.CreateTimeMs)
-		list, pack := r.Split(), &rkcyv1.AggregatedRecord{}
+		list, aggregate := r.Split(), &rkcyv1.AggregatedRecord{}
 		for i, got := range list {
 			if w := want[i]; got.Partition != w.Partition || !bytes.Equal(got.Key, w.Key) || got.Sequence != w.Sequence || got.Time.UnixMilli() != w.CreateTimeMs || got.Time.After(r.Time) {
 				t.Errorf("%q has number %d and time %d in place of %q", got.Key, got.Sequence, got.Time.UnixMilli(), w.Key)
 			}
 		}
 		if len(list) > 1 {
-			if err := proto.Unmarshal(r.Value, pack); err != nil || pack.GetRecords()[1].GetSequence() != want[1].Sequence || pack.GetRecords()[1].GetTimeMs() != want[1].CreateTimeMs {
-				t.Errorf("protobuf reads %v, %v", pack, err)
+			if err := proto.Unmarshal(r.Value, aggregate); err != nil || aggregate.GetRecords()[1].GetSequence() != want[1].Sequence || aggregate.GetRecords()[1].GetTimeMs() != want[1].CreateTimeMs {
+				t.Errorf("protobuf reads %v, %v", aggregate, err)
 			}
 		}
 		sizes, want = append(sizes, len(list)), want[len(list):]
 	}
 	if !slices.Equal(sizes, []int{3, 1, 1, 1, 2, maxAggregateChanges, 2}) {
-		t.Errorf("records of %v changes", sizes)
+		t.Errorf("changes per record: %v", sizes)
 	}
 }
 

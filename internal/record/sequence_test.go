@@ -38,7 +38,7 @@ func TestSequence(t *testing.T) {
 		{Sequence: 4, Writer: 1, Offset: 2},
 	} {
 		if !s.Take(&r) {
-			t.Errorf("record %d, %+v, does not count", i, r)
+			t.Errorf("record %d, %+v, was rejected", i, r)
 		}
 	}
 }

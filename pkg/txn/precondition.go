@@ -32,8 +32,8 @@ type instanceName struct{ concern, key string }
 
 // Require sets a precondition on the transaction's subject (see About). If p does not hold when the
 // transaction reaches that instance, the transaction aborts with errcode.FailedPrecondition and the
-// details errdetail.Precondition and errdetail.Version. An isolated transaction then keeps the
-// instance locked until it ends.
+// details errdetail.Precondition and errdetail.Version. If p holds, the lock of an isolated
+// transaction keeps others from changing the instance until the transaction ends.
 func (b *Builder) Require(p *Precondition) { b.precondition = p }
 
 // Unchanged requires the instance of step to still have the given version, typically from an

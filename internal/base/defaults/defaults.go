@@ -31,7 +31,7 @@ const (
 	LoadTimeout = 2 * time.Second
 )
 
-// HandlerTimeout is how long a command handler may run.
+// HandlerTimeout limits the run time of a command handler.
 const HandlerTimeout = 30 * time.Second
 
 // SessionTimeout is the time after which the partitions of a silent group member are reassigned.

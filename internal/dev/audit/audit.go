@@ -143,7 +143,7 @@ func OpenLocks(ctx context.Context, cfg kafka.Config, topic string, partitions i
 }
 
 // DistantCron returns a cron expression that does not fire within the next four months.
-// Tests use it for schedules that they run by hand, also while they move the clock.
+// Tests use it for schedules that they run by hand, even while they move the clock.
 func DistantCron() string {
 	return fmt.Sprintf("0 0 1 %d *", (int(time.Now().Month())+5)%12+1)
 }

@@ -51,7 +51,7 @@ func TestLinks(t *testing.T) {
 		t.Cleanup(func() { _ = c.Close() })
 		return c
 	}
-	answered := func(c net.Conn, within time.Duration) bool {
+	responds := func(c net.Conn, within time.Duration) bool {
 		if err := c.SetReadDeadline(time.Now().Add(within)); err != nil {
 			t.Fatal(err)
 		}
@@ -65,34 +65,34 @@ func TestLinks(t *testing.T) {
 	}
 	a, b := dial(), dial()
 	say(a, request("a-1"))
-	if !answered(a, time.Minute) {
+	if !responds(a, time.Minute) {
 		t.Fatal("no response")
 	}
 	links.Hold("a")
 	say(a, []byte("more"))
-	if answered(a, 50*time.Millisecond) {
+	if responds(a, 50*time.Millisecond) {
 		t.Error("a link that is held let something through")
 	}
 	say(b, request("b-1"))
-	if !answered(b, time.Minute) {
+	if !responds(b, time.Minute) {
 		t.Error("the link of another client is held")
 	}
 	late := dial() // a new connection from the same client
 	say(late, request("a-2"))
-	if answered(late, 50*time.Millisecond) {
+	if responds(late, 50*time.Millisecond) {
 		t.Error("a new link let something through")
 	}
 	links.Hold("")
 	say(b, []byte("more"))
-	if answered(b, 50*time.Millisecond) {
+	if responds(b, 50*time.Millisecond) {
 		t.Error("not every link is held")
 	}
 	links.Release("")
-	if !answered(b, time.Minute) {
+	if !responds(b, time.Minute) {
 		t.Error("data sent while the link was held is lost")
 	}
 	links.Release("a")
-	if !answered(a, time.Minute) || !answered(late, time.Minute) {
+	if !responds(a, time.Minute) || !responds(late, time.Minute) {
 		t.Error("data sent while the link was held is lost")
 	}
 }

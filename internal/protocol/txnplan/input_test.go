@@ -33,7 +33,7 @@ func TestApplyInputs(t *testing.T) {
 			&rkcyv1.Visit{Visit: 1}, "visit",
 			&rkcyv1.Visit{Visit: 7},
 		},
-		"zero replaces what was there": {
+		"zero overwrites the old value": {
 			&rkcyv1.Visit{}, "attempt",
 			&rkcyv1.Visit{Visit: 1}, "visit",
 			&rkcyv1.Visit{},
