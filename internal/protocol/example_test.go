@@ -12,7 +12,7 @@ func ExampleHoldQueue() {
 	var q protocol.HoldQueue[string]
 	q.Grant(protocol.Request{Age: younger, Write: true})
 	r := protocol.Request{Age: older, Write: true, HoldsOther: true}
-	fmt.Println(q.Ask(r) == protocol.Wait) // the older one may wait although it holds something
+	fmt.Println(q.Ask(r) == protocol.Wait) // an older transaction may wait even if it holds a lock
 	q.Park(r, "older")
 	q.Release(younger.ID)
 	w, ok := q.Next()

@@ -8,15 +8,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Age orders transactions for wait-die: time of first submission, then id. It
-// stays the same over all attempts, so a transaction that had to give way
-// becomes the oldest at last.
+// Age orders transactions for wait-die, by first submission time and then by id. It does not change
+// on a restart, so a transaction that keeps dying eventually becomes the oldest.
 type Age struct {
 	SubmitMs int64
 	ID       txn.ID
 }
 
-// Older reports whether a came before b.
+// Older reports whether a is older than b.
 func (a Age) Older(b Age) bool {
 	if a.SubmitMs != b.SubmitMs {
 		return a.SubmitMs < b.SubmitMs
@@ -24,58 +23,56 @@ func (a Age) Older(b Age) bool {
 	return bytes.Compare(a.ID[:], b.ID[:]) < 0
 }
 
-// Request asks for a hold on one instance.
+// Request is a request for the lock on one instance.
 type Request struct {
 	Age Age
-	// Write asks for an exclusive hold, else for a shared one.
+	// Write requests an exclusive lock instead of a shared one.
 	Write bool
-	// HoldsOther says that the transaction holds something already, here or
-	// elsewhere.
+	// HoldsOther is set if the transaction already holds a lock, in any partition.
 	HoldsOther bool
-	// Ghost marks a transaction that died here: it holds nothing and takes no
-	// hold, it only waits for its turn to start again. That has come when no
-	// older holder is left: for younger ones it may wait with all it holds,
-	// and a flow of young readers must not keep it from ever coming back.
+	// Ghost marks the restart placeholder of a transaction that died here. A placeholder takes no
+	// lock; it only waits for its turn to restart, which comes when no older holder is left. The
+	// restarted transaction is allowed to wait for younger holders, and a stream of young readers
+	// must not starve it.
 	Ghost bool
-	// Passing marks a transaction that reads this instance only. It takes no hold, so nobody waits
-	// for it; it waits for one who writes, and goes before all others who do.
+	// Passing marks a transaction that only reads this one instance. It takes no lock, so it blocks
+	// no other transaction. It waits only for an exclusive lock, ahead of all other waiters.
 	Passing bool
 }
 
-// Decision is the answer to a Request.
+// Decision is the outcome of a Request.
 type Decision int
 
 // The decisions of wait-die (Rosenkrantz, Stearns, Lewis: System Level
 // Concurrency Control for Distributed Database Systems, 1978).
 const (
-	// Granted: nothing conflicts.
+	// Granted means that the request has no conflict.
 	Granted Decision = iota
-	// Wait: park behind the hold.
+	// Wait means that the request must join the queue.
 	Wait
-	// Dead: give up what is held and start again.
+	// Dead means that the transaction must release its locks and restart.
 	Dead
 )
 
-// HoldQueue is the lock of one instance: who holds it, and who is parked. W is
-// what a parked request carries. It is plain data: not for concurrent use.
+// HoldQueue is the lock of one instance, with its holders and waiters. W is the type of the value
+// stored with each waiter. It is not safe for concurrent use.
 //
-// Deadlock cannot arise: a transaction that holds something waits only for
-// younger ones, be they holders or parked ahead of it, so no circle of
-// waiting transactions closes; one that holds nothing is waited for by nobody
-// elsewhere. Starvation cannot either: the oldest never dies and the queue is
-// first come, first served.
+// Deadlock is impossible: a transaction that holds a lock waits only for younger holders and
+// waiters, so there is no cycle, and a transaction without locks blocks no other instance.
+// Starvation is impossible, because the oldest transaction never dies and the queue is first in,
+// first out.
 type HoldQueue[W any] struct {
 	holders []Request
 	parked  []Waiting[W]
 }
 
-// Waiting is a parked request.
+// Waiting is a queued request and its value.
 type Waiting[W any] struct {
 	Request
 	Value W
 }
 
-// Ask decides over a request and changes nothing.
+// Ask returns the decision for r without modifying the queue.
 func (q *HoldQueue[W]) Ask(r Request) Decision {
 	upgrade := q.holds(r.Age.ID)
 	queued := !upgrade && slices.ContainsFunc(q.parked, func(w Waiting[W]) bool { return !w.Ghost && !w.Passing }) && !r.Passing
@@ -86,7 +83,7 @@ func (q *HoldQueue[W]) Ask(r Request) Decision {
 		return Wait
 	}
 	for _, h := range q.holders {
-		// Behind a queue one waits for every holder, through those ahead.
+		// A queued request waits for every holder, through the waiters ahead of it.
 		if h.Age.ID != r.Age.ID && (queued || h.Write || r.Write) && !r.Age.Older(h.Age) {
 			return Dead
 		}
@@ -101,7 +98,8 @@ func (q *HoldQueue[W]) Ask(r Request) Decision {
 	return Wait
 }
 
-// Grant records a hold. The caller has been told Granted.
+// Grant gives r the lock, or upgrades the lock that it has. r must have been granted by Ask or
+// returned by Next.
 func (q *HoldQueue[W]) Grant(r Request) {
 	for i, h := range q.holders {
 		if h.Age.ID == r.Age.ID {
@@ -112,8 +110,8 @@ func (q *HoldQueue[W]) Grant(r Request) {
 	q.holders = append(q.holders, r)
 }
 
-// Park queues a request. One that already shares the hold and wants it for
-// itself goes first: those ahead of it would wait for it.
+// Park adds a waiter. A single read goes to the front, and so does an upgrade from a shared lock,
+// because the other waiters would be waiting for it.
 func (q *HoldQueue[W]) Park(r Request, value W) {
 	w := Waiting[W]{Request: r, Value: value}
 	if r.Passing || q.holds(r.Age.ID) && !r.Ghost {
@@ -123,20 +121,20 @@ func (q *HoldQueue[W]) Park(r Request, value W) {
 	q.parked = append(q.parked, w)
 }
 
-// Release drops the hold of a transaction and reports whether it had one.
+// Release releases a transaction's lock and reports whether it had one.
 func (q *HoldQueue[W]) Release(id txn.ID) bool {
 	n := len(q.holders)
 	q.holders = slices.DeleteFunc(q.holders, func(h Request) bool { return h.Age.ID == id })
 	return len(q.holders) != n
 }
 
-// Ready reports whether Next would return something.
+// Ready reports whether Next would return a waiter.
 func (q *HoldQueue[W]) Ready() bool {
 	return len(q.parked) > 0 && !q.conflicts(q.parked[0].Request)
 }
 
-// Next removes and returns the first parked request if its turn has come.
-// Call it until it returns false, granting in between.
+// Next removes and returns the first waiter, if it no longer conflicts with any holder. Call it
+// until it returns false, granting each lock before the next call.
 func (q *HoldQueue[W]) Next() (Waiting[W], bool) {
 	if !q.Ready() {
 		return Waiting[W]{}, false
@@ -146,7 +144,7 @@ func (q *HoldQueue[W]) Next() (Waiting[W], bool) {
 	return w, true
 }
 
-// Remove takes the parked requests that match out of the queue.
+// Remove removes and returns the waiters that satisfy match.
 func (q *HoldQueue[W]) Remove(match func(Waiting[W]) bool) []Waiting[W] {
 	var out []Waiting[W]
 	q.parked = slices.DeleteFunc(q.parked, func(w Waiting[W]) bool {
@@ -159,17 +157,17 @@ func (q *HoldQueue[W]) Remove(match func(Waiting[W]) bool) []Waiting[W] {
 	return out
 }
 
-// Each calls f for every parked request, in order.
+// Each calls f for every waiter, in queue order.
 func (q *HoldQueue[W]) Each(f func(Waiting[W])) {
 	for _, w := range q.parked {
 		f(w)
 	}
 }
 
-// Empty reports whether nobody holds or waits.
+// Empty reports whether the lock has no holders and no waiters.
 func (q *HoldQueue[W]) Empty() bool { return len(q.holders) == 0 && len(q.parked) == 0 }
 
-// Held reports whether anyone holds.
+// Held reports whether the lock has a holder.
 func (q *HoldQueue[W]) Held() bool { return len(q.holders) > 0 }
 
 func (q *HoldQueue[W]) holds(id txn.ID) bool {

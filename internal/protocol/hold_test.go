@@ -12,8 +12,8 @@ import (
 
 func age(n int) Age { return Age{SubmitMs: int64(n), ID: txn.ID{15: byte(n)}} }
 
-// request reads "3w+": age 3, write, holds something else. r is a read, g
-// makes it a ghost.
+// request parses a notation such as "3w+": age 3, a write, already holding another lock. r means a
+// read, and g a restart placeholder.
 func request(text string) Request {
 	var n int
 	if _, err := fmt.Sscanf(text, "%d", &n); err != nil {
@@ -38,10 +38,10 @@ func queue(holders, parked string) *HoldQueue[string] {
 func TestAgeOrder(t *testing.T) {
 	a, b := Age{SubmitMs: 1, ID: txn.ID{1}}, Age{SubmitMs: 1, ID: txn.ID{2}}
 	if !a.Older(b) || b.Older(a) || a.Older(a) {
-		t.Error("at one ms the id decides, and nobody is older than itself")
+		t.Error("within one millisecond, the id must decide strictly")
 	}
 	if c := (Age{SubmitMs: 0, ID: txn.ID{9}}); !c.Older(a) || a.Older(c) {
-		t.Error("time comes first")
+		t.Error("the submission time must take precedence over the id")
 	}
 }
 
@@ -50,37 +50,37 @@ func TestHoldQueueAsk(t *testing.T) {
 	for _, c := range []struct{ holders, parked, ask, want string }{
 		{"", "", "1w", "granted"},
 		{"5r", "", "9r+", "granted"},
-		{"5r", "", "9w", "wait"},  // holds nothing: may always wait
+		{"5r", "", "9w", "wait"},  // a transaction without locks may always wait
 		{"5w", "", "9r", "wait"},  //
 		{"5r", "", "9w+", "dead"}, // younger than the holder
 		{"5r", "", "4w+", "wait"}, // older than the holder
 		{"5r 3r", "", "4w+", "dead"},
 		{"5w", "", "4r+", "wait"},
 		{"5w", "", "6r+", "dead"},
-		// Behind others: nobody overtakes.
+		// A request never overtakes a waiter.
 		{"5r", "6w", "7r", "wait"},
 		{"5r", "6w", "4r+", "wait"},
-		{"5r", "3w", "4r+", "dead"}, // one parked ahead is older
+		{"5r", "3w", "4r+", "dead"}, // a waiter ahead of it is older
 		{"2r", "6w", "4r+", "dead"}, // waits for the reader too, through the writer
-		// Ghosts stand in nobody's way.
+		// Placeholders block no one.
 		{"5r", "3wg", "9r+", "granted"},
 		{"5w", "3wg", "4r+", "wait"},
-		// Holders of their own: upgrades.
+		// Upgrades of a shared lock.
 		{"5r", "", "5w+", "granted"},
 		{"5r 7r", "", "5w+", "wait"},
 		{"5r 3r", "", "5w+", "dead"},
-		{"5r 7r", "2w", "5w+", "wait"}, // the parked one waits for it anyway
+		{"5r 7r", "2w", "5w+", "wait"}, // the waiter is already waiting for it
 		{"5w", "2w", "5w+", "granted"},
 		{"5w", "2w", "5r+", "granted"},
 	} {
 		q := queue(c.holders, c.parked)
 		if got := names[q.Ask(request(c.ask))]; got != c.want {
-			t.Errorf("held by %q, parked %q: %s is %s, want %s", c.holders, c.parked, c.ask, got, c.want)
+			t.Errorf("held by %q, waiting %q: %s is %s, want %s", c.holders, c.parked, c.ask, got, c.want)
 		}
 	}
 }
 
-// drainQueue takes what is ready, granting as an engine would.
+// drainQueue removes all ready waiters and grants their locks, as the engine does.
 func drainQueue(q *HoldQueue[string]) string {
 	var out []string
 	for {
@@ -102,11 +102,11 @@ func TestHoldQueueNext(t *testing.T) {
 		{"1r 2r", "3w", "1", ""},
 		{"1r 2r", "3w", "2", ""},
 		{"1r 2r", "5w 1w", "2", "1w"},      // an upgrade goes first
-		{"1w", "3wg 2r", "1", "3wg 2r"},    // a ghost takes no hold
+		{"1w", "3wg 2r", "1", "3wg 2r"},    // a placeholder takes no lock
 		{"1r 2r", "3wg 5w", "1", ""},       // an older holder is left
-		{"1r 4r", "3wg 5w", "1", "3wg"},    // only a younger one is: the ghost may wait for that with all it holds
-		{"1w", "2w 3wg 4w", "1", "2w"},     // not past an older one that got its turn
-		{"1w", "4w 3wg 5w", "1", "4w 3wg"}, // past a younger one
+		{"1r 4r", "3wg 5w", "1", "3wg"},    // only a younger holder is left, for which the restart may wait
+		{"1w", "2w 3wg 4w", "1", "2w"},     // blocked by an older waiter that got the lock
+		{"1w", "4w 3wg 5w", "1", "4w 3wg"}, // not blocked by a younger one
 	} {
 		q := queue(c.holders, c.parked)
 		if got := drainQueue(q); got != "" {
@@ -114,7 +114,7 @@ func TestHoldQueueNext(t *testing.T) {
 		}
 		q.Release(request(c.release).Age.ID)
 		if got := drainQueue(q); got != c.want {
-			t.Errorf("held by %q, parked %q, released %s: %q is ready, want %q", c.holders, c.parked, c.release, got, c.want)
+			t.Errorf("held by %q, waiting %q, released %s: %q is ready, want %q", c.holders, c.parked, c.release, got, c.want)
 		}
 	}
 }
@@ -122,29 +122,29 @@ func TestHoldQueueNext(t *testing.T) {
 func TestHoldQueueBooks(t *testing.T) {
 	q := queue("1r", "2w 3w")
 	if q.Empty() || !q.Held() {
-		t.Error("it is held")
+		t.Error("the lock must be held")
 	}
 	out := q.Remove(func(w Waiting[string]) bool { return w.Value == "2w" })
 	if len(out) != 1 || out[0].Value != "2w" {
 		t.Errorf("removed %v", out)
 	}
 	if q.Release(age(9).ID) {
-		t.Error("released what nobody held")
+		t.Error("Release succeeded for a transaction without a lock")
 	}
-	q.Grant(request("1w")) // raises the hold, adds none
+	q.Grant(request("1w")) // upgrades the lock instead of adding one
 	if q.Ask(request("4r")) != Wait || !q.Release(age(1).ID) || q.Release(age(1).ID) {
-		t.Error("a raised hold is one hold")
+		t.Error("an upgrade must not add a holder")
 	}
 	if got := drainQueue(q); got != "3w" {
 		t.Errorf("%q is next", got)
 	}
 	q.Release(age(3).ID)
 	if !q.Empty() || q.Held() {
-		t.Error("it is free")
+		t.Error("the lock must be free")
 	}
 }
 
-// naiveQueue is the same rules in the plainest words.
+// naiveQueue is a straightforward reference implementation of the same rules.
 type naiveQueue struct {
 	holders map[txn.ID]Request
 	parked  []Request
@@ -179,13 +179,13 @@ func (n *naiveQueue) ask(r Request) Decision {
 	return Wait
 }
 
-// The queue answers as the naive one does, never has two writers or a writer
-// beside readers, and takes the parked in order.
+// The queue makes the same decisions as naiveQueue, never grants conflicting locks, and serves
+// waiters in order.
 func TestHoldQueueAgainstModel(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 3000 {
 		q, n := &HoldQueue[int]{}, &naiveQueue{holders: map[txn.ID]Request{}}
-		var order []int // values in the order in which they may come
+		var order []int // values in their expected order
 		for step := range 60 {
 			switch rng.IntN(3) {
 			case 0, 1:
@@ -258,8 +258,8 @@ func TestHoldQueueAgainstModel(t *testing.T) {
 	}
 }
 
-// Transactions that take instances in any order all come to an end: no
-// deadlock, no endless dying, and the oldest of all never dies.
+// Transactions that lock instances in any order all finish, without deadlock or livelock, and the
+// oldest never dies.
 func TestHoldQueuesNeverDeadlock(t *testing.T) {
 	for seed := range uint64(2000) {
 		rng := rand.New(rand.NewPCG(seed, 5))
@@ -299,7 +299,7 @@ func TestHoldQueuesNeverDeadlock(t *testing.T) {
 		}
 		for steps := 0; len(ready) > 0; steps++ {
 			if steps > 20_000 {
-				t.Fatalf("seed %d: they die for ever", seed)
+				t.Fatalf("seed %d: livelock", seed)
 			}
 			i := rng.IntN(len(ready))
 			w := ready[i]
@@ -331,7 +331,7 @@ func TestHoldQueuesNeverDeadlock(t *testing.T) {
 		}
 		for _, w := range all {
 			if !w.done {
-				t.Fatalf("seed %d: transaction %v waits for ever", seed, w.age)
+				t.Fatalf("seed %d: transaction %v waits forever", seed, w.age)
 			}
 		}
 		for i, q := range instances {
@@ -354,13 +354,13 @@ type walker struct {
 	done bool
 }
 
-// A dead writer comes back although young readers share the hold all the time.
+// A writer that died restarts even though young readers hold the lock continuously.
 func TestGhostIsNotStarvedByReaders(t *testing.T) {
 	q := queue("1r", "3wg")
 	for n := 4; n < 100; n++ {
 		r := request(fmt.Sprint(n, "r"))
 		if q.Ask(r) != Granted {
-			t.Fatal("a ghost stands in the way")
+			t.Fatal("a placeholder blocks a request")
 		}
 		q.Grant(r)
 		q.Release(age(n - 1).ID)
@@ -371,5 +371,5 @@ func TestGhostIsNotStarvedByReaders(t *testing.T) {
 			return
 		}
 	}
-	t.Error("the ghost never had its turn")
+	t.Error("the placeholder never had its turn")
 }
