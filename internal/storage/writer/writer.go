@@ -58,8 +58,8 @@ type Config struct {
 	Logger         *slog.Logger
 }
 
-// WithDeerrs returns a copy of c with zero fields set to their deerrs.
-func (c Config) WithDeerrs() Config {
+// WithDefaults returns a copy of c with zero fields set to their defaults.
+func (c Config) WithDefaults() Config {
 	if c.BatchMax == 0 {
 		c.BatchMax = 20_000
 	}
@@ -136,7 +136,7 @@ type Writer struct {
 
 // New returns a writer. Call Run to start it.
 func New(cfg Config) (*Writer, error) {
-	cfg = cfg.WithDeerrs()
+	cfg = cfg.WithDefaults()
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("storage writer: %w", err)
 	}
