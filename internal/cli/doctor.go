@@ -350,7 +350,7 @@ func (d *doctor) database(ctx context.Context, t *platformv1.Target) {
 		case err != nil:
 			d.add(check, checkFailed, "", "%v", err)
 		case len(parked) > 0:
-			d.add(check, checkFailed, fmt.Sprintf("mend what refuses them; then \"%s db resume\" writes them", d.app.Name), "%s", node.ParkedText(t.GetName(), parked))
+			d.add(check, checkFailed, fmt.Sprintf("mend what refuses them; then \"%s db resume\" writes them", d.app.Name), "%s", node.RejectedRowsText(t.GetName(), parked))
 		default:
 			d.add(check, checkOK, "", "it answers, every table is as it must be, and it refuses no row")
 		}

@@ -27,8 +27,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Admin configures the service of operators for a platform of the application. targets
-// are the storage targets that can be asked, by name.
+// Admin returns the configuration of the admin service for a platform of the application. targets
+// holds the open storage targets, by name.
 func (a Application) Admin(platform platformfile.Config, log kafka.Config, router *topology.Router, targets map[string]Target) admin.Config {
 	c := admin.Config{Log: log, Program: a.Name, Router: router, Types: a.Types(), Read: a.readPlatform}
 	primary := platform.Primary()
@@ -38,7 +38,7 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 			Target: t.GetName(), Primary: t == primary, Address: pg.Redact(t.GetDsn()),
 			Load: func(ctx context.Context, concern, key string) (*rkcyv1.Instance, error) {
 				if db == nil {
-					return nil, errors.New("its address is not known here")
+					return nil, errors.New("this process has no address for the database")
 				}
 				found, err := db.Load(ctx, concern, []string{key})
 				if err != nil {
@@ -63,13 +63,13 @@ func (a Application) Admin(platform platformfile.Config, log kafka.Config, route
 	return c
 }
 
-// readPlatform reads a platform file that is to be published.
+// readPlatform parses, completes and checks a platform file before it is published.
 func (a Application) readPlatform(file string) (platformfile.Config, error) {
 	cfg, err := platformfile.Parse([]byte(file), "platform file")
 	if err != nil {
 		return cfg, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
-	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // rkcy, which takes any
+	if cfg = a.Complete(cfg); len(a.Concerns) == 0 { // the generic program rkcy accepts any platform
 		return cfg, nil
 	}
 	if err := cfg.CheckCalls(gateway.CheckCall); err != nil {
@@ -78,13 +78,13 @@ func (a Application) readPlatform(file string) (platformfile.Config, error) {
 	return cfg, Fits(a, cfg.Proto())
 }
 
-// Types returns the types of the application's records.
+// Types returns the message types of the application's instances, payloads and results.
 func (a Application) Types() admin.Types {
 	types := admin.Types{}
 	for _, c := range a.AllConcerns() {
 		m := admin.Messages{Instance: c.Definition.New, Payload: map[string]func() proto.Message{}, Result: map[string]func() proto.Message{}}
-		for _, own := range c.Definition.Commands {
-			m.Payload[own.Name], m.Result[own.Name] = own.NewPayload, own.NewResult
+		for _, command := range c.Definition.Commands {
+			m.Payload[command.Name], m.Result[command.Name] = command.NewPayload, command.NewResult
 		}
 		types[c.Definition.Name] = m
 	}
@@ -95,41 +95,42 @@ func (a Application) Types() admin.Types {
 }
 
 const (
-	// parkedShown is how many parked instances are named in one sentence.
-	parkedShown = 3
-	// databaseWait is how long a database may take to answer.
-	databaseWait = 3 * time.Second
+	// maxRejectedShown limits the rows that RejectedRowsText names.
+	maxRejectedShown = 3
+	// databaseTimeout bounds the queries of databaseProblems.
+	databaseTimeout = 3 * time.Second
 )
 
-// ParkedText says which instances a storage target refuses, some of them, and why; "" if
-// there are none.
-func ParkedText(target string, parked []storage.RejectedRow) string {
-	if len(parked) == 0 {
+// RejectedRowsText describes the first few rows that a storage target has rejected. It returns ""
+// if there are none.
+func RejectedRowsText(target string, rows []storage.RejectedRow) string {
+	if len(rows) == 0 {
 		return ""
 	}
-	var named []string
-	for _, p := range parked[:min(parkedShown, len(parked))] {
-		named = append(named, pg.Redact(p.String()))
+	var names []string
+	for _, p := range rows[:min(maxRejectedShown, len(rows))] {
+		names = append(names, pg.Redact(p.String()))
 	}
-	if more := len(parked) - len(named); more > 0 {
-		named = append(named, fmt.Sprintf("and %d more", more))
+	if more := len(rows) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
 	}
-	return fmt.Sprintf("storage target %s refuses rows, whose instances are parked: %s", target, strings.Join(named, "; "))
+	return fmt.Sprintf("storage target %s has rejected rows: %s", target, strings.Join(names, "; "))
 }
 
-// databaseProblems asks a database what it refuses, and a primary also for what it lacks.
+// databaseProblems reports the rows that a database has rejected and, for a primary, the retired
+// generations that it lacks.
 func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target, db Target, published *rkcyv1.PlatformConfig) (problems []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, databaseWait)
+	ctx, cancel := context.WithTimeout(ctx, databaseTimeout)
 	defer cancel()
-	parked, err := db.RejectedRows(ctx)
-	if len(parked) > 0 {
-		problems = append(problems, admin.Problem(ParkedText(t.GetName(), parked), fmt.Sprintf("fix the cause; then \"%s db resume\" writes them", a.Name)))
+	rows, err := db.RejectedRows(ctx)
+	if len(rows) > 0 {
+		problems = append(problems, admin.Problem(RejectedRowsText(t.GetName(), rows), fmt.Sprintf("fix the cause, then run \"%s db resume\" to write them", a.Name)))
 	}
 	if err == nil && t.GetRole() == platformfile.RolePrimary {
-		var lacks []string
-		if lacks, err = PrimaryLacks(ctx, db, t.GetName(), published); len(lacks) > 0 {
-			problems = append(problems, admin.Problem(fmt.Sprintf("processors whose primary is storage target %s wait until it has %s, since partitions were changed while another one was the primary",
-				t.GetName(), strings.Join(lacks, ", ")), "run its storage workers until they have caught up"))
+		var missing []string
+		if missing, err = appliedOffsets(db).Missing(ctx, t.GetName(), published); len(missing) > 0 {
+			problems = append(problems, admin.Problem(fmt.Sprintf("processors whose primary is storage target %s are waiting for it to apply %s, because another target was the primary during a repartition",
+				t.GetName(), strings.Join(missing, ", ")), "run its storage workers until they have caught up"))
 		}
 	}
 	if err != nil {
@@ -138,22 +139,22 @@ func (a Application) databaseProblems(ctx context.Context, t *platformv1.Target,
 	return problems, nil
 }
 
-// maxFeed is how many offsets of a partition of the change feed, each with up to 32 changes, are read for one answer:
-// pages ask again and again. The command line reads all.
+// maxFeed limits the offsets, of up to 32 changes each, that one request reads from a partition of
+// the change feed, because portal pages poll. The command line has no limit.
 const maxFeed = 50_000
 
-// startAdmin makes the services of operators answer.
+// startAdmin starts the admin services of the edge and the portal.
 func (n *Node) startAdmin(router *topology.Router) {
 	c := n.cfg.Application.Admin(n.cfg.Platform, n.cfg.log(), router, n.targets)
 	c.Author, c.MaxFeed, c.Now = author, maxFeed, n.cfg.Now
 	for i := range c.Databases {
-		c.Databases[i].Address = "" // callers must not know it
+		c.Databases[i].Address = "" // do not reveal addresses to API callers
 	}
 	n.admin.Start(admin.New(c))
 }
 
-// author names the caller for the audit log: by what it has shown and its connection,
-// never by what a request says.
+// author names the caller for the audit log. It uses only the credentials and the connection,
+// because the fields of a request can be forged.
 func author(ctx context.Context) string {
 	name := "edge client"
 	if p, ok := auth.PrincipalFrom(ctx); ok {
@@ -165,7 +166,7 @@ func author(ctx context.Context) string {
 	return name
 }
 
-// adminServices are those of operators that edges and portals have.
+// adminServices returns the admin services that edges and portals serve.
 func (n *Node) adminServices() []edge.Service {
 	return []edge.Service{
 		{

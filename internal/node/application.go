@@ -13,11 +13,13 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/rocketcycle/rocketcycle/internal/control/platformfile"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
@@ -60,8 +62,8 @@ type Servers = interface {
 	StartDatabase(ctx context.Context, dir string, logger *slog.Logger, progress func(string)) (dsn string, stop func() error, err error)
 }
 
-// eventsConsumer is the name of the built-in change handler that publishes events.
-const eventsConsumer = "events"
+// eventsHandler is the name of the built-in change handler that publishes events.
+const eventsHandler = "events"
 
 // eventTopics returns the sorted topics of the events that handlers can publish. It finds event
 // messages in the protobuf packages of the Concerns and in the files that those packages import.
@@ -92,13 +94,13 @@ func (a Application) eventTopics() (topics []string) {
 	return topics
 }
 
-// consumers returns the application's change handlers and, if it has events, an event publisher for
+// changeHandlers returns the application's change handlers and, if it has events, an event publisher for
 // each Concern.
-func (a Application) consumers() []ChangeHandler {
+func (a Application) changeHandlers() []ChangeHandler {
 	out := slices.Clone(a.ChangeHandlers)
 	if len(a.eventTopics()) > 0 {
 		for _, c := range a.Concerns {
-			out = append(out, ChangeHandler{Name: eventsConsumer, Message: c.Definition.New().ProtoReflect().Descriptor().FullName(), All: true})
+			out = append(out, ChangeHandler{Name: eventsHandler, Message: c.Definition.New().ProtoReflect().Descriptor().FullName(), All: true})
 		}
 	}
 	return out
@@ -160,7 +162,7 @@ func (a Application) Validate() error {
 	}
 	for i, c := range a.ChangeHandlers {
 		switch {
-		case c.Name == eventsConsumer:
+		case c.Name == eventsHandler:
 			errs = append(errs, fmt.Errorf("application: the change handler name %q is reserved for publishing events; choose another name", c.Name))
 		case c.Name == "" || c.Do == nil:
 			errs = append(errs, errors.New("application: a change handler needs a name and a function"))
@@ -211,7 +213,7 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 	for _, topic := range a.eventTopics() {
 		cfg = cfg.WithEventTopic(topic)
 	}
-	for _, c := range a.consumers() {
+	for _, c := range a.changeHandlers() {
 		more := &platformv1.ChangeHandler{Name: &c.Name}
 		if c.All {
 			more.From = new(platformfile.FromBeginning)
@@ -219,4 +221,32 @@ func (a Application) Complete(cfg platformfile.Config) platformfile.Config {
 		cfg = cfg.WithChangeHandler(a.concernOf(c), more)
 	}
 	return cfg
+}
+
+// Fits returns an error that lists each Concern that is in only one of the application and the
+// published platform, and each change handler that is not published.
+func Fits(app Application, p *rkcyv1.PlatformConfig) error {
+	var errs []error
+	known := map[string]bool{}
+	for _, c := range app.AllConcerns() {
+		known[c.Definition.Name] = true
+		if _, err := topology.ConcernOf(p, c.Definition.Name); err != nil {
+			errs = append(errs, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
+				c.Definition.Name, app.Name))
+		}
+	}
+	for _, h := range app.changeHandlers() {
+		if c, err := topology.ConcernOf(p, app.concernOf(h)); err == nil && topology.ChangeHandlerOf(c, h.Name) == nil {
+			errs = append(errs, fmt.Errorf("the published platform has no change handler %q of %s; run %s platform update", h.Name, c.GetName(), app.Name))
+		}
+	}
+	for _, c := range p.GetConcerns() {
+		if !known[c.GetName()] {
+			errs = append(errs, fmt.Errorf("the published platform has a Concern %q that %s does not define", c.GetName(), app.Name))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
+	}
+	return nil
 }

@@ -33,11 +33,11 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(devpostgres.Main(m)) }
 
-// clumsy are the rules of the game, with a fault: 13 is too much for them.
+// clumsy implements the game's rules, but panics on an amount of 13.
 type clumsy struct{ logic.Character }
 
 func (c clumsy) Fund(ctx concern.Context, to *rpgv1.Character, in *rpgv1.Funds) (*rpgv1.Character, error) {
-	to.Currency.Gold += 1_000_000 // what a handler did before it panicked must not stay
+	to.Currency.Gold += 1_000_000 // changes made before a panic must be discarded
 	if in.GetCurrency().GetGold() == 13 {
 		panic("thirteen")
 	}
@@ -70,7 +70,7 @@ type world struct {
 	stream kafka.Config
 }
 
-// admin returns the service of operators, as who has published p knows the platform.
+// admin returns an admin service for the published configuration p.
 func (w *world) admin(p *rkcyv1.PlatformConfig) *admin.Service {
 	return admin.New(admin.Config{Log: w.stream, Router: topology.NewRouter(p), Author: func(context.Context) string { return "test" }})
 }
@@ -80,7 +80,7 @@ func newWorld(t *testing.T) *world {
 	return newWorldOn(t, kafkatest.Config(t))
 }
 
-// newWorldOn is newWorld on a broker of the test's own.
+// newWorldOn is like newWorld, but uses the given broker.
 func newWorldOn(t *testing.T, log kafka.Config) *world {
 	t.Helper()
 	w := &world{stream: log}
@@ -104,8 +104,7 @@ func newWorldOn(t *testing.T, log kafka.Config) *world {
 	return w
 }
 
-// start runs a node until the test ends or stop is called, which checks that it
-// drained.
+// start runs a node until stop is called or the test ends, and then checks that it drained.
 func (w *world) start(t *testing.T, roles node.Roles) (n *node.Node, stop func()) {
 	t.Helper()
 	return w.startApplication(t, application(), roles)
@@ -169,11 +168,11 @@ func TestValidate(t *testing.T) {
 		{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: store.CharacterMapping()},
 	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}, Store: resultcache.StoreConfig{MemoryBytes: -1}}.WithDefaults().Validate()
 	if err == nil {
-		t.Fatal("no fault was found")
+		t.Fatal("Validate returned no error")
 	}
-	// All of them at once.
+	// Every problem is reported at once.
 	for _, want := range []string{
-		"name and Concerns", `Concern "player" has the mapping of "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
+		"Name and at least one Concern", `Concern "player" has the mapping of "character"`, "UPPER", "kafka.bootstrap", "no role", "no primary", "store: memory limit of -1 bytes",
 	} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("the error lacks %q: %v", want, err)

@@ -15,9 +15,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// Two clients trade while one edge goes away: each trade takes
-// effect once, each client reads what it wrote, and the other edge tells the outcome
-// of a trade that the lost one took in.
+// Two clients trade while one edge stops. Each trade takes effect once, each client reads its own
+// writes, and the remaining edge reports the outcome of a trade that the stopped edge accepted.
 func TestClientsSurviveAnEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -15,8 +15,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// A client that asks owners itself reads what it wrote there; once the
-// owner has gone, the edge that it knows reads for it.
+// A client that reads directly from owners sees its own writes. After the owner stops, it falls
+// back to its edge.
 func TestClientAsksOwners(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -32,8 +32,7 @@ func TestClientAsksOwners(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	// The cache of the owner answers, and the node of the answer is that which was
-	// asked: it names no other.
+	// The owner serves the read from its own cache, so the result names no other node.
 	becomes(t, func(ctx context.Context) string {
 		out, err := c.Read(ctx, "character", "c1")
 		if err != nil || out[0].GetNode() != "" || out[0].GetThroughLog() {

@@ -26,7 +26,7 @@ func clusterClient(t *testing.T, n *node.Node) adminv1.ClusterServiceClient {
 	return adminv1.NewClusterServiceClient(conn)
 }
 
-// becomes waits until ok says nothing.
+// becomes waits until ok reports no problem.
 func becomes(t *testing.T, ok func(context.Context) string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -44,8 +44,8 @@ func becomes(t *testing.T, ok func(context.Context) string) {
 	}
 }
 
-// Nodes find each other with nothing said, by what the platform topic has of
-// them; each knows who owns what, and who has gone.
+// Nodes find each other through the platform topic alone. Each learns who owns the partitions and
+// which nodes have left.
 func TestCluster(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -93,7 +93,7 @@ func TestCluster(t *testing.T) {
 		t.Errorf("%v, %v", out, err)
 	}
 	if _, err := c.ListOwners(t.Context(), &adminv1.ListOwnersRequest{Concern: "nothing"}); status.Code(err) != codes.Unimplemented {
-		t.Errorf("a Concern that there is not: %v", err)
+		t.Errorf("unknown Concern: %v", err)
 	}
 	if _, err := clusterClient(t, apart).ListNodes(t.Context(), &adminv1.ListNodesRequest{}); status.Code(err) != codes.FailedPrecondition {
 		t.Errorf("without gossip: %v", err)
@@ -108,7 +108,6 @@ func TestCluster(t *testing.T) {
 	})
 }
 
-// A node that nobody may hear is not started.
 func TestClusterRefusals(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -26,7 +26,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// people makes a player and characters with 100 gold each.
+// people creates a player, and characters with 100 gold each.
 func people(t *testing.T, c rpgv1.RpgServiceClient, ids ...string) {
 	t.Helper()
 	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
@@ -41,7 +41,7 @@ func people(t *testing.T, c rpgv1.RpgServiceClient, ids ...string) {
 	}
 }
 
-// give moves one gold and returns the id of the transaction.
+// give transfers one gold and returns the transaction ID.
 func give(ctx context.Context, c rpgv1.RpgServiceClient, from, to string) (string, error) {
 	var header metadata.MD
 	_, err := c.Trade(ctx, &rpgv1.TradeRequest{
@@ -53,7 +53,7 @@ func give(ctx context.Context, c rpgv1.RpgServiceClient, from, to string) (strin
 	return header.Get("rkcy-txn-id")[0], nil
 }
 
-// goldOf reads with a consistency and returns what each has.
+// goldOf reads characters at a consistency level and returns their gold.
 func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequest) (gold []int64, out *edgev1.ReadResponse, err error) {
 	if out, err = c.Read(ctx, in); err != nil {
 		return nil, nil, err
@@ -71,9 +71,8 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 	return gold, out, nil
 }
 
-// An edge without a processor reads from the owner's cache, and what the session
-// has written is there; a stale owner refuses, and one that is deaf is passed
-// over: then the log answers, and rightly.
+// An edge without a processor reads from the owner's cache and sees the session's writes. If the
+// advertised owner is stale or unreachable, it gets the correct value through the log.
 func TestRemoteReads(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -117,19 +116,19 @@ func TestRemoteReads(t *testing.T) {
 	if remote == 0 {
 		t.Error("no read of a session was remote")
 	}
-	if spared, _ := edge.Spared(); spared < uint64(remote) {
+	if spared, _ := edge.ClusterHits(); spared < uint64(remote) {
 		t.Errorf("%d reads are counted", spared)
 	}
-	// A client may ask to be sent to the owner.
+	// A client can request a redirect to the owner.
 	out, err := reads.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"c1"}, Consistency: edgev1.Consistency_CONSISTENCY_EVENTUAL, Redirect: true})
 	if d := out.GetResults()[0].GetError().GetDetails(); err != nil || d[errdetail.Owner] != owner.ID() || d[errdetail.OwnerGRPC] != owner.GRPCAddr() || d[errdetail.OwnerEpoch] == "" {
 		t.Errorf("%v, %v", out, err)
 	}
-	// A stale owner: one that says that it owns what it does not.
+	// A stale owner advertises partitions that it does not own.
 	liar, stopLiar := w.start(t, node.Roles{Edge: true})
 	defer stopLiar()
 	topic := w.cfg.Names().ProcessTopic("character")
-	liar.Claim(map[string][]int32{topic: {0, 1}})
+	liar.Advertise(map[string][]int32{topic: {0, 1}})
 	who := clusterClient(t, edge)
 	becomes(t, func(ctx context.Context) string {
 		out, err := who.ListOwners(ctx, &adminv1.ListOwnersRequest{Concern: "character"})
@@ -143,9 +142,9 @@ func TestRemoteReads(t *testing.T) {
 		trade()
 	}
 	if remote != before {
-		t.Error("the owner answered although nobody could know it")
+		t.Error("an edge without peers read from the owner")
 	}
-	liar.Claim(nil)
+	liar.Advertise(nil)
 	becomes(t, func(ctx context.Context) string {
 		_, out, err := goldOf(ctx, reads, in)
 		if err != nil || out.GetResults()[0].GetNode() != owner.ID() {
@@ -153,7 +152,7 @@ func TestRemoteReads(t *testing.T) {
 		}
 		return ""
 	})
-	// The tunnel is dead, and nobody has said so.
+	// The tunnel is down, but gossip still advertises it.
 	owner.CloseTunnel()
 	before = remote
 	for range 3 {
@@ -164,8 +163,8 @@ func TestRemoteReads(t *testing.T) {
 	}
 }
 
-// Partitions move between processors while an edge reads: no read fails, none goes
-// back in time, and the new owners are asked.
+// While partitions move between processors, no read fails or returns an older value, and reads
+// reach the new owners.
 func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -195,7 +194,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 				err = fmt.Errorf("after trade %d: %v", n, gold)
 			}
 			done()
-			if n == 99 { // give them back
+			if n == 99 { // return the gold
 				n = -100
 				_, err = c.Trade(t.Context(), &rpgv1.TradeRequest{
 					Lhs: &rpgv1.TradeSide{CharacterId: "c2", Currency: &rpgv1.Currency{Gold: 199}}, Rhs: &rpgv1.TradeSide{CharacterId: "c1"},
@@ -240,8 +239,8 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 	busy.Wait()
 }
 
-// A client that lost its edge asks another one for its transaction: it is told by
-// the edge that has submitted it, and by the log where that edge cannot be asked.
+// A client asks a second edge for the outcome of a transaction. It comes from the edge that
+// submitted the transaction, or from the log if that edge is unreachable.
 func TestResultOfAnotherEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -272,7 +271,7 @@ func TestResultOfAnotherEdge(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, before := two.Spared()
+		_, before := two.ClusterHits()
 		seen, err := asked.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
 		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || len(seen.GetResults()) == 0 {
 			t.Errorf("%v, %v", seen, err)
@@ -281,10 +280,10 @@ func TestResultOfAnotherEdge(t *testing.T) {
 		if err != nil || again.String() != seen.String() {
 			t.Errorf("%v, %v", again, err)
 		}
-		_, after := two.Spared()
+		_, after := two.ClusterHits()
 		return after - before
 	}
-	// The log answers, too, where the edge is not quick enough.
+	// The outcome comes from the log if the other edge is too slow.
 	becomes(t, func(context.Context) string {
 		if near := check(); near != 2 {
 			return fmt.Sprintf("%d of 2 were told by the edge", near)
@@ -306,12 +305,12 @@ func TestResultOfAnotherEdge(t *testing.T) {
 	}
 	one.CloseTunnel()
 	if near := check(); near != 0 {
-		t.Errorf("%d were told by an edge that cannot be asked", near)
+		t.Errorf("%d outcomes came from an unreachable edge", near)
 	}
 }
 
-// An edge that starts again with its store knows how transactions ended that it
-// had submitted before; one whose store is damaged or another's asks the log.
+// An edge that restarts with its store still knows the outcomes of its transactions. If the store
+// is damaged or belongs to another edge, it reads the log.
 func TestResultsOverRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -334,12 +333,12 @@ func TestResultsOverRestart(t *testing.T) {
 	}
 	check := func(n *node.Node, c adminv1.TransactionServiceClient, id string, want uint64) {
 		t.Helper()
-		_, before := n.Spared()
+		_, before := n.ClusterHits()
 		seen, err := c.GetTransaction(t.Context(), &adminv1.GetTransactionRequest{Id: id})
 		if err != nil || seen.GetState() != adminv1.TransactionStatus_STATE_COMMITTED || len(seen.GetResults()) != 4 {
 			t.Errorf("%v, %v", seen, err)
 		}
-		if _, after := n.Spared(); after != before+want {
+		if _, after := n.ClusterHits(); after != before+want {
 			t.Errorf("%d came from the store, want %d", after-before, want)
 		}
 	}

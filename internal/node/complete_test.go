@@ -13,7 +13,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// A platform file need not list the Concerns of unique fields.
+// A platform file need not list the index Concerns of unique fields.
 func TestComplete(t *testing.T) {
 	app := application()
 	file := platformfile.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
@@ -29,8 +29,8 @@ func TestComplete(t *testing.T) {
 	if again := app.Complete(app.Complete(file)).Concerns; len(again) != 3 {
 		t.Errorf("completed twice to %+v", again)
 	}
-	// What the file says of one counts; of an application that does not fit it,
-	// something else tells.
+	// An explicit entry in the file takes precedence. Complete does not check that the file matches
+	// the application.
 	file.Concerns = append(file.Concerns, &platformv1.Concern{Name: new("player_username"), Partitions: new(int32(7))})
 	if got := app.Complete(file).Concerns; len(got) != 3 || got[2].GetPartitions() != 7 {
 		t.Errorf("completed to %+v", got)
@@ -43,8 +43,8 @@ func TestComplete(t *testing.T) {
 	}
 }
 
-// Relations that lead nowhere, and mappings that would forget them, are found
-// before anything runs.
+// Validate rejects a relation to an unknown Concern, and a parent mapping that cannot store its
+// children.
 func TestValidateRelations(t *testing.T) {
 	player := node.Concern{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: rpgv1.PlayerMapping()}
 	character := node.Concern{Definition: rpgv1.NewCharacter(logic.Character{}), Mapping: rpgv1.CharacterMapping()}

@@ -22,13 +22,12 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// Roles says which parts of the platform a node runs.
+// Roles selects the components that a node runs; see the package documentation.
 type Roles struct {
 	Processor, Storage, Edge, Portal, Admin bool
 }
 
-// AllRoles returns every role that does the work of a platform, which is all but
-// the portal.
+// AllRoles returns the roles that a complete platform needs: processor, storage and edge.
 func AllRoles() Roles { return Roles{Processor: true, Storage: true, Edge: true} }
 
 // Config configures a Node.
@@ -37,43 +36,40 @@ type Config struct {
 	// Platform is the platform file, with the addresses of all servers.
 	Platform platformfile.Config
 	Roles    Roles
-	// Concerns are those that the processor and the storage workers of the node
-	// serve, each with the Concerns of its unique fields. Empty: all.
+	// Concerns names the Concerns that the node's processor and storage workers serve. The index
+	// Concerns of their unique fields are included. Empty means all.
 	Concerns []string
-	// Targets are the storage targets that the storage workers of the node write
-	// to. Empty: all.
+	// Targets names the storage targets that the node's storage workers write to. Empty means all.
 	Targets []string
-	// Portal configures the portal, where that is a role.
+	// Portal configures the portal role.
 	Portal PortalConfig
-	// Cluster says how the node takes part in the cluster.
+	// Cluster configures gossip and the tunnel.
 	Cluster peers.Config
-	// Store says where the edge keeps what it would have to ask the log for, and how
-	// much of it.
+	// Store configures the location and size of the edge's result cache.
 	Store resultcache.StoreConfig
-	// SessionTimeout is how long a group member may be silent before others
-	// take over. Default 6 s.
+	// SessionTimeout is how long a group member may be silent before others take over. The default
+	// is 6 s.
 	SessionTimeout time.Duration
-	// StateRecords is how many records a state partition may have before its owner
-	// shortens it. Default 20,000.
+	// StateRecords is the number of records in a state partition above which its owner shortens it.
+	// The default is 20,000.
 	StateRecords int
-	// StartTimeout bounds how long Run waits for the brokers when it starts.
-	// Default 15 s.
+	// StartTimeout bounds how long Run waits for the brokers at startup. The default is 15 s.
 	StartTimeout time.Duration
-	// SendTimeout bounds how long a record waits for its acknowledgement. Default
-	// 30 s; a commit waits for 10 s at most.
+	// SendTimeout bounds the wait for the acknowledgement of a record. The default is 30 s. A
+	// commit waits for at most 10 s.
 	SendTimeout time.Duration
-	// OpenTarget opens a storage target. Default: PostgreSQL at the target's DSN.
+	// OpenTarget opens a storage target. The default opens PostgreSQL at the target's DSN.
 	OpenTarget func(*platformv1.Target) (Target, error)
-	// Now is the clock of transactions, for tests. Default time.Now.
+	// Now is the clock of transactions, which tests can replace. The default is time.Now.
 	Now func() time.Time
-	// TracerProvider and MeterProvider, where set, are told of all that the node
-	// does. They are not closed.
+	// TracerProvider, if set, receives the spans of the node. The node does not close it.
 	TracerProvider trace.TracerProvider
-	MeterProvider  metric.MeterProvider
-	Logger         *slog.Logger
+	// MeterProvider, if set, receives the metrics of the node. The node does not close it.
+	MeterProvider metric.MeterProvider
+	Logger        *slog.Logger
 }
 
-// WithDefaults returns the configuration with zero values replaced.
+// WithDefaults returns the configuration with defaults in place of zero values.
 func (c Config) WithDefaults() Config {
 	if c.SessionTimeout == 0 {
 		c.SessionTimeout = defaults.SessionTimeout
@@ -96,59 +92,57 @@ func (c Config) WithDefaults() Config {
 	return c
 }
 
-// Validate reports every fault of the configuration.
+// Validate returns an error that lists every problem with the configuration.
 func (c Config) Validate() error {
-	faults := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
-	faults = append(faults, c.Cluster.Validate(), c.Store.Check())
+	errs := []error{c.Application.Validate(), c.Platform.Validate(), c.checkServers(), c.checkSelection(), c.Portal.validate()}
+	errs = append(errs, c.Cluster.Validate(), c.Store.Check())
 	if c.SessionTimeout < 0 || c.SessionTimeout > time.Hour {
-		faults = append(faults, fmt.Errorf("a session timeout of %v is not possible; it is more than 0 and an hour at most, and %v is usual", c.SessionTimeout, defaults.SessionTimeout))
+		errs = append(errs, fmt.Errorf("session timeout %v is out of range; it must be positive and at most 1h (the default is %v)", c.SessionTimeout, defaults.SessionTimeout))
 	}
 	if c.Roles == (Roles{}) {
-		faults = append(faults, errors.New("no role to run"))
+		errs = append(errs, errors.New("no role to run"))
 	}
 	if c.Roles.Edge && c.Application.Services == nil {
-		faults = append(faults, errors.New("the application has no edge services"))
+		errs = append(errs, errors.New("the application has no edge services"))
 	}
 	if c.Platform.Primary() == nil {
-		faults = append(faults, errors.New("there is no primary storage target"))
+		errs = append(errs, errors.New("there is no primary storage target"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// log returns how to reach the brokers.
+// log returns the configuration of the node's Kafka clients.
 func (c Config) log() kafka.Config {
 	log := Stream(c.Platform, clientID(c.Application.Name), c.Logger)
 	log.SendTimeout = c.SendTimeout
 	return log
 }
 
-// Stream returns the configuration of Kafka clients that a platform file leads
-// to.
+// Stream returns the configuration of a Kafka client for the brokers in a platform file.
 func Stream(p platformfile.Config, client string, logger *slog.Logger) kafka.Config {
 	return kafka.Config{
 		Bootstrap: p.GetKafka().GetBootstrap(), ClientID: client, Security: p.Security(), Extra: p.GetKafka().GetExtra(), Logger: logger,
 	}
 }
 
-// Target is a storage target as a node uses it: written to by its storage
-// workers, read by its processors. Safe for concurrent use.
+// Target is a storage target that a node's storage workers write to and its processor reads from.
+// It must be safe for concurrent use.
 type Target interface {
 	storage.Target
 	storage.Inbox
 	query.Target
 	processor.Loader
 	processor.Follower
-	// CheckSchema returns an error unless the tables are as the mappings want
-	// them: with errcode.Unavailable while the database is away.
+	// CheckSchema returns an error if the tables do not match the mappings. The code is
+	// errcode.Unavailable if the database is unreachable.
 	CheckSchema(ctx context.Context) error
-	// CompleteValues sees to it that values of unique fields count that rows had before the
-	// platform was there. It may take long, and errors are like those of CheckSchema.
+	// CompleteValues indexes the unique values of rows that predate the platform. It may take a
+	// long time. Its errors are like those of CheckSchema.
 	CompleteValues(ctx context.Context) error
-	// Close is called when the node has ended.
+	// Close is called after the node has stopped.
 	Close()
 }
 
-// openPostgres opens a database.
 func (c Config) openPostgres(t *platformv1.Target) (Target, error) {
 	return pg.Open(pg.Config{DSN: t.GetDsn(), Mappings: c.Application.Mappings(), Logger: c.Logger.With("target", t.GetName())})
 }

@@ -21,14 +21,14 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// quota is a config Concern; its instances are borrowed from the platform.
+// quota is a config Concern that reuses a message of the platform for its instances.
 var quota = concern.ConfigDefinition{
 	Name: "quota", New: func() proto.Message { return new(rkcyv1.ConcernConfig) },
 	KeyOf: func(m proto.Message) string { return m.(*rkcyv1.ConcernConfig).GetName() },
 }
 
-// observant tells what a handler sees of the quotas: in gold the value that
-// all of them must have, in faction_0 the version.
+// observant reports the quotas that a handler sees: their common value in gold, and their version
+// in faction_0.
 type observant struct {
 	logic.Character
 	mixes atomic.Int64
@@ -60,8 +60,8 @@ func (w *world) replaceQuotas(t *testing.T, value int32) *rkcyv1.ConfigVersion {
 	return v
 }
 
-// Handlers in two processors see one whole set or the next, never a mix and
-// never an older one again; and none works before it knows the latest set.
+// Handlers in two processors always see one complete version, and never go back to an older one. A
+// new processor waits until it has loaded the latest version.
 func TestConfigConcerns(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -97,7 +97,7 @@ func TestConfigConcerns(t *testing.T) {
 		}
 	}
 
-	// Version n has the value 10 n.
+	// Version n has the value 10*n.
 	const last = 15
 	done := make(chan struct{})
 	var wg sync.WaitGroup
@@ -134,7 +134,7 @@ func TestConfigConcerns(t *testing.T) {
 		t.Errorf("%d mixes", n)
 	}
 
-	// What is broken changes nothing, for those who run and those who start.
+	// An invalid version is ignored by running and by starting processors.
 	p, err := kafka.NewProducer(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -161,8 +161,8 @@ func TestConfigConcerns(t *testing.T) {
 	stopOne()
 	w.replaceQuotas(t, 10*(last+2))
 	four, _ := start()
-	// The first that a new processor does is right already. (three may own
-	// some of the partitions, and hear of it a moment later.)
+	// A new processor uses the latest version from its first transaction on. (Node three may own
+	// some partitions and receive the version a moment later.)
 	if four.ConfigVersion() != last+2 {
 		t.Errorf("a node is ready with version %d, want %d", four.ConfigVersion(), last+2)
 	}

@@ -22,14 +22,15 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// mails counts the changes of each character, which come in order, and once while no process dies.
+// mails counts the changes of each character. They must arrive in order, and exactly once unless a
+// process dies.
 type mails struct {
 	*testing.T
 	mu    sync.Mutex
 	last  map[string]uint64 // versions
 	gold  map[string]int64
 	ids   map[string]bool
-	fault error // of c0
+	fault error // returned for c0
 }
 
 func (m *mails) take(_ context.Context, c platform.Change[*rpgv1.Character]) error {
@@ -53,8 +54,8 @@ func (m *mails) has(key string, gold int64) func() bool {
 	}
 }
 
-// A consumer gets every change, across pauses and changes of the number of partitions, and what fails
-// is seen in the status.
+// A change handler receives every change across pauses and repartitions, and its errors appear in
+// the status.
 func TestConsumer(t *testing.T) {
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address")}
@@ -64,7 +65,7 @@ func TestConsumer(t *testing.T) {
 	if n, err := node.New(node.Config{Application: app, Platform: w.cfg, Roles: node.AllRoles()}); err != nil {
 		t.Fatal(err)
 	} else if err := n.Run(t.Context()); txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), `no consumer "mails" of character`) {
-		t.Errorf("a consumer for which nothing is kept: %v", err)
+		t.Errorf("unpublished change handler: %v", err)
 	}
 	w.cfg = app.Complete(w.cfg)
 	update, err := rollout.PrepareUpdate(t.Context(), w.stream, w.cfg)
@@ -87,14 +88,14 @@ func TestConsumer(t *testing.T) {
 	fund("c0")
 	fund("c1")
 	eventually(t, "another instance goes on", m.has("c1", startGold+1))
-	eventually(t, "the status says what fails", func() bool {
+	eventually(t, "the status reports the error", func() bool {
 		s, err := operators.GetStatus(t.Context(), &adminv1.GetStatusRequest{})
 		return err == nil && strings.Contains(strings.Join(s.GetProblems(), "\n"), `consumer mails of character: instance "c0" fails, change `)
 	})
 	m.mu.Lock()
 	m.fault = nil
 	m.mu.Unlock()
-	eventually(t, "what failed is tried again", m.has("c0", startGold+1))
+	eventually(t, "the failed change is retried", m.has("c0", startGold+1))
 
 	pause := &adminv1.PauseRequest{Scope: &adminv1.Scope{Target: "mails"}, Reason: "the provider moves"}
 	if _, err := operators.Pause(t.Context(), pause); err != nil {
@@ -130,8 +131,8 @@ func TestConsumer(t *testing.T) {
 		eventually(t, "it has all of "+b.id(i), m.has(b.id(i), gold(t, c, b.id(i))))
 	}
 	p := done.Version.GetConfig()
-	eventually(t, "former topics are removed", func() bool {
-		if err := n.RemoveRetired(t.Context(), admin, p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
+	eventually(t, "retired topics are deleted", func() bool {
+		if err := n.Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
@@ -145,7 +146,7 @@ func TestConsumer(t *testing.T) {
 	operators = w.admin(p)
 	skip := &adminv1.SkipRequest{ChangeHandler: "mails", Id: "another", Reason: "he has left"}
 	if _, err := operators.Skip(t.Context(), skip); txn.CodeOf(err) != errcode.FailedPrecondition {
-		t.Errorf("what does not fail is passed over: %v", err)
+		t.Errorf("skipping a change that does not fail: %v", err)
 	}
 	failing := regexp.MustCompile(`"c0" fails, change (\S+): no such address`)
 	find := func() (ids []string) {
@@ -165,10 +166,11 @@ func TestConsumer(t *testing.T) {
 	if _, err := operators.Skip(t.Context(), skip); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the change is passed over", func() bool { return find() == nil })
+	eventually(t, "the change is skipped", func() bool { return find() == nil })
 }
 
-// A published consumer has a position before any process has it, for which changes are kept.
+// A published change handler gets offsets before any process runs it, and they keep its changes
+// from being deleted.
 func TestConsumerIsKept(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -183,7 +185,7 @@ func TestConsumerIsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n, _ := w.start(t, node.AllRoles()) // without the consumer
+	n, _ := w.start(t, node.AllRoles()) // without the change handler
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -191,9 +193,9 @@ func TestConsumerIsKept(t *testing.T) {
 	defer admin.Close()
 	names, router := topology.NewNames(version.GetConfig()), topology.NewRouter(version.GetConfig())
 	tps := []record.TopicPartition{{Topic: names.StorageTopic("player")}, {Topic: names.StorageTopic("player"), Partition: 1}}
-	look := n.Chores(admin, router)
-	eventually(t, "it has a position that brokers keep", func() bool {
-		look(t.Context())
+	worker := n.Maintenance(admin, router)
+	eventually(t, "the change handler has committed offsets", func() bool {
+		worker.Round(t.Context(), 1)
 		at, err := admin.GroupOffsets(t.Context(), names.StorageGroup("player", "search"), tps)
 		return err == nil && at[tps[0]] == 0 && at[tps[1]] == 0
 	})
@@ -224,9 +226,9 @@ func TestIdleHandlerGetsRetiredGeneration(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	look := n.Chores(admin, topology.NewRouter(done.Version.GetConfig()))
-	look(t.Context()) // finds the handler idle
-	look(t.Context()) // renews its offsets
+	worker := n.Maintenance(admin, topology.NewRouter(done.Version.GetConfig()))
+	worker.Round(t.Context(), 1) // finds the handler idle
+	worker.Round(t.Context(), 1) // renews its offsets
 	w.startApplication(t, app, node.Roles{Storage: true})
 	eventually(t, "the handler gets the change from before the repartitioning", m.has("c0", startGold))
 }

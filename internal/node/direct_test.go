@@ -21,8 +21,8 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// After a trade the same client reads both sides: from the processor of the edge's
-// own node, and by an edge that knows no other node through the log.
+// After a trade, the client reads both characters: directly from the edge's own processor, and
+// through the log at an edge without peers.
 func TestReadService(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -47,7 +47,7 @@ func TestReadService(t *testing.T) {
 		}
 	}
 	direct := 0
-	// The lease of a node that has just started may not be there yet.
+	// A node that has just started may not have its read lease yet.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for i := 1; i <= 20 || direct == 0; i++ {
@@ -96,8 +96,8 @@ func TestReadService(t *testing.T) {
 	}
 }
 
-// An idempotency key is nothing to a read: each instance comes under its own key, as it
-// is now, however often the request is repeated.
+// Reads ignore the idempotency key: every repetition returns the current value of each requested
+// instance.
 func TestReadServiceWithIdempotencyKey(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -154,14 +154,14 @@ func TestReadServiceRefusals(t *testing.T) {
 			if status.Code(err) != want {
 				t.Errorf("%v %d: %v", want, i, err)
 			}
-			if text := status.Convert(err).Message(); strings.Contains(text, "INVALID_ARGUMENT") { // which the code says
+			if text := status.Convert(err).Message(); strings.Contains(text, "INVALID_ARGUMENT") { // the message must not repeat the code
 				t.Errorf("%v %d: %s", want, i, text)
 			}
 		}
 	}
 	_, err := c.Read(t.Context(), &edgev1.ReadRequest{Concern: "charactr", Keys: []string{"k"}})
 	if text := status.Convert(err).Message(); !strings.Contains(text, `did you mean "character"`) || !strings.Contains(text, "there are character, player") {
-		t.Errorf("a slip of the keyboard: %s", text)
+		t.Errorf("misspelled Concern: %s", text)
 	}
 	for _, consistency := range []edgev1.Consistency{edgev1.Consistency_CONSISTENCY_LINEARIZABLE, edgev1.Consistency_CONSISTENCY_EVENTUAL} {
 		out, err := c.Read(t.Context(), &edgev1.ReadRequest{Concern: "character", Keys: []string{"", "fine"}, Consistency: consistency})

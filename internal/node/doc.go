@@ -1,19 +1,20 @@
-// Package node is the composition root: it puts the parts of a platform
-// together that one process runs, and is the only place where edge, concern,
-// storage and platform meet.
+// Package node assembles the components that one process runs. It holds no logic of its own: it turns
+// an Application and a platform file into the configuration of each component, starts the components,
+// and stops them in order.
 //
-//	app := node.Application{
-//		Name:     "rpg",
-//		Concerns: []node.Concern{{Definition: rpgv1.NewPlayer(nil), Mapping: rpgv1.PlayerMapping()}},
-//		Services: func(r txn.Runner) []edge.Service { … },
-//	}
 //	n, err := node.New(node.Config{Application: app, Platform: cfg, Roles: node.AllRoles()})
 //	...
-//	err = n.Run(ctx) // until ctx ends; n.Ready() tells when it serves
+//	err = n.Run(ctx) // until ctx is done; n.Ready() is closed once the node is serving
 //
-// A node runs any of three roles: processor (the group members that own
-// process partitions), storage (the writers of every target) and edge. A part
-// that fails is started again, with a growing pause; the process goes on.
+// The roles of a node select its components:
 //
-//	starting ─► serving ─► draining: edge first, then processors and writers ─► stopped
+//	every role   control/member, edge/peers
+//	processor    processor, control/generation.Tracker
+//	storage      storage/writer, flows/changehandler, flows/inbox, txnlog/history
+//	edge         the edge server, edge/submit, edge/reads, edge/push, flows/trigger, admin
+//	portal       portal, admin
+//	admin        control/maintenance, which the processor and storage roles run too
+//
+// A component that fails is restarted with backoff while the rest keep running. On shutdown the edge
+// drains first, then the processor and the storage workers.
 package node

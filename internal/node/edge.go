@@ -31,10 +31,11 @@ func (n *Node) newEdge() (err error) {
 	n.database = &query.Database{
 		Target: n.targets[n.cfg.Platform.Primary().GetName()], Log: n.cfg.log(), Client: n.runner.Client,
 		Published: func() (*rkcyv1.PlatformConfig, <-chan struct{}) {
-			v, _, changed := n.moves.look()
+			v, changed := n.versions.Current()
 			return v.GetConfig(), changed
 		},
 	}
+	n.edgeID = newEdgeID()
 	n.push, n.reads = newPush(n.cfg, &n.runner), n.newReads()
 	services := slices.Concat(n.cfg.Application.Services(gateway.Runner{Runner: serviceRunner{&n.runner, n.database}}), n.adminServices(), []edge.Service{
 		{Register: func(r grpc.ServiceRegistrar) { edgev1.RegisterReadServiceServer(r, n.reads) }, OpenAPI: edgev1.ReadOpenAPI},
@@ -63,7 +64,7 @@ func keepalive(k *platformv1.Keepalive) edge.KeepaliveConfig {
 func (n *Node) sessionConfig(router *topology.Router) submit.Config {
 	return submit.Config{
 		Log: n.cfg.log(), ResponseTopic: router.Names().ResponseTopic(), ResponsePartitions: router.Config().GetEdgeSlots(), Logger: n.cfg.Logger,
-		Client: txnclient.Config{Router: router, EdgeID: n.presence.edge, Logger: n.cfg.Logger, Now: n.cfg.Now},
+		Client: txnclient.Config{Router: router, EdgeID: n.edgeID, Logger: n.cfg.Logger, Now: n.cfg.Now},
 	}
 }
 
@@ -73,7 +74,7 @@ func (n *Node) openEdgeSession(router *topology.Router) (*submit.Session, error)
 	e := n.cfg.Platform.GetEdge()
 	cfg := n.sessionConfig(router)
 	cfg.Owners = &submit.Owners{Local: n.processors.submit, Peers: n.peers}
-	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.presence.pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
+	cfg.Client.Router = &submit.PauseGate{Router: router, Pause: n.member.Pause, InFlight: n.runner.InFlight, MaxInFlight: int(e.GetMaxInFlight())}
 	cfg.Client.MaxPerInstance, cfg.Client.DefaultTimeout = int(e.GetMaxInFlight())/4, quantity.Duration(e.GetDefaultTimeout())
 	cfg.Client.OnSubmit, cfg.Client.OnResponse = n.results.Cache.Submitted, n.results.Cache.Answered
 	return submit.Open(cfg)
@@ -95,7 +96,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 	served := make(chan error, 1)
 	go func() { served <- n.server.Run(serving) }()
 	select {
-	case <-both(serving, session.Ready(), n.presence.announced):
+	case <-both(serving, session.Ready(), n.member.Announced()):
 		if ctx.Err() == nil {
 			n.runner.Start(session.Client())
 			n.startAdmin(router)
@@ -107,16 +108,16 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 			defer stopPush()
 			n.startTriggers(serving, router, c)
 		}
-	case <-n.presence.out:
+	case <-n.member.Evicted():
 	case err := <-served:
 		return err
 	}
 	c.Go(func() { n.becomeReady(serving) })
 	select {
 	case err = <-served:
-	case <-n.presence.out:
+	case <-n.member.Evicted():
 		stop()
-		return errors.Join(n.presence.reason(), <-served)
+		return errors.Join(n.member.Err(), <-served)
 	}
 	if err == nil && ctx.Err() == nil {
 		return errors.New("the edge stopped unexpectedly")
@@ -127,7 +128,7 @@ func (n *Node) runEdge(ctx, core context.Context, router *topology.Router, c *co
 // startTriggers starts the schedules and sources, which call the services of the edge.
 func (n *Node) startTriggers(ctx context.Context, router *topology.Router, c *components) {
 	triggers := &trigger.Runner{
-		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.presence.state.Load, Member: n.id,
+		Server: n.server, Log: n.cfg.log(), Names: router.Names(), State: n.member.State, Member: n.id,
 		SessionTimeout: n.cfg.SessionTimeout, Now: n.cfg.Now, Logger: n.cfg.Logger,
 	}
 	n.triggers.Store(triggers)
@@ -155,15 +156,15 @@ func await(ctx context.Context, c <-chan struct{}) bool {
 	}
 }
 
-// newEdgeID tells the answers to one edge from those to others.
+// newEdgeID returns a random edge ID.
 func newEdgeID() uint64 {
 	var seed [8]byte
 	_, _ = rand.Read(seed[:]) // never fails, as documented
 	return binary.BigEndian.Uint64(seed[:])
 }
 
-// openAuth makes what recognizes callers of the edge and of the portal, where the
-// platform file says how.
+// openAuth creates the authenticator of the edge and the portal, if the platform file configures
+// one.
 func (n *Node) openAuth() error {
 	if !n.cfg.Platform.Authenticates() || !n.cfg.Roles.Edge && !n.cfg.Roles.Portal {
 		return nil
@@ -197,8 +198,7 @@ func (n *Node) closeAuth() {
 	}
 }
 
-// secured adds to the configuration of a server what clients have to show, and
-// how connections are encrypted.
+// secured adds authentication and TLS to a server's configuration.
 func (n *Node) secured(c edge.Config) edge.Config {
 	if n.auth != nil {
 		c.Authenticator = n.auth
@@ -208,13 +208,13 @@ func (n *Node) secured(c edge.Config) edge.Config {
 	return c
 }
 
-// serviceRunner is what services get: it runs transactions, and reads the database.
+// serviceRunner is the runner that the application's services receive. It also reads the database.
 type serviceRunner struct {
 	*submit.Runner
 	database *query.Database
 }
 
 // Read implements postgres.Reader.
-func (r serviceRunner) Read(ctx context.Context, seen storage.Consistency, fn func(postgres.Tx) error) error {
-	return r.database.Read(ctx, seen, fn)
+func (r serviceRunner) Read(ctx context.Context, level storage.Consistency, fn func(postgres.Tx) error) error {
+	return r.database.Read(ctx, level, fn)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/node"
 )
 
-// What a program brings to the platform is checked before anything runs.
+// Validate checks an application before anything runs.
 func ExampleApplication_Validate() {
 	app := node.Application{
 		Name: "game",

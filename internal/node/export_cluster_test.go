@@ -1,16 +1,15 @@
 package node
 
-// Claim makes a node say that it owns partitions, by topic.
-func (n *Node) Claim(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
+// Advertise makes the node advertise partitions as its own, by topic.
+func (n *Node) Advertise(partitions map[string][]int32) { n.peers.Cluster().Own(partitions) }
 
-// Spared returns how many instances and ends of transactions the cluster has told
-// this node, which the log would have had to.
-func (n *Node) Spared() (reads, results uint64) {
+// ClusterHits returns the numbers of reads and of transaction outcomes that did not need the log.
+func (n *Node) ClusterHits() (reads, results uint64) {
 	return n.reads.RemoteReads(), n.results.Hits()
 }
 
-// CloseTunnel makes the node deaf and mute to other nodes, which do not know.
+// CloseTunnel closes the node's tunnel without telling the other nodes.
 func (n *Node) CloseTunnel() { n.peers.CloseTunnel() }
 
-// ID is that of the node in the cluster.
+// ID returns the node's ID in the cluster.
 func (n *Node) ID() string { return n.peers.Cluster().Self().ID }

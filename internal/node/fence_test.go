@@ -43,7 +43,7 @@ func (w *world) member(t *testing.T, roles ...string) *rkcyv1.Member {
 	return found[0]
 }
 
-// launch runs a node whose end is looked at.
+// launch runs a node, and returns a channel for the result of Run.
 func (w *world) launch(t *testing.T, roles node.Roles) (n *node.Node, ended <-chan error) {
 	t.Helper()
 	n, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: roles, SessionTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
@@ -72,7 +72,7 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 	t.Helper()
 	select {
 	case err := <-ended:
-		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "start again") {
+		if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "restart it") {
 			t.Errorf("%s: %v", what, err)
 		}
 	case <-time.After(time.Minute):
@@ -80,8 +80,8 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 	}
 }
 
-// Whoever reads that it is fenced ends, whatever its role; others take over what it
-// had, and nothing is lost.
+// A fenced node stops, whatever its role. Other nodes take over its partitions, and nothing is
+// lost.
 func TestFencedMembersEnd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -116,8 +116,7 @@ func TestFencedMembersEnd(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// A session time-out that is none, or that the brokers do not allow, ends the node, and
-// is told.
+// A node stops with an error if its session timeout is invalid or the brokers reject it.
 func TestSessionTimeoutIsRefused(t *testing.T) {
 	w := newWorld(t)
 	for _, c := range []struct {
@@ -125,8 +124,8 @@ func TestSessionTimeoutIsRefused(t *testing.T) {
 		roles   node.Roles
 		want    string
 	}{
-		{-time.Second, node.AllRoles(), "more than 0"},
-		{2 * time.Hour, node.AllRoles(), "an hour at most"},
+		{-time.Second, node.AllRoles(), "must be positive"},
+		{2 * time.Hour, node.AllRoles(), "at most 1h"},
 		{5 * time.Millisecond, node.AllRoles(), "group.min.session.timeout.ms"},
 		{59 * time.Minute, node.Roles{Processor: true}, "30 min"},
 	} {
@@ -140,8 +139,8 @@ func TestSessionTimeoutIsRefused(t *testing.T) {
 	}
 }
 
-// A processor that works on but hears nothing of its platform any more is named by
-// who publishes a version, fenced, and ends by itself; others take over.
+// A processor that keeps working but no longer receives the platform topic is named in the next
+// update's report and fenced. It stops by itself, and others take over.
 func TestDeafProcessorEnds(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -170,7 +169,7 @@ func TestDeafProcessorEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	eventually(t, "the other one has acknowledged", func() bool { // else it is fenced, too
+	eventually(t, "the other one has acknowledged", func() bool { // otherwise it is fenced too
 		report, err := registry.LookAtAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: v.GetVersion()})
 		return err == nil && len(report.Acknowledged) == 1
 	})
@@ -178,7 +177,7 @@ func TestDeafProcessorEnds(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := len(report.Missing) == 1 // on a slow machine it may have ended by itself before
+	named := len(report.Missing) == 1 // on a slow machine it may already have stopped
 	if len(report.Acknowledged) != 1 || len(report.Fenced) != len(report.Missing) || named && !slices.Equal(report.Missing[0].GetRoles(), []string{"process"}) {
 		t.Errorf("the report is %+v", report)
 	}
@@ -218,8 +217,8 @@ func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 	return m.ID(), leave
 }
 
-// The steward fences who is late twice for the same version, and nobody who has just
-// come, or was late when another one was the steward.
+// The maintenance leader fences a member that misses the same version in two of its rounds. It
+// spares a member that has just joined, or whose first miss was under another leader.
 func TestStewardFences(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -242,10 +241,10 @@ func TestStewardFences(t *testing.T) {
 		})
 	}
 	acknowledged()
-	look := n.Chores(admin, topology.NewRouter(v.GetConfig()))
+	worker := n.Maintenance(admin, topology.NewRouter(v.GetConfig()))
 	see := func(what string, want bool) {
 		t.Helper()
-		look(t.Context())
+		worker.Round(t.Context(), 1)
 		s, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 		if err != nil {
 			t.Fatal(err)
@@ -267,19 +266,19 @@ func TestStewardFences(t *testing.T) {
 		t.Fatal(err)
 	}
 	acknowledged()
-	see("the first look at another version", false)
+	see("the first round for another version", false)
 	other, leave := w.silent(t, registry.RoleAdmin)
-	eventually(t, "another one is the steward", func() bool { return n.Knows(other, 0) })
-	see("another one is the steward", false)
+	eventually(t, "another member is the leader", func() bool { return n.Knows(other, 0) })
+	see("another member is the leader", false)
 	leave()
-	eventually(t, "the node is the steward again", func() bool { return !n.Knows(other, 0) })
-	see("the first look since", false)
+	eventually(t, "the node is the leader again", func() bool { return !n.Knows(other, 0) })
+	see("the first round as leader again", false)
 	see("the second look", true)
 	see("the third look", true)
 }
 
-// A member whose session had ended when a snapshot was written is not in it. It says again
-// that it is there, so an update waits for it.
+// A snapshot omits a member whose session has expired. The member announces itself again, so that
+// updates wait for it.
 func TestForgottenMemberComesBack(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -291,7 +290,7 @@ func TestForgottenMemberComesBack(t *testing.T) {
 	defer admin.Close()
 	id := w.member(t, "storage").GetId()
 	eventually(t, "the node knows itself", func() bool { return n.Knows(id, 1) })
-	eventually(t, "a snapshot without it counts", func() bool {
+	eventually(t, "a snapshot without the member is applied", func() bool {
 		s, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 		if err != nil {
 			t.Fatal(err)
@@ -303,7 +302,7 @@ func TestForgottenMemberComesBack(t *testing.T) {
 		s, err = registry.Read(t.Context(), w.stream, w.cfg.Names())
 		return err == nil && len(s.Operations) == 1
 	})
-	eventually(t, "it is there again, and goes by the version", func() bool {
+	eventually(t, "the member has rejoined and acknowledged the version", func() bool {
 		report, err := registry.LookAtAcks(t.Context(), admin, w.stream, w.cfg.Names(), registry.AckQuery{Version: 1})
 		return err == nil && len(report.Acknowledged) == 1 && report.Acknowledged[0].GetId() == id
 	})

@@ -15,8 +15,8 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/record"
 )
 
-// forgetOffsets makes the brokers forget what a group has committed of a topic, as they do
-// by themselves when nobody subscribes to it for a week.
+// forgetOffsets deletes a group's offsets in a topic, as brokers do after a week without
+// subscribers.
 func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int32) {
 	t.Helper()
 	c, err := kgo.NewClient(kgo.SeedBrokers(bootstrap))
@@ -42,7 +42,7 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 		for _, topic := range answer.Topics {
 			for _, p := range topic.Partitions {
 				if p.ErrorCode != 0 {
-					return false // somebody still subscribes to it
+					return false // the topic still has a subscriber
 				}
 			}
 		}
@@ -50,8 +50,8 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 	})
 }
 
-// The topics of former generations are removed, whatever the brokers have forgotten, or never
-// heard, of who has passed them; and one that has to stay keeps no other.
+// The topics of a retired generation are deleted even if the readers' offsets expired or were never
+// committed. A generation that must stay does not block the others.
 func TestFormerTopicsAreRemoved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -69,7 +69,7 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 	}
 	defer admin.Close()
 	feed := func(concern string) string { return names.Of(concern, topology.KindStorage, 1) }
-	// known says whether the brokers know that the target has all of the first generation.
+	// known reports whether the group offsets show that the target has passed the first generation.
 	known := func(concern string) bool {
 		t.Helper()
 		c, err := topology.ConcernOf(p, concern)
@@ -91,10 +91,11 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 		}
 		return true
 	}
-	// removed says whether the topics of the first generation are gone, two hours later.
+	// removed runs the deletion as if two hours had passed, and reports whether the first
+	// generation's topics are gone.
 	removed := func(concern string) bool {
 		t.Helper()
-		if err := n.RemoveRetired(t.Context(), admin, p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
+		if err := n.Maintenance(admin, topology.NewRouter(p)).DeleteRetired(t.Context(), p, []string{"main"}, time.Now().Add(2*time.Hour)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
@@ -121,22 +122,22 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 		t.Fatal("a process topic was removed before its last record was forwarded")
 	}
 	w.start(t, node.Roles{Processor: true})
-	eventually(t, "one that must stay keeps no other", func() bool { return removed("character") })
+	eventually(t, "a generation that must stay does not block another", func() bool { return removed("character") })
 	if removed("player") {
-		t.Error("topics were removed, and nobody knows that they are not needed")
+		t.Error("topics were deleted although no offsets show that they were passed")
 	}
 
-	// A storage process that starts tells it.
+	// A storage process recommits the offsets when it starts.
 	_, stop = w.start(t, node.Roles{Storage: true})
-	eventually(t, "it is told at the start", func() bool { return known("player") })
+	eventually(t, "a starting worker recommits its offsets", func() bool { return known("player") })
 	stop()
 
-	// One that runs looks now and then.
+	// A running storage process checks them periodically.
 	again, err := node.New(node.Config{Application: application(), Platform: w.cfg, Roles: node.Roles{Storage: true}, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	if err != nil {
 		t.Fatal(err)
 	}
-	again.TellEvery(100 * time.Millisecond)
+	again.SetRecheckInterval(100 * time.Millisecond)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- again.Run(ctx) }()
@@ -146,12 +147,12 @@ func TestFormerTopicsAreRemoved(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	eventually(t, "it writes what is new", func() bool {
+	eventually(t, "the target applies new changes", func() bool {
 		groups, err := admin.DescribeGroups(t.Context(), []string{names.StorageGroup("player", "main")})
 		members := groups[names.StorageGroup("player", "main")].Members
 		return err == nil && len(members) == 1 && len(members[0].Partitions) == 3
 	})
 	forgetOffsets(t, w.stream.Bootstrap, names.StorageGroup("player", "main"), feed("player"), 2)
-	eventually(t, "it is told again", func() bool { return known("player") })
+	eventually(t, "a running worker recommits its offsets", func() bool { return known("player") })
 	eventually(t, "the last topics are removed", func() bool { return removed("player") })
 }

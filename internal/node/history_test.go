@@ -15,8 +15,8 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// The name of a player leads to what became of the sword of one of its characters, also once nothing
-// but the history remembers it.
+// A search by player name finds the transactions on a sword of one of the player's characters, even
+// when only the history still records them.
 func TestHistory(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

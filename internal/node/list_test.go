@@ -17,7 +17,7 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// After a trade its client finds both sides as it left them, at every edge.
+// After a trade, a list at any edge shows the client both updated characters.
 func TestListService(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -13,13 +13,11 @@ import (
 // monitorConfig describes the components of the node to its monitor.
 func (n *Node) monitorConfig(router *topology.Router) monitor.Config {
 	cfg := monitor.Config{
-		Log: n.cfg.log(), Router: router, State: n.presence.state.Load, Processor: n.processors.get, Readers: n.StorageStatus,
-		Flows: n.cfg.Roles.Edge, SourceStalls: n.sourceStalls, Publish: n.presence.member.SetStalls, Logger: n.cfg.Logger,
+		Log: n.cfg.log(), Router: router, State: n.member.State, Processor: n.processors.current.Load, Readers: n.StorageStatus,
+		Flows: n.cfg.Roles.Edge, SourceStalls: n.sourceStalls, Publish: n.member.SetStalls, Logger: n.cfg.Logger,
 	}
 	if n.cfg.Roles.Processor {
-		for _, c := range n.cfg.usedConcerns() {
-			cfg.Concerns = append(cfg.Concerns, c.Definition.Name)
-		}
+		cfg.Concerns = n.cfg.concernNames()
 	}
 	return cfg
 }
@@ -35,7 +33,7 @@ func (n *Node) sourceStalls() []*rkcyv1.Stall {
 // observe registers the node's metrics with its meter provider until stop is called.
 func (n *Node) observe(m *monitor.Monitor) (stop func() error, err error) {
 	i := telemetry.New(n.cfg.MeterProvider)
-	i.Observe("rkcy.platform.version", func(s telemetry.Sample) { s(float64(n.version())) })
+	i.Observe("rkcy.platform.version", func(s telemetry.Sample) { s(float64(n.versions.Version().GetVersion())) })
 	if n.cfg.Roles.Processor {
 		i.Observe("rkcy.config.version", func(s telemetry.Sample) { s(float64(n.ConfigVersion())) })
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/rocketcycle/rocketcycle/internal/admin"
 	"github.com/rocketcycle/rocketcycle/internal/base/supervise"
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/member"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/peers"
@@ -21,7 +23,6 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/edge/resultcache"
 	"github.com/rocketcycle/rocketcycle/internal/edge/submit"
 	"github.com/rocketcycle/rocketcycle/internal/flows/trigger"
-	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/storage/query"
 	"github.com/rocketcycle/rocketcycle/internal/telemetry/monitor"
 	"github.com/rocketcycle/rocketcycle/pkg/edge"
@@ -40,14 +41,16 @@ type Node struct {
 	targets map[string]Target
 	ready   chan struct{}
 
-	presence *presence
-	moves    *moves
+	// member is set by Run before it starts any component.
+	member   *member.Member
+	versions *generation.Tracker
 	peers    *peers.Peers
 	results  *peers.Results
 	admin    admin.Deferred
 	auth     *auth.Authenticator // nil if callers are not authenticated
 
-	// These belong to the edge role. Without it, the pointers are nil.
+	// These belong to the edge role. Without it, they are zero.
+	edgeID   uint64 // identifies the responses to this edge
 	server   *edge.Server
 	runner   submit.Runner
 	database *query.Database
@@ -67,13 +70,11 @@ func New(cfg Config) (*Node, error) {
 		return nil, txn.Errorf(errcode.InvalidArgument, "%w", err)
 	}
 	n := &Node{
-		cfg: cfg, id: uuid.NewString(), targets: map[string]Target{}, ready: make(chan struct{}), moves: newMoves(), presence: newPresence(),
+		cfg: cfg, id: uuid.NewString(), targets: map[string]Target{}, ready: make(chan struct{}), versions: generation.NewTracker(),
 		peers: peers.New(cfg.Cluster, cfg.Logger), admin: admin.Deferred{ErrStarting: submit.ErrStarting},
 	}
 	n.results = &peers.Results{Peers: n.peers, Cache: resultcache.New(cfg.Now, cfg.Store.MemoryBytes)}
-	n.processors = processorRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, configs: newConfigs()}
-	n.storage = storageRole{cfg: &n.cfg, targets: n.targets, presence: n.presence, moves: n.moves, toldInterval: toldInterval}
-	for _, t := range cfg.shownTargets() {
+	for _, t := range cfg.openedTargets() {
 		target, err := cfg.OpenTarget(t)
 		if err != nil {
 			n.closeTargets()
@@ -103,12 +104,6 @@ func (n *Node) closeTargets() {
 
 // Ready is closed once every role of the node is serving.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
-
-// version returns the number of the latest platform version that the node has read.
-func (n *Node) version() uint64 {
-	v, _, _ := n.moves.look()
-	return v.GetVersion()
-}
 
 // HTTPAddr returns the HTTP address of the edge, or "" before Ready or without that role.
 func (n *Node) HTTPAddr() string {
@@ -153,7 +148,7 @@ func (n *Node) Run(ctx context.Context) error {
 		return fmt.Errorf("start: %w", err)
 	}
 	router := topology.NewRouter(version.GetConfig())
-	n.moves.publish(version)
+	n.versions.Update(version)
 	if n.cfg.Roles.Edge {
 		if err := n.results.Cache.OpenStore(n.cfg.Store, n.cfg.Logger); err != nil {
 			return err
@@ -167,7 +162,7 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	// Leave the cluster when the drain begins, not when it ends.
 	defer context.AfterFunc(ctx, n.peers.Leave)()
-	n.join(router.Names(), n.id, newEdgeID())
+	n.member = n.newMember(router)
 	m := monitor.New(n.monitorConfig(router))
 	unobserve, err := n.observe(m)
 	if err != nil {
@@ -199,10 +194,29 @@ func (c *components) supervise(ctx context.Context, name string, run func(contex
 	c.Go(func() { supervise.Run(ctx, c.logger, name, run) })
 }
 
+// wait waits for all components. Those of an evicted process may hang, so once evicted is closed it
+// waits only for grace, which must be long enough for their group sessions to expire.
+func (c *components) wait(evicted <-chan struct{}, grace time.Duration) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		c.Wait()
+	}()
+	select {
+	case <-done:
+		return
+	case <-evicted:
+	}
+	select {
+	case <-done:
+	case <-time.After(grace):
+	}
+}
+
 // serve starts the components of every role, and returns when they have stopped.
 func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Monitor) error {
 	c := &components{logger: n.cfg.Logger}
-	defer n.presence.drain(&c.WaitGroup, n.cfg.SessionTimeout)
+	defer c.wait(n.member.Evicted(), 2*n.cfg.SessionTimeout)
 	// core outlives ctx until the edge has drained, because accepted requests need these components.
 	core, stopCore := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopCore()
@@ -210,10 +224,10 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	front, stopFront := context.WithCancel(ctx)
 	defer stopFront()
 
-	c.supervise(core, "platform watch", func(ctx context.Context) error { return n.watch(ctx, router) })
-	c.supervise(core, "member", n.presence.beMember)
-	c.supervise(core, "acknowledgements", n.presence.acknowledge)
-	c.supervise(core, "lag detector", func(ctx context.Context) error { return n.presence.watchLag(ctx, &n.cfg) })
+	c.supervise(core, "platform watch", n.member.Watch)
+	c.supervise(core, "member", n.member.KeepSession)
+	c.supervise(core, "acknowledgements", n.member.Acknowledge)
+	c.supervise(core, "lag detector", n.member.WatchLag)
 	c.Go(func() { n.peers.Gossip(front, n.localState()) })
 	c.Go(func() { n.peers.Serve(core) })
 	roles := n.cfg.Roles
@@ -221,16 +235,14 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 		c.supervise(core, "lag metrics", m.WatchLag)
 	}
 	if roles.Processor || roles.Storage || roles.Admin {
-		c.supervise(core, "chores", func(ctx context.Context) error { return runChores(ctx, &n.cfg, n.presence, router, n.history()) })
+		c.supervise(core, "maintenance", func(ctx context.Context) error { return n.runMaintenance(ctx, router) })
 	}
 	if roles.Processor || roles.Storage {
 		c.supervise(core, "stall monitor", m.WatchStalls)
 		c.supervise(core, "progress watch", m.WatchProgress)
 	}
 	if roles.Processor {
-		c.supervise(core, "config Concerns", func(ctx context.Context) error { return n.processors.followConfigs(ctx, router.Names()) })
-		c.supervise(core, "repartition watch", n.processors.watchRepartitions)
-		c.supervise(core, "processor", n.processors.runProcessor)
+		n.startProcessor(core, router.Names(), c)
 	}
 	if roles.Storage {
 		n.startStorage(core, router, c)
@@ -243,35 +255,24 @@ func (n *Node) serve(ctx context.Context, router *topology.Router, m *monitor.Mo
 	if roles.Edge {
 		return n.runEdge(ctx, core, router, c)
 	}
-	return n.serveUntilFenced(ctx, &c.WaitGroup)
-}
-
-// startStorage starts the components of the storage role.
-func (n *Node) startStorage(ctx context.Context, router *topology.Router, c *components) {
-	n.storage.addWriters(router)
-	for _, w := range n.storage.writers {
-		c.supervise(ctx, "storage of "+w.concern+" in "+w.target, w.run)
-	}
-	if !n.cfg.writes(n.cfg.Platform.Primary()) {
-		return
-	}
-	if table := n.history(); table != nil && n.cfg.history() > 0 {
-		c.supervise(ctx, "history", n.newRecorder(router.Names(), table).Run)
-	}
-	c.Go(func() { n.serveInbox(ctx, router, c) })
-}
-
-// becomeReady waits until the node is a member of the platform and its processor
-// serves its share, and says so.
-func (n *Node) becomeReady(ctx context.Context) {
+	c.Go(func() { n.becomeReady(front) })
 	select {
-	case <-n.presence.announced:
 	case <-ctx.Done():
+		return nil
+	case <-n.member.Evicted():
+		return n.member.Err()
+	}
+}
+
+// becomeReady marks the node as ready once it is a member of the platform and its processor serves
+// its partitions.
+func (n *Node) becomeReady(ctx context.Context) {
+	if !await(ctx, n.member.Announced()) {
 		return
 	}
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for n.cfg.Roles.Processor && !n.processors.settled() {
+	for n.cfg.Roles.Processor && !n.processors.ready() {
 		select {
 		case <-ctx.Done():
 			return
@@ -284,94 +285,39 @@ func (n *Node) becomeReady(ctx context.Context) {
 	close(n.ready)
 }
 
-// checkTargets compares the tables of every target with the mappings, and sees to it that
-// values of unique fields count that rows had before. A
-// database that is away is no reason not to start: what is cached can be
-// served, and the writers wait for it.
+// checkTargets compares the tables of each target with the mappings, and indexes the unique values
+// of rows that predate the platform. An unavailable database does not prevent the start: cached
+// instances can be served, and the storage workers wait for it.
 func (n *Node) checkTargets(ctx context.Context) error {
-	var faults, values []error
+	var schemaErrs, valueErrs []error
 	for _, used := range n.cfg.usedTargets() {
 		name, t := used.GetName(), n.targets[used.GetName()]
 		check, cancel := context.WithTimeout(ctx, 5*time.Second)
 		err := t.CheckSchema(check)
 		cancel()
-		sound := err == nil
-		if sound {
+		schemaOK := err == nil
+		if schemaOK {
 			err = t.CompleteValues(ctx)
 		}
 		switch {
 		case err == nil:
-		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // its rights can be mended, too
-			told := "a database is away; starting without it"
-			if sound {
-				told = "values of unique fields are not complete; it is tried again when they are needed"
+		case txn.CodeOf(err) == errcode.Unavailable, txn.CodeOf(err) == errcode.Unauthenticated: // an operator can fix permissions without a restart
+			message := "a database is unavailable; starting without it"
+			if schemaOK {
+				message = "cannot index the unique values of existing rows; retrying when they are needed"
 			}
-			n.cfg.Logger.Warn(told, "target", name, "error", err)
-		case sound:
-			values = append(values, fmt.Errorf("storage target %s: %w", name, err))
+			n.cfg.Logger.Warn(message, "target", name, "error", err)
+		case schemaOK:
+			valueErrs = append(valueErrs, fmt.Errorf("storage target %s: %w", name, err))
 		default:
-			faults = append(faults, fmt.Errorf("storage target %s: %w", name, err))
+			schemaErrs = append(schemaErrs, fmt.Errorf("storage target %s: %w", name, err))
 		}
 	}
-	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%w; make the tables with the command \"db migrate\"; a migration that is missing is written by \"db draft\"", err)
+	if err := errors.Join(schemaErrs...); err != nil {
+		return txn.Errorf(errcode.FailedPrecondition, "%w; run \"db migrate\" to create the tables, or \"db draft\" to write a missing migration", err)
 	}
-	if err := errors.Join(values...); err != nil {
+	if err := errors.Join(valueErrs...); err != nil {
 		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
 	}
 	return nil
-}
-
-// Fits reports every Concern that only one of application and published platform
-// knows.
-func Fits(app Application, p *rkcyv1.PlatformConfig) error {
-	var faults []error
-	known := map[string]bool{}
-	for _, c := range app.AllConcerns() {
-		known[c.Definition.Name] = true
-		if _, err := topology.ConcernOf(p, c.Definition.Name); err != nil {
-			faults = append(faults, fmt.Errorf("the published platform has no Concern %q; add it to the platform file and run %s platform update",
-				c.Definition.Name, app.Name))
-		}
-	}
-	for _, own := range app.consumers() {
-		if c, err := topology.ConcernOf(p, app.concernOf(own)); err == nil && topology.ChangeHandlerOf(c, own.Name) == nil {
-			faults = append(faults, fmt.Errorf("the published platform has no consumer %q of %s; run %s platform update", own.Name, c.GetName(), app.Name))
-		}
-	}
-	for _, c := range p.GetConcerns() {
-		if !known[c.GetName()] {
-			faults = append(faults, fmt.Errorf("the published platform has a Concern %q that %s does not define", c.GetName(), app.Name))
-		}
-	}
-	if err := errors.Join(faults...); err != nil {
-		return txn.Errorf(errcode.FailedPrecondition, "%w", err)
-	}
-	return nil
-}
-
-// ProcessorStatus returns what the node's processor tells about itself; ok is
-// false while there is none. Safe for concurrent use.
-func (n *Node) ProcessorStatus() (status processor.Status, ok bool) {
-	p := n.processors.get()
-	if p == nil {
-		return processor.Status{}, false
-	}
-	return p.Status(), true
-}
-
-// StorageStatus returns the status of each storage worker and change handler of the node.
-func (n *Node) StorageStatus() []monitor.ReaderStatus {
-	n.storage.mu.Lock()
-	writers := n.storage.writers
-	n.storage.mu.Unlock()
-	out := make([]monitor.ReaderStatus, 0, len(writers))
-	for _, w := range writers {
-		s := monitor.ReaderStatus{Concern: w.concern, Target: w.target}
-		if now := w.now.Load(); now != nil {
-			s.Status = (*now).Status()
-		}
-		out = append(out, s)
-	}
-	return out
 }

@@ -32,8 +32,8 @@ func gold(t *testing.T, c rpgv1.RpgServiceClient, id string) int64 {
 	return got.GetCurrency().GetGold()
 }
 
-// A handler that panics ends its transaction, not the process: the caller is
-// told, the record is kept, nothing took effect, and the instances go on.
+// A handler panic aborts its transaction without stopping the process. The caller gets an error, a
+// dead letter is written, and the instances are unchanged and usable.
 func TestHandlerPanic(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -73,7 +73,7 @@ func TestHandlerPanic(t *testing.T) {
 	if a, b := gold(t, c, "c1"), gold(t, c, "c2"); a != 100 || b != 100 {
 		t.Errorf("after the panics c1 has %d and c2 %d, want 100 each", a, b)
 	}
-	// Neither instance is held.
+	// Neither instance is locked.
 	if err := trade(40); err != nil {
 		t.Fatal(err)
 	}
@@ -110,11 +110,11 @@ func TestHandlerPanic(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(reasons) != 2 || !strings.Contains(reasons["Fund"], "thirteen") || !strings.Contains(reasons["CreditFunds"], "nil pointer") {
-		t.Errorf("the error topic has %q", reasons)
+		t.Errorf("the dead-letter topic has %q", reasons)
 	}
 }
 
-// Each role may have a process of its own.
+// Each role can run in its own process.
 func TestRoles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -125,8 +125,8 @@ func TestRoles(t *testing.T) {
 	if _, err := audit.Call(t.Context(), c.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p1", Username: "anna"}}); err != nil {
 		t.Fatal(err)
 	}
-	// Without a processor nobody answers: the deadline does, and says what that
-	// means. The next processor finds the request in the log.
+	// Without a processor, the request reaches its deadline. The next processor finds it in the
+	// log.
 	stopProcessor()
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
@@ -143,11 +143,11 @@ func TestRoles(t *testing.T) {
 	stopProcessor()
 	stopStorage()
 	if n.HTTPAddr() == "" || (&node.Node{}).HTTPAddr() != "" {
-		t.Error("addresses are of nodes with an edge")
+		t.Error("want an address with the edge role, and none without it")
 	}
 }
 
-// A node that cannot start says why, and ends.
+// A node that cannot start returns an error that says why.
 func TestRefusedStart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -47,12 +47,7 @@ func (n *Node) openPeers(ctx context.Context, names topology.Names) error {
 
 // localState returns the sources of the node's gossip.
 func (n *Node) localState() peers.Local {
-	local := peers.Local{Owned: n.processors.owned, Members: func() []*rkcyv1.Member {
-		if s := n.presence.state.Load(); s != nil {
-			return s.Members()
-		}
-		return nil
-	}}
+	local := peers.Local{Owned: n.processors.owned, Members: n.member.Members}
 	if n.cfg.Roles.Edge {
 		local.Edge, local.Callers = n.server, n.callers
 	}
@@ -77,7 +72,7 @@ func (n *Node) clusterService() edge.Service {
 			return err
 		},
 		ProcessTopic: func(name string) (string, int32, error) {
-			v, _, _ := n.moves.look()
+			v := n.versions.Version()
 			c, err := topology.ConcernOf(v.GetConfig(), name)
 			if err != nil {
 				return "", 0, err

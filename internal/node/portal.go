@@ -7,7 +7,7 @@ import (
 	"net"
 	"net/url"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,68 +21,61 @@ import (
 	adminv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/admin/v1"
 )
 
-// DefaultPortalAddr is where the portal serves, if nothing else does.
+// DefaultPortalAddr is the default HTTP address of the portal.
 const DefaultPortalAddr = "127.0.0.1:11372"
 
 // PortalConfig configures the portal of a node.
 type PortalConfig struct {
-	// HTTP is where the pages and their API are served. Default DefaultPortalAddr,
-	// and a free port where that is taken. GRPC is where the API is served by gRPC;
-	// default a free port on loopback.
-	HTTP, GRPC string
-	// TraceURL is the address of a trace, with {trace_id} where its id belongs.
+	// HTTP is the address of the pages and their API. The default is DefaultPortalAddr, or a free
+	// port if that is in use.
+	HTTP string
+	// GRPC is the address of the gRPC API. The default is a free port on loopback.
+	GRPC string
+	// TraceURL is the URL of a trace in a trace viewer, with the placeholder {trace_id}.
 	TraceURL string
-	// Hosts are the names by which a proxy on this machine is asked for the portal.
+	// Hosts are the host names under which a proxy on this machine serves the portal.
 	Hosts []string
-	// MaxTransactions is how many transactions it remembers. Default 20,000.
+	// MaxTransactions limits the recent transactions that the portal keeps. The default is 20,000.
 	MaxTransactions int
 }
 
 func (c PortalConfig) validate() error {
-	var faults []error
+	var errs []error
 	for _, addr := range []string{c.HTTP, c.GRPC} {
 		if _, _, err := net.SplitHostPort(addr); addr != "" && err != nil {
-			faults = append(faults, fmt.Errorf("portal: %q is not host:port", addr))
+			errs = append(errs, fmt.Errorf("portal: %q is not host:port", addr))
 		}
 	}
 	if c.TraceURL != "" {
 		u, err := url.Parse(c.TraceURL)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || !strings.Contains(c.TraceURL, "{trace_id}") {
-			faults = append(faults, fmt.Errorf("portal: the address of traces %q is not http:// or https:// with {trace_id} in it", c.TraceURL))
+			errs = append(errs, fmt.Errorf("portal: trace URL %q must start with http:// or https:// and contain {trace_id}", c.TraceURL))
 		}
 	}
 	if c.MaxTransactions < 0 {
-		faults = append(faults, errors.New("portal: MaxTransactions is negative"))
+		errs = append(errs, errors.New("portal: MaxTransactions is negative"))
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }
 
-// portalRole is the portal of a node.
+// portalRole holds the portal of a node.
 type portalRole struct {
 	activity activity.Service
-
-	mu     sync.Mutex
-	server *edge.Server
+	// server is nil until the portal is serving.
+	server atomic.Pointer[edge.Server]
 }
 
-func (p *portalRole) current() *edge.Server {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.server
-}
-
-// PortalAddr and PortalGRPCAddr return where the portal serves, "" before Ready or
-// without that role.
+// PortalAddr returns the HTTP address of the portal, or "" before Ready or without that role.
 func (n *Node) PortalAddr() string {
-	if s := n.portal.current(); s != nil {
+	if s := n.portal.server.Load(); s != nil {
 		return s.HTTPAddr()
 	}
 	return ""
 }
 
-// PortalGRPCAddr is described at PortalAddr.
+// PortalGRPCAddr returns the gRPC address of the portal, or "" before Ready or without that role.
 func (n *Node) PortalGRPCAddr() string {
-	if s := n.portal.current(); s != nil {
+	if s := n.portal.server.Load(); s != nil {
 		return s.GRPCAddr()
 	}
 	return ""
@@ -95,12 +88,13 @@ func (n *Node) newPortal(addr string) (*edge.Server, error) {
 	})...)
 }
 
-// portalServer is how the portal serves. It stops soon: those who only watch do not
-// hold the end of the node up.
+// portalServer configures the portal's server. Its drain timeout is short, so that open pages do
+// not delay the shutdown.
 func (n *Node) portalServer(addr string) edge.Config {
 	host, _, _ := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
-	// Who has to show something is protected by that: other sites do not have it.
+	// With authentication, other websites lack the credentials, so the portal need not check host
+	// names.
 	local := n.auth == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 	pages := portal.Config{Local: local, Hosts: n.cfg.Portal.Hosts}
 	return edge.Config{
@@ -110,7 +104,7 @@ func (n *Node) portalServer(addr string) edge.Config {
 	}
 }
 
-// startPortal begins to serve, and returns when the portal does. It ends with ctx.
+// startPortal starts the portal and returns once it is serving. The portal stops when ctx is done.
 func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *components) error {
 	journal, err := activity.NewJournal(activity.Config{
 		Log: n.cfg.log(), Router: router, MaxTransactions: n.cfg.Portal.MaxTransactions, Logger: n.cfg.Logger,
@@ -139,7 +133,8 @@ func (n *Node) startPortal(ctx context.Context, router *topology.Router, c *comp
 	return nil
 }
 
-// servePortal serves at an address until ctx ends, and returns once it does.
+// servePortal starts a server on addr and returns once it is serving. The server stops when ctx is
+// done.
 func (n *Node) servePortal(ctx context.Context, addr string, c *components) error {
 	server, err := n.newPortal(addr)
 	if err != nil {
@@ -148,16 +143,14 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 	failed := make(chan error, 1)
 	c.Go(func() {
 		err := server.Run(ctx)
-		if err != nil && ctx.Err() != nil { // some page still watched
+		if err != nil && ctx.Err() != nil { // a page was still watching a stream
 			n.cfg.Logger.Debug("the portal did not drain", "error", err)
 		}
 		failed <- err
 	})
 	select {
 	case <-server.Ready():
-		n.portal.mu.Lock()
-		n.portal.server = server
-		n.portal.mu.Unlock()
+		n.portal.server.Store(server)
 		return nil
 	case err := <-failed:
 		server.Close()
@@ -165,11 +158,11 @@ func (n *Node) servePortal(ctx context.Context, addr string, c *components) erro
 	}
 }
 
-// about tells about the platform, and about who asks.
+// about describes the platform and the caller.
 func (n *Node) about(ctx context.Context, router *topology.Router) *adminv1.Portal {
 	p := router.Config()
 	out := &adminv1.Portal{
-		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: n.version(),
+		Application: n.cfg.Application.Name, Platform: p.GetName(), Environment: p.GetEnvironment(), Version: n.versions.Version().GetVersion(),
 		StorageTargets: p.GetStorageTargets(), TraceUrl: n.cfg.Portal.TraceURL, User: author(ctx),
 	}
 	if caller, known := auth.PrincipalFrom(ctx); known {

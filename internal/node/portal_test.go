@@ -79,7 +79,7 @@ func fetch(t *testing.T, n *node.Node, path string, code int) []byte {
 	return body
 }
 
-// await asks until an answer is as wanted.
+// await repeats a request until the response is as expected.
 func await[M proto.Message](t *testing.T, n *node.Node, path string, into M, wanted func(M) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -91,14 +91,13 @@ func await[M proto.Message](t *testing.T, n *node.Node, path string, into M, wan
 		}
 		select {
 		case <-ctx.Done():
-			t.Fatalf("%s: never as wanted: %v", path, into)
+			t.Fatalf("%s: timed out; last response: %v", path, into)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// The portal tells of transactions what they did, step by step, and where each of
-// their records is.
+// The portal shows each step of a transaction and the location of each of its records.
 func TestPortalActivity(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -143,7 +142,7 @@ func TestPortalActivity(t *testing.T) {
 	traded := &adminv1.ListActivityResponse{}
 	ask(t, n, "/v1/activity/transactions?states=committed&concern=character&key=c2&page_size=1", traded)
 	if traded.GetTotal() != 2 || len(traded.GetTransactions()) != 1 {
-		t.Fatalf("of c2 there are %v", traded)
+		t.Fatalf("c2 has %v", traded)
 	}
 
 	trace := &adminv1.TransactionTrace{}
@@ -159,7 +158,7 @@ func TestPortalActivity(t *testing.T) {
 		currency, _ := inner["currency"].(map[string]any)
 		return currency["gold"]
 	}
-	// The last step on each instance has what became of it.
+	// The last step on each instance shows the instance's new value.
 	for _, s := range trace.GetSteps()[2:] {
 		want := map[string][2]string{"c1": {"100", "70"}, "c2": {"100", "130"}}[s.GetKey()]
 		if !s.GetChanged() || fmt.Sprint(gold(s.GetBefore())) != want[0] || fmt.Sprint(gold(s.GetAfter())) != want[1] ||
@@ -191,7 +190,7 @@ func TestPortalActivity(t *testing.T) {
 		return committed == 4 && changes >= 5
 	})
 
-	// Refusals are coded, over both protocols.
+	// Errors carry their codes over both protocols.
 	var failed struct {
 		Code    codes.Code
 		Message string
@@ -212,15 +211,15 @@ func TestPortalActivity(t *testing.T) {
 	gone[0], gone[6], gone[8] = 1, 0x70, 0x80
 	unknown, err := activityClient(t, n).TraceTransaction(t.Context(), &adminv1.TraceTransactionRequest{Id: gone.String()})
 	if err != nil || unknown.GetState() != "unknown" {
-		t.Errorf("a transaction that there never was: %v, %v", unknown, err)
+		t.Errorf("unknown transaction: %v, %v", unknown, err)
 	}
 	if document := fetch(t, n, "/openapi.json", http.StatusOK); !strings.Contains(string(document), "/v1/activity/throughput") || !strings.Contains(string(document), "/v1/platform/status") {
 		t.Error("the API is not described")
 	}
 }
 
-// A portal may be alone; it forgets what it knew when nobody asks, and finds older
-// transactions in the log.
+// A portal can run without other roles. It drops its recent transactions while idle, and finds
+// older ones in the log.
 func TestPortalAlone(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -251,7 +250,7 @@ func TestPortalAlone(t *testing.T) {
 	if trace.GetState() != "committed" || trace.GetSteps()[0].GetKey() != "p0" || trace.GetSteps()[0].GetAfterVersion() != 1 {
 		t.Errorf("the first transaction: %v", trace)
 	}
-	// Databases are shown, too.
+	// It also shows the databases.
 	view := &adminv1.InstanceView{}
 	await(t, p, "/v1/platform/instances/player/p0", view, func(v *adminv1.InstanceView) bool { return v.GetDatabases()[0].GetVersion() == 1 })
 	state := &adminv1.PlatformStatus{}
@@ -260,19 +259,19 @@ func TestPortalAlone(t *testing.T) {
 	})
 }
 
-// Where the usual address is taken, a free one is used; one that was asked for is
-// not exchanged.
+// If the default address is in use, the portal picks a free port. It never replaces an explicit
+// address.
 func TestPortalAddress(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var l net.ListenConfig
 	usual := func(c *node.Config) { c.Roles, c.Portal.HTTP = node.Roles{Portal: true}, "" }
 	taken, err := l.Listen(t.Context(), "tcp", node.DefaultPortalAddr)
-	if err == nil { // else somebody else has it, which is as good
+	if err == nil { // otherwise another process has the port, which works as well
 		defer func() { _ = taken.Close() }()
 	}
 	n := w.withPortal(t, usual)
-	if err != nil && n.PortalAddr() == node.DefaultPortalAddr { // who had it has ended: now this node has it
+	if err != nil && n.PortalAddr() == node.DefaultPortalAddr { // the other process has released the port to this node
 		n = w.withPortal(t, usual)
 	}
 	if n.PortalAddr() == "" || n.PortalAddr() == node.DefaultPortalAddr {
@@ -295,8 +294,7 @@ func TestPortalAddress(t *testing.T) {
 	}
 }
 
-// Pages of other sites get nothing: neither by their own origin, nor by a name that
-// points to this machine.
+// The portal rejects pages of other sites, both cross-origin and through DNS rebinding.
 func TestPortalOtherSites(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

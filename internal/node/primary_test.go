@@ -8,15 +8,16 @@ import (
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/examples/rpg/db"
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/dev/devpostgres"
 	"github.com/rocketcycle/rocketcycle/internal/node"
 	"github.com/rocketcycle/rocketcycle/internal/storage/pg"
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// After a change of partitions the new topics begin with what the primary did not have. If
-// another target, which is behind, becomes the primary, processors wait until it has all that
-// was before: they would read rows of the past, and write them.
+// After a repartition, the new topics start with only the changes that the primary lacked. If a
+// lagging target then becomes the primary, processors must wait until it has applied the earlier
+// generation, or they would load and write back stale rows.
 func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -38,7 +39,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	gold(t, b.client, b.id(0)) // the primary is the same, so it goes on
+	gold(t, b.client, b.id(0)) // the primary is unchanged, so processing continues
 	stopProcessor()
 	stop()
 
@@ -51,7 +52,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer target.Close()
-		lacks, err := node.PrimaryLacks(t.Context(), target, "copy", done.Version.GetConfig())
+		lacks, err := node.AppliedOffsets(target).Missing(t.Context(), "copy", done.Version.GetConfig())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,7 +65,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	next, err := node.New(node.Config{
 		Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true, Edge: true},
 		Logger: slog.New(slog.NewTextHandler(lineWriter(func(line string) {
-			if strings.Contains(line, "the processor waits") && strings.Contains(line, "generation 1 of Concern character") {
+			if strings.Contains(line, "the processor is waiting") && strings.Contains(line, "generation 1 of Concern character") {
 				select {
 				case said <- line:
 				default:
@@ -88,7 +89,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	case line := <-said:
 		t.Log(line)
 	case <-next.Ready():
-		t.Fatal("it reads from a database that has not what was before")
+		t.Fatal("the processor became ready with an incomplete primary")
 	case <-time.After(time.Minute):
 		t.Fatal("nobody was told")
 	}
@@ -96,7 +97,7 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	select {
 	case <-next.Ready():
 	case <-time.After(time.Minute):
-		t.Fatal("it does not go on")
+		t.Fatal("the processor does not resume")
 	}
 	if text := strings.Join(lacks(), ", "); text != "" {
 		t.Errorf("it goes on without %s", text)
@@ -104,9 +105,9 @@ func TestAnotherPrimaryAfterRepartition(t *testing.T) {
 	b.client = client(t, next)
 	b.check(t, dsn)
 
-	// From then on a processor starts without that database as with any other.
-	eventually(t, "the brokers know that it has all", func() bool {
-		lacks, err := node.ToldLacks(t.Context(), w.stream, "copy", done.Version.GetConfig())
+	// From now on, a processor can start while this database is unavailable.
+	eventually(t, "the group offsets are at the end", func() bool {
+		lacks, err := generation.MissingByGroupOffsets(t.Context(), w.stream, "copy", done.Version.GetConfig())
 		return err == nil && len(lacks) == 0
 	})
 	w.cfg = w.cfg.Clone()

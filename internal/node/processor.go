@@ -2,17 +2,23 @@ package node
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/rocketcycle/rocketcycle/internal/base/quantity"
+	"github.com/rocketcycle/rocketcycle/internal/control/configset"
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/edge/tunnel"
 	"github.com/rocketcycle/rocketcycle/internal/engine"
 	"github.com/rocketcycle/rocketcycle/internal/processor"
 	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/concern"
 	"github.com/rocketcycle/rocketcycle/pkg/storage"
 	"github.com/rocketcycle/rocketcycle/pkg/txn"
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
@@ -20,41 +26,56 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// processorRole runs the processor of a node, and replaces it when the partitions change.
+// processorRole holds the node's processor, which is replaced after a repartition or a failure, and
+// the inputs that outlive it.
 type processorRole struct {
-	cfg      *Config
-	targets  map[string]Target
-	presence *presence
-	moves    *moves
-	configs  *configs
-
-	mu  sync.Mutex
-	now *processor.Processor
+	// current is nil while there is no processor.
+	current atomic.Pointer[processor.Processor]
+	pauses  atomic.Pointer[processor.PauseSet]
+	configs atomic.Pointer[concern.ConfigSet]
 }
 
-func (r *processorRole) set(now *processor.Processor) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.now = now
+// ProcessorStatus returns the status of the node's processor. ok is false while there is none.
+func (n *Node) ProcessorStatus() (status processor.Status, ok bool) {
+	if p := n.processors.current.Load(); p != nil {
+		return p.Status(), true
+	}
+	return status, false
 }
 
-func (r *processorRole) get() *processor.Processor {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.now
+// ConfigVersion returns the version of the config Concerns that the node's processor uses. It is 0
+// if none was published, the application has no config Concerns, or the node has no processor.
+func (n *Node) ConfigVersion() uint64 {
+	if s := n.processors.configs.Load(); s != nil {
+		return s.Version
+	}
+	return 0
 }
 
-// settled reports whether the processor has joined its group and serves what
-// it was given.
-func (r *processorRole) settled() bool {
-	now := r.get()
-	return now != nil && now.Settled()
+// ready reports whether the processor has joined its group and serves its partitions.
+func (r *processorRole) ready() bool {
+	p := r.current.Load()
+	return p != nil && p.Settled()
+}
+
+// setPauses tells the processor which partitions are paused and which edges are fenced.
+func (r *processorRole) setPauses(s *registry.State) {
+	var set *processor.PauseSet
+	for _, op := range s.Pauses {
+		if scope := op.GetScope(); scope.GetConcern() != "" {
+			set = set.With(scope.GetConcern(), scope.GetPartition())
+		}
+	}
+	for _, f := range s.Fences {
+		set = set.WithFenced(f.GetEdges())
+	}
+	r.pauses.Store(set)
 }
 
 // owned returns the sorted partitions from which the processor serves direct reads, by topic.
 func (r *processorRole) owned() map[string][]int32 {
 	out := map[string][]int32{}
-	if p := r.get(); p != nil {
+	if p := r.current.Load(); p != nil {
 		for _, tp := range p.ReadsDirectly() {
 			out[tp.Topic] = append(out[tp.Topic], tp.Partition)
 		}
@@ -68,7 +89,7 @@ func (r *processorRole) owned() map[string][]int32 {
 // read reads from the processor's caches. Without a processor, it rejects every key.
 func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answer, error) {
 	answers := make([]tunnel.Answer, len(in.Keys))
-	p := r.get()
+	p := r.current.Load()
 	if p == nil {
 		for i, key := range in.Keys {
 			answers[i].Err = txn.Errorf(errcode.Unavailable, "%s %q is not served by this node now", in.Concern, key).With(errdetail.NotOwner, "true")
@@ -87,54 +108,103 @@ func (r *processorRole) read(ctx context.Context, in tunnel.Read) ([]tunnel.Answ
 
 // submit passes first visits to the processor. Without a processor, it rejects every record.
 func (r *processorRole) submit(ctx context.Context, edge uint64, records ...record.Record) (responses [][]byte, rejected []bool, err error) {
-	if p := r.get(); p != nil {
+	if p := r.current.Load(); p != nil {
 		return p.Submit(ctx, edge, records...)
 	}
 	return nil, slices.Repeat([]bool{true}, len(records)), nil
 }
 
-// serveProcessor makes a processor that goes by one version, and runs it.
-func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) error {
-	router := topology.NewRouter(v.GetConfig())
-	primary := r.cfg.Platform.Primary()
-	if !r.awaitPrimary(ctx, primary, v.GetConfig()) {
+// startProcessor starts the components of the processor role.
+func (n *Node) startProcessor(ctx context.Context, names topology.Names, c *components) {
+	configsLoaded := make(chan struct{})
+	loaded := sync.OnceFunc(func() { close(configsLoaded) })
+	if len(n.cfg.Application.ConfigConcerns) == 0 {
+		loaded()
+	} else {
+		c.supervise(ctx, "config Concerns", func(ctx context.Context) error { return n.followConfigs(ctx, names, loaded) })
+	}
+	c.supervise(ctx, "repartition watch", func(ctx context.Context) error { return n.versions.WatchRepartitions(ctx, n.cfg.log(), names) })
+	c.supervise(ctx, "processor", func(ctx context.Context) error {
+		if !await(ctx, configsLoaded) || !await(ctx, n.member.Announced()) { // pauses are unknown until then
+			return nil
+		}
+		return n.versions.Run(ctx, n.cfg.Logger, n.runProcessor)
+	})
+}
+
+// followConfigs gives the processor each version of the config Concerns, and calls loaded after each.
+func (n *Node) followConfigs(ctx context.Context, names topology.Names, loaded func()) error {
+	var definitions []configset.Definition
+	for _, d := range n.cfg.Application.ConfigConcerns {
+		definitions = append(definitions, configset.Definition(d))
+	}
+	err := configset.Follow(ctx, n.cfg.log(), names, definitions, func(s *configset.State) {
+		var set *concern.ConfigSet
+		for _, name := range slices.Sorted(maps.Keys(s.Sets)) {
+			set = set.With(s.Version, name, s.Sets[name].Instances)
+		}
+		n.processors.configs.Store(set)
+		loaded()
+		n.cfg.Logger.Info("loaded the config Concerns", "version", s.Version)
+	})
+	if err == nil && ctx.Err() == nil {
+		return errors.New("the reader of the config topic stopped unexpectedly")
+	}
+	return err
+}
+
+// runProcessor runs a processor on the topics of one version until ctx is done.
+func (n *Node) runProcessor(ctx context.Context, v *rkcyv1.PlatformVersion) error {
+	name := n.cfg.Platform.Primary().GetName()
+	primary := generation.Primary{Name: name, Database: appliedOffsets(n.targets[name]), Log: n.cfg.log(), Logger: n.cfg.Logger}
+	if !primary.Await(ctx, v.GetConfig(), func() { n.processors.current.Store(nil) }) {
 		return nil
 	}
-	limits := r.cfg.Platform.GetProcessor()
+	p, err := processor.New(n.processorConfig(v))
+	if err != nil {
+		return err
+	}
+	n.processors.current.Store(p)
+	return p.Run(ctx)
+}
+
+func (n *Node) processorConfig(v *rkcyv1.PlatformVersion) processor.Config {
+	router, primary := topology.NewRouter(v.GetConfig()), n.cfg.Platform.Primary()
+	limits := n.cfg.Platform.GetProcessor()
 	names := router.Names()
-	fence := &registry.RepartitionFence{Log: r.cfg.log(), Names: names, State: r.presence.state.Load}
+	fence := &registry.RepartitionFence{Log: n.cfg.log(), Names: names, State: n.member.State}
 	cfg := processor.Config{
-		Stream:         r.cfg.log(),
+		Stream:         n.cfg.log(),
 		Group:          names.ProcessGroup(),
 		ResponseTopic:  names.ResponseTopic(),
-		History:        r.cfg.history() > 0,
+		History:        n.cfg.history() > 0,
 		Router:         router,
-		Loader:         r.targets[primary.GetName()],
+		Loader:         n.targets[primary.GetName()],
 		Workers:        int(limits.GetWorkers()),
 		CacheBytes:     quantity.Size(limits.GetCacheBytes()),
 		BatchMax:       int(limits.GetBatchMax()),
 		HandlerTimeout: quantity.Duration(limits.GetHandlerTimeout()),
-		SessionTimeout: r.cfg.SessionTimeout,
+		SessionTimeout: n.cfg.SessionTimeout,
 		Cooperative:    limits.GetAssignment() == "cooperative",
-		StateRecords:   r.cfg.StateRecords,
-		Now:            r.cfg.Now,
-		ConfigSet:      r.configs.now.Load,
+		StateRecords:   n.cfg.StateRecords,
+		Now:            n.cfg.Now,
+		ConfigSet:      n.processors.configs.Load,
 		Outdated: func(ctx context.Context, announcement int64) (bool, error) {
 			s, err := fence.Decide(ctx, announcement)
-			return err == nil && !sameGenerations(v.GetConfig(), s.Current.GetConfig()), err
+			return err == nil && !generation.Same(v.GetConfig(), s.Current.GetConfig()), err
 		},
 		IdempotencyWindow: func() time.Duration {
-			if s := r.presence.state.Load(); s != nil && s.Current != nil {
+			if s := n.member.State(); s != nil && s.Current != nil {
 				return topology.IdempotencyWindow(s.Current.GetConfig())
 			}
 			return topology.IdempotencyWindow(v.GetConfig())
 		},
 		IdempotencyFilterBytes: quantity.Size(limits.GetIdempotencyFilterBytes()),
-		Pauses:                 r.presence.orders.Load,
-		Logger:                 r.cfg.Logger,
-		TracerProvider:         r.cfg.TracerProvider, MeterProvider: r.cfg.MeterProvider,
+		Pauses:                 n.processors.pauses.Load,
+		Logger:                 n.cfg.Logger,
+		TracerProvider:         n.cfg.TracerProvider, MeterProvider: n.cfg.MeterProvider,
 	}
-	for _, c := range r.cfg.usedConcerns() {
+	for _, c := range n.cfg.usedConcerns() {
 		name := c.Definition.Name
 		cfg.Concerns = append(cfg.Concerns, processor.Served{
 			Definition: c.Definition,
@@ -150,23 +220,17 @@ func (r *processorRole) serveProcessor(ctx context.Context, v *rkcyv1.PlatformVe
 					return record.AppliedOffset{}, err
 				}
 				at := storage.Partition{Concern: name, Generation: published.GetGeneration(), Partition: partition}
-				marks, err := r.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
+				marks, err := n.targets[primary.GetName()].AppliedOffsets(ctx, []storage.Partition{at})
 				return record.AppliedOffset(marks[at]), err
 			},
 			Parent:  c.Mapping.Related,
 			Retired: retiredTopics(v.GetConfig(), names, name),
 		})
 	}
-	p, err := processor.New(cfg)
-	if err != nil {
-		return err
-	}
-	r.set(p)
-	return p.Run(ctx)
+	return cfg
 }
 
-// retiredTopics returns the process topics of the former generations of a
-// Concern.
+// retiredTopics returns the process topics of a Concern's retired generations.
 func retiredTopics(p *rkcyv1.PlatformConfig, names topology.Names, name string) (out []processor.Retired) {
 	c, err := topology.ConcernOf(p, name)
 	if err != nil {

@@ -40,7 +40,7 @@ func pushClient(t *testing.T, n *node.Node) edgev1.PushServiceClient {
 	return edgev1.NewPushServiceClient(conn)
 }
 
-// watch returns the events that there are until the outcome.
+// watch returns the events up to and including the outcome.
 func watch(t *testing.T, n *node.Node, in *edgev1.WatchRequest) ([]*edgev1.TransactionEvent, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -101,8 +101,8 @@ func tradeOf(gold int64) *rpgv1.TradeRequest {
 	}
 }
 
-// Any edge tells the same of a transaction that has ended: at once, and from
-// whichever event on. What was refused is told, too.
+// Every edge returns the same events for a committed or aborted transaction, immediately and from
+// any cursor.
 func TestWatchAfterTheEnd(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -180,8 +180,8 @@ func TestWatchRefusals(t *testing.T) {
 	}
 }
 
-// A watch of what has not ended is told of the end when it comes, and ends with the
-// edge with a code that says to go on elsewhere, where it does.
+// A watch of a running transaction receives its outcome. If the edge stops, the watch ends with a
+// retryable code and can resume at another edge.
 func TestWatchLive(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -204,7 +204,7 @@ func TestWatchLive(t *testing.T) {
 	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || reasonOf(err) != errreason.Reconnect {
 		t.Fatalf("the edge stops: %v", err)
 	}
-	// Nobody runs it yet.
+	// No processor is running yet.
 	in.After = first.GetPosition()
 	rest, err := pushClient(t, n).Watch(t.Context(), in)
 	if err != nil {
@@ -231,7 +231,7 @@ func TestWatchLive(t *testing.T) {
 	}
 }
 
-// wsClient is a client's side of a WebSocket.
+// wsClient is the client side of a WebSocket.
 type wsClient struct{ *websocket.Conn }
 
 func openSocket(t *testing.T, n *node.Node) wsClient {
@@ -274,8 +274,8 @@ func (ws wsClient) receive(t *testing.T) *edgev1.ServerFrame {
 	return f
 }
 
-// Every edge tells every change of an instance, those of others too, and a client
-// that comes back misses none.
+// Every edge delivers every change of an instance, including changes made through other edges. A
+// client that reconnects misses none.
 func TestSubscribe(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

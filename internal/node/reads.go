@@ -23,7 +23,7 @@ func (n *Node) newReads() *reads.Service {
 		Types: types, MaxKeys: processor.MaxReadKeys, MaxAfter: cache.MaxSession,
 		Runner: &n.runner, Peers: n.peers, Database: listDatabase{n.database, n.cfg.Platform}, Logger: n.cfg.Logger,
 		Local: func(ctx context.Context, r tunnel.Read) ([]tunnel.Answer, error) {
-			if p := n.processors.get(); p == nil || !p.Serves(r.Concern) {
+			if p := n.processors.current.Load(); p == nil || !p.Serves(r.Concern) {
 				return nil, nil
 			}
 			return n.processors.read(ctx, r)

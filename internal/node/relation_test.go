@@ -30,7 +30,7 @@ func newCharacter(id, player string) *rpgv1.CreateCharacterRequest {
 	return &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: player, Fullname: "name of " + id}}
 }
 
-// detail returns what the answer to a request that was refused says of itself.
+// detail returns a detail of a request's error.
 func detail(err error, name string) string {
 	for _, d := range status.Convert(err).Details() {
 		if info, ok := d.(*errdetails.ErrorInfo); ok {
@@ -40,7 +40,7 @@ func detail(err error, name string) string {
 	return ""
 }
 
-// rows waits until a query of the database gives what is wanted, as text.
+// rows waits until a query returns the expected text.
 func (w *world) rows(t *testing.T, want, sql string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -68,9 +68,9 @@ func (w *world) rows(t *testing.T, want, sql string) {
 	}
 }
 
-// Of two players that want one name at two edges, one gets it, and nothing is
-// left of the other; a name is free again once its player has another one or is
-// gone. All of it also holds for processors that know of nothing but the log.
+// When two players request the same name at two edges, one gets it and the other leaves no trace. A
+// name becomes free when its player is renamed or deleted. This also holds for processors that
+// restore from the log alone.
 func TestUniqueUsernames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -99,7 +99,7 @@ func TestUniqueUsernames(t *testing.T) {
 		}
 		for _, c := range clients {
 			if _, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: fmt.Sprintf("p%02d-%d", round, 1-won)}); status.Code(err) != codes.NotFound {
-				t.Errorf("who lost the name is there: %v", err)
+				t.Errorf("the player that lost the name exists: %v", err)
 			}
 		}
 		players, names = append(players, fmt.Sprintf("p%02d-%d", round, won)), append(names, name)
@@ -113,7 +113,7 @@ func TestUniqueUsernames(t *testing.T) {
 		if _, err := c.CreatePlayer(t.Context(), newPlayer("q", names[0])); status.Code(err) != codes.AlreadyExists {
 			t.Fatalf("a name that is taken: %v", err)
 		}
-		// A name that was given up is free; one that was taken instead is not.
+		// The old name is free, and the new one is taken.
 		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: players[0], Username: "other"}, UpdateMask: mask("username")}); err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +127,7 @@ func TestUniqueUsernames(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: players[0], Username: names[0]}, UpdateMask: mask("username")}); err != nil {
-			t.Fatalf("the name of who is gone: %v", err)
+			t.Fatalf("name of a deleted player: %v", err)
 		}
 	}
 	check(clients[1])
@@ -139,8 +139,7 @@ func TestUniqueUsernames(t *testing.T) {
 	w.rows(t, strings.Join(players, " "), "SELECT owner FROM player_username ORDER BY value")
 }
 
-// seen returns what a player knows of its characters: id, name, whether it is
-// active.
+// seen returns a player's copy of its characters: their IDs, names and active flags.
 func seen(t *testing.T, c rpgv1.RpgServiceClient, player string) string {
 	t.Helper()
 	p, err := c.ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: player})
@@ -190,7 +189,7 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 	must(a.CreatePlayer(t.Context(), newPlayer("p1", "anna")))
 	must(a.CreatePlayer(t.Context(), newPlayer("p2", "bert")))
 
-	// More than the limit at the same time, at both edges.
+	// Create more characters than the limit allows, concurrently at both edges.
 	made := make([]error, 2*logic.DefaultMaxCharacters)
 	var g sync.WaitGroup
 	for i := range made {
@@ -217,7 +216,7 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 	}
 	first, _, _ := strings.Cut(want[0], ":")
 	second, _, _ := strings.Cut(want[1], ":")
-	// One that exists is told to, although the limit is reached.
+	// Creating an existing character reports that it exists, even at the limit.
 	_, err = a.CreateCharacter(t.Context(), newCharacter(first, "p1"))
 	refused(err, codes.AlreadyExists, first)
 
@@ -225,7 +224,7 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 	if got := seen(t, b, "p1"); !strings.HasPrefix(got, first+":Anna:true, ") {
 		t.Errorf("the player knows %q", got)
 	}
-	// A character moves to a player that exists and has room.
+	// A character can move only to a player that exists and has room.
 	move := func(c rpgv1.RpgServiceClient, id, player string) error {
 		_, err := c.UpdateCharacter(t.Context(), &rpgv1.UpdateCharacterRequest{Character: &rpgv1.Character{Id: id, PlayerId: player}, UpdateMask: mask("player_id")})
 		return err
@@ -242,7 +241,7 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 	_, err = b.DeletePlayer(t.Context(), &rpgv1.DeletePlayerRequest{Id: "p2"})
 	refused(err, codes.FailedPrecondition, "p2")
 
-	// Limits that are published hold from then on.
+	// A newly published limit applies from then on.
 	r, err := configset.PrepareReplace(t.Context(), w.stream, w.cfg.Names(), configset.Definition(limits), []proto.Message{
 		&rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1}, &rpgv1.Limits{Id: "two", MaxCharactersPerPlayer: 2},
 	})
@@ -261,15 +260,15 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 	must(nil, move(a, second, "p2"))
 	refused(move(a, strings.SplitN(want[2], ":", 2)[0], "p2"), codes.FailedPrecondition, "max_characters_per_player is 2")
 
-	// Others find the same, in the log and in the database.
+	// New processors find the same state in the log and in the database.
 	w.rows(t, "p1 p2", "SELECT id FROM player WHERE rkcy_related IS NOT NULL ORDER BY id")
 	stopOne()
 	stopTwo()
 	again, _ := w.startApplication(t, app, node.AllRoles())
 	c := client(t, again)
 	two2 := first + ":Anna:true, " + want[1]
-	if want[1] < first { // never: they are in order
-		t.Fatal("the characters are in disorder")
+	if want[1] < first { // cannot happen: they are sorted
+		t.Fatal("the characters are not sorted")
 	}
 	if got := seen(t, c, "p2"); got != two2 {
 		t.Errorf("after a restart p2 knows %q, want %q", got, two2)
@@ -291,8 +290,8 @@ func TestPlayersKnowTheirCharacters(t *testing.T) {
 
 func mask(paths ...string) *fieldmaskpb.FieldMask { return &fieldmaskpb.FieldMask{Paths: paths} }
 
-// A name counts that a row had before the platform was there, in whatever form. Its player
-// can give it up like any other.
+// A name in a row that predates the platform is reserved, in any spelling. Its player can release
+// it like any other name.
 func TestUsernamesOfRowsThatWereThere(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -300,7 +299,7 @@ func TestUsernamesOfRowsThatWereThere(t *testing.T) {
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
 	if _, err := c.CreatePlayer(t.Context(), newPlayer("p", "zoe")); status.Code(err) != codes.AlreadyExists {
-		t.Errorf("a name that a row has: %v", err)
+		t.Errorf("name of an existing row: %v", err)
 	}
 	if _, err := c.UpdatePlayer(t.Context(), &rpgv1.UpdatePlayerRequest{Player: &rpgv1.Player{Id: "old", Username: "other"}, UpdateMask: mask("username")}); err != nil {
 		t.Fatal(err)

@@ -24,28 +24,28 @@ import (
 
 var everyPoint = flag.Bool("repartition.all", false, "kill who changes partitions at every point, not only at three")
 
-// childConfig tells a process that a test has started what to do, in envChild.
+// childConfig configures a child process of a test. It is passed in envChild.
 type childConfig struct {
 	Platform   platformfile.Config
 	Partitions int
 	Point      failpoint.Name
-	// Processor: be one, until somebody kills it.
+	// Processor makes the child run a processor until it is killed.
 	Processor bool
-	// Deaf: be one that takes in nothing of the platform topic any more once it serves,
-	// until it ends by itself, with deafExit.
+	// Deaf makes the child run a processor that stops reading the platform topic once it is ready.
+	// It exits with deafExit when it detects that.
 	Deaf bool
 }
 
-// deafExit is how a deaf process of a test ends.
+// deafExit is the exit code of a deaf child.
 const deafExit = 42
 
 const envChild = "RKCY_TEST_REPARTITION"
 
-// TestRepartitionChild is what such a process runs.
+// TestRepartitionChild is the body of a child process.
 func TestRepartitionChild(t *testing.T) {
 	text := os.Getenv(envChild)
 	if text == "" {
-		return // not one
+		return // not a child
 	}
 	var c childConfig
 	if err := json.Unmarshal([]byte(text), &c); err != nil {
@@ -56,7 +56,7 @@ func TestRepartitionChild(t *testing.T) {
 		beDeaf(t, w)
 	}
 	if c.Processor {
-		// What it leaves open is over well before the change of partitions gives up.
+		// Whatever the child leaves open expires well before the repartition times out.
 		if _, _, err := w.startConfig(t, node.Config{
 			Application: application(), Platform: w.cfg, Roles: node.Roles{Processor: true}, SendTimeout: 3 * time.Second,
 		}); err != nil {
@@ -75,12 +75,12 @@ func TestRepartitionChild(t *testing.T) {
 	t.Fatalf("%s was not reached: %v", c.Point, err)
 }
 
-// beDeaf is a processor whose watch of the platform topic hangs.
+// beDeaf runs a processor whose watch of the platform topic hangs.
 func beDeaf(t *testing.T, w *world) {
 	t.Helper()
 	_, ended := w.launch(t, node.Roles{Processor: true})
 	failpoint.Set(failpoint.PlatformRead, 1, func() { select {} })
-	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition && strings.Contains(err.Error(), "does not know what is published") {
+	if err := <-ended; txn.CodeOf(err) == errcode.FailedPrecondition && strings.Contains(err.Error(), "may have missed versions or pauses") {
 		os.Exit(deafExit)
 	} else {
 		t.Fatal(err)
@@ -112,8 +112,8 @@ func (w *world) version(t *testing.T) uint64 {
 	return v.GetVersion()
 }
 
-// Whoever changes the partitions dies at some point: before the switch nothing has
-// happened, and it can be done again; after it, it is done.
+// The repartitioning process is killed at several points. Before the switch, nothing has changed
+// and it can be repeated. After the switch, the repartition is complete.
 func TestRepartitionKilled(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -143,7 +143,7 @@ func TestRepartitionKilled(t *testing.T) {
 		case !p.done && now != before:
 			t.Errorf("%s: version %d after %d", p.at, now, before)
 		case !p.done && i == 0:
-			// By themselves.
+			// The processors resume without help.
 			b.progress(t, 20)
 		}
 		if !p.done {
@@ -152,7 +152,7 @@ func TestRepartitionKilled(t *testing.T) {
 				t.Fatalf("%s: once more: %v", p.at, err)
 			}
 			if done.Pause == 0 {
-				t.Errorf("%s: done once more, without a pause", p.at)
+				t.Errorf("%s: the repeated repartition reports no pause", p.at)
 			}
 		}
 		b.progress(t, 50)
@@ -162,8 +162,7 @@ func TestRepartitionKilled(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// A processor that is killed while the partitions change is waited for until its
-// session ends.
+// If a processor is killed during a repartition, the repartition waits for its session to expire.
 func TestRepartitionProcessorKilled(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -192,8 +191,8 @@ func TestRepartitionProcessorKilled(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// While the database is not written, what it lacks goes along, and arrives in
-// order in the end.
+// Changes that the database has not applied are carried over to the new topics, and eventually
+// arrive in order.
 func TestRepartitionWithoutStorage(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -209,7 +208,7 @@ func TestRepartitionWithoutStorage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if done.Moved["character"].Changes < b.characters {
-			t.Errorf("%d changes were taken along, but nothing was persisted of %d characters", done.Moved["character"].Changes, b.characters)
+			t.Errorf("%d changes were carried over, although none of %d characters was persisted", done.Moved["character"].Changes, b.characters)
 		}
 		b.progress(t, 50)
 	}
@@ -220,7 +219,7 @@ func TestRepartitionWithoutStorage(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// historyOf checks that a character's history is whole over all generations.
+// historyOf checks that a character's history is complete across all generations.
 func (b *bank) historyOf(t *testing.T, w *world, character int, generations uint32) {
 	t.Helper()
 	v, err := registry.Current(t.Context(), w.stream, w.cfg.Names())

@@ -25,7 +25,7 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// lateEdge is a client of transactions that goes by an old version for ever.
+// lateEdge is a transaction client that never updates its platform version.
 func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclient.Client {
 	t.Helper()
 	router := topology.NewRouter(version.GetConfig())
@@ -57,8 +57,8 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 	return c
 }
 
-// An edge that has not heard of a new number of partitions is served all the same:
-// what it appends to old topics is passed on, keys of idempotency included.
+// An edge that has missed a repartition is still served: its records in the retired topics are
+// forwarded with their idempotency keys.
 func TestRepartitionLateEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -90,7 +90,7 @@ func TestRepartitionLateEdge(t *testing.T) {
 			}
 			b.funds[i].Add(1)
 		}
-		// A repeat finds what the first one did.
+		// A repeated request gets the result of the first.
 		for range 2 {
 			if _, err := fund(1, "once"); err != nil {
 				t.Fatal(err)
@@ -101,8 +101,8 @@ func TestRepartitionLateEdge(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// What waits for the database is too much to be taken along: the change is refused,
-// nothing of it has happened, and the old partitions go on.
+// If the unapplied changes are too large to carry over, the repartition fails without effect and
+// processing continues on the old partitions.
 func TestRepartitionTooMuch(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -152,8 +152,8 @@ func TestRepartitionTooMuch(t *testing.T) {
 	b.check(t, w.cfg.GetStorage().GetTargets()[0].GetDsn())
 }
 
-// A version record that arrives after processors have resumed on the old partitions must not count:
-// the new partitions lack the transactions since.
+// A version record that arrives after processors have resumed on the old partitions must be
+// ignored, because the new partitions lack the later transactions.
 func TestRepartitionIgnoresLateVersion(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

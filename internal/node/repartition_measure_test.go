@@ -15,8 +15,8 @@ import (
 
 var repartitionInstances = flag.Int("repartition.instances", 0, "measure the pause with so many characters, by hand")
 
-// TestRepartitionPause measures the longest time that a caller waits, with a load
-// on all instances. It says so, and asserts nothing about it.
+// TestRepartitionPause logs the longest wait of a caller under load on all instances. It asserts
+// nothing about the result.
 func TestRepartitionPause(t *testing.T) {
 	if *repartitionInstances == 0 {
 		t.Log("by hand: -repartition.instances 100000")
@@ -25,7 +25,7 @@ func TestRepartitionPause(t *testing.T) {
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
 	c := client(t, n)
-	if _, err := w.repartition(t, t.Context(), 4); err != nil { // a world begins with two
+	if _, err := w.repartition(t, t.Context(), 4); err != nil { // a world starts with two
 		t.Fatal(err)
 	}
 	var next atomic.Int64
@@ -34,7 +34,7 @@ func TestRepartitionPause(t *testing.T) {
 		wg.Go(func() {
 			for from := next.Add(10) - 9; from <= int64(*repartitionInstances); from = next.Add(10) - 9 {
 				for i := from; i < from+10; i++ {
-					if i%10 == 1 { // ten characters a player
+					if i%10 == 1 { // ten characters per player
 						if _, err := c.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: fmt.Sprint("p", (i-1)/10), Username: fmt.Sprint("player", i)}}); err != nil {
 							t.Error(err)
 							return
@@ -72,7 +72,7 @@ func TestRepartitionPause(t *testing.T) {
 		})
 	}
 	for _, partitions := range []int{8, 3} {
-		time.Sleep(2 * time.Second) // a measurement: the load settles
+		time.Sleep(2 * time.Second) // let the load stabilize before measuring
 		before := time.Duration(longest.Swap(0))
 		done, err := w.repartition(t, t.Context(), partitions)
 		if err != nil {

@@ -19,8 +19,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// The pause that is told ends when processors work on every partition, also where
-// nobody asks for anything; what is paused is not waited for.
+// The reported pause ends when processors have resumed every partition, including idle ones. Paused
+// partitions are not waited for.
 func TestRepartitionResumed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -30,7 +30,7 @@ func TestRepartitionResumed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer admin.Close()
-	// positions says on how many partitions of a Concern somebody works.
+	// positions returns the number of a Concern's partitions that a processor has resumed.
 	positions := func(p *rkcyv1.PlatformConfig, name string) (n, of int) {
 		t.Helper()
 		c, err := topology.ConcernOf(p, name)
@@ -83,12 +83,12 @@ func TestRepartitionResumed(t *testing.T) {
 		t.Errorf("processors work on %d partitions that are paused", n)
 	}
 	if text := strings.Join(told, "; "); strings.Contains(text, "no processor works") || done.Pause <= 0 {
-		t.Errorf("what is paused was waited for: %s", text)
+		t.Errorf("the repartition waited for paused partitions: %s", text)
 	}
 }
 
-// The number of a partition means other keys after a change, so a pause of one would stop
-// others. What is paused can be resumed, whether the platform still has it or not.
+// A repartition is rejected while a single partition is paused, because that partition number would
+// then cover other keys. A pause can be lifted even if its partition no longer exists.
 func TestRepartitionPausedPartition(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -106,15 +106,15 @@ func TestRepartitionPausedPartition(t *testing.T) {
 	}
 	_, err = w.repartition(t, t.Context(), 1)
 	if txn.CodeOf(err) != errcode.FailedPrecondition || !strings.Contains(err.Error(), "partition 1 of Concern character is paused by test") {
-		t.Errorf("a paused partition goes: %v", err)
+		t.Errorf("repartition with a paused partition: %v", err)
 	}
-	// A previous change, or one that met a pause on its way, may have left them.
+	// An earlier repartition, or one that raced with a pause, can leave such pauses behind.
 	less := proto.CloneOf(v.GetConfig())
 	less.StorageTargets = []string{"other"}
 	less.Concerns = slices.DeleteFunc(less.GetConcerns(), func(c *rkcyv1.ConcernConfig) bool { return c.GetName() == "character" })
 	former := w.admin(less)
 	if _, err := former.Pause(t.Context(), partition); txn.CodeOf(err) != errcode.InvalidArgument {
-		t.Errorf("what is not there is paused: %v", err)
+		t.Errorf("pausing a partition that does not exist: %v", err)
 	}
 	for left, what := range []*adminv1.PauseRequest{target, partition} {
 		if paused, err := former.Resume(t.Context(), what); err != nil || len(paused.GetPauses()) != 1-left {

@@ -20,6 +20,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/control/registry"
 	"github.com/rocketcycle/rocketcycle/internal/control/repartition"
 	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
 	"github.com/rocketcycle/rocketcycle/internal/dev/audit"
 	"github.com/rocketcycle/rocketcycle/internal/kafka"
 	"github.com/rocketcycle/rocketcycle/internal/node"
@@ -28,8 +29,7 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// concerns changes every Concern in the file. Nodes that run keep what they were
-// started with.
+// concerns modifies every Concern in the platform file. Running nodes keep their own copy.
 func (w *world) concerns(change func(*platformv1.Concern)) {
 	w.cfg = w.cfg.Clone()
 	for _, c := range w.cfg.Concerns {
@@ -42,7 +42,7 @@ func (w *world) partitions(n int) {
 	w.concerns(func(c *platformv1.Concern) { c.Partitions = new(int32(n)) })
 }
 
-// prepare returns the update that changes it.
+// prepare returns the update for a repartition.
 func (w *world) prepare(t *testing.T, ctx context.Context, n int) *rollout.Update {
 	t.Helper()
 	w.partitions(n)
@@ -60,12 +60,12 @@ func (w *world) repartition(t *testing.T, ctx context.Context, n int) (*repartit
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return done, err
 		}
-		t.Logf("the machine is slow, so it is tried again: %v", err) // nothing was changed
+		t.Logf("retrying on a slow machine: %v", err) // nothing was changed
 	}
 }
 
-// bank is a load whose every effect is accounted for: trades keep the sum, each
-// fund adds one.
+// bank is a load whose effects can be verified: a trade preserves the total, and each fund adds
+// one.
 type bank struct {
 	client     rpgv1.RpgServiceClient
 	characters int
@@ -97,7 +97,7 @@ func newBank(t *testing.T, c rpgv1.RpgServiceClient, characters int) *bank {
 
 func (b *bank) id(i int) string { return fmt.Sprint("c", i) }
 
-// run works until ctx ends. What it does it waits for.
+// run generates load until ctx is done. It waits for the outcome of each request.
 func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	for n := range clients {
 		rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // a test
@@ -133,15 +133,15 @@ func (b *bank) run(ctx context.Context, t *testing.T, clients int) {
 	}
 }
 
-// progress waits until the load has got on.
+// progress waits until the load has made progress.
 func (b *bank) progress(t *testing.T, n int64) {
 	t.Helper()
 	want := b.done.Load() + n
 	b.until(t, fmt.Sprint(n, " more transactions"), func() bool { return b.done.Load() >= want })
 }
 
-// until waits for what the load brings about, however slow the machine is, unless the
-// load stands still.
+// until waits for a condition that the load brings about. It fails only if the load stalls, so a
+// slow machine is no problem.
 func (b *bank) until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	done, end := int64(-1), time.Time{}
@@ -150,14 +150,14 @@ func (b *bank) until(t *testing.T, what string, ok func() bool) {
 		case now != done:
 			done, end = now, time.Now().Add(time.Minute)
 		case time.Now().After(end):
-			t.Fatal("the load stands still, and never: " + what)
+			t.Fatal("the load stalled while waiting for: " + what)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// check compares what every character has, here and in the database, with what
-// was acknowledged.
+// check compares each character's gold, at the edge and in the database, with the acknowledged
+// requests.
 func (b *bank) check(t *testing.T, dsn string) {
 	t.Helper()
 	sum, want := int64(0), int64(b.characters*startGold)
@@ -175,7 +175,7 @@ func (b *bank) check(t *testing.T, dsn string) {
 		t.Fatal(err)
 	}
 	defer func() { _ = conn.Close(context.Background()) }()
-	eventually(t, "the database has what the platform has", func() bool {
+	eventually(t, "the database has caught up", func() bool {
 		for i := range have {
 			var row string
 			err := conn.QueryRow(t.Context(), `SELECT row_to_json(t)::text FROM "character" t WHERE id = $1`, b.id(i)).Scan(&row)
@@ -194,8 +194,8 @@ func (b *bank) check(t *testing.T, dsn string) {
 	})
 }
 
-// More and fewer partitions while the platform works: nothing is lost or
-// doubled, every request gets its answer, and the database has it all.
+// Partitions are added and removed under load. Nothing is lost or duplicated, every request gets a
+// response, and the database receives every change.
 func TestRepartition(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -231,7 +231,8 @@ func TestRepartition(t *testing.T) {
 		}
 	}
 
-	// The old topics go, but not at once; changes are kept for ever.
+	// Retired topics are deleted after a grace period. Storage topics stay, because their retention
+	// is unlimited.
 	admin, err := kafka.NewAdmin(w.stream)
 	if err != nil {
 		t.Fatal(err)
@@ -240,7 +241,7 @@ func TestRepartition(t *testing.T) {
 	old := map[string]bool{"process.0001": false, "process.0002": false, "state.0001": false, "state.0002": false, "storage.0001": true, "storage.0002": true, "process.0003": true}
 	exist := func(after time.Duration, targets ...string) map[string]bool {
 		t.Helper()
-		if err := n.RemoveRetired(t.Context(), admin, version.GetConfig(), targets, time.Now().Add(after)); err != nil {
+		if err := n.Maintenance(admin, topology.NewRouter(version.GetConfig())).DeleteRetired(t.Context(), version.GetConfig(), targets, time.Now().Add(after)); err != nil {
 			t.Fatal(err)
 		}
 		topics, err := admin.Topics(t.Context())
@@ -266,7 +267,7 @@ func TestRepartition(t *testing.T) {
 	eventually(t, "the old topics are removed", func() bool { return maps.Equal(exist(2*time.Hour, "main"), old) })
 }
 
-// Nobody changes partitions by the way.
+// An ordinary update must not change the number of partitions.
 func TestRepartitionRefusedByApply(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)

@@ -11,8 +11,7 @@ import (
 	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
 )
 
-// Of two operators who change partitions at the same time one wins, and the other is
-// told.
+// Of two concurrent repartitions, one succeeds and the other returns an error.
 func TestRepartitionByTwo(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -35,9 +34,9 @@ func TestRepartitionByTwo(t *testing.T) {
 			case err == nil:
 				won++
 			case txn.CodeOf(err) != errcode.Aborted:
-				t.Errorf("one was told %v", err)
+				t.Errorf("one repartition failed with %v", err)
 			default:
-				t.Logf("one was told %v", err)
+				t.Logf("one repartition failed with %v", err)
 			}
 		}
 		if now := w.version(t); won != 1 || now != before+1 {
@@ -49,7 +48,7 @@ func TestRepartitionByTwo(t *testing.T) {
 	}
 }
 
-// Who finds that somebody else has begun gives up, and tells no processor to stop.
+// A repartition that finds another one in progress gives up without stopping any processor.
 func TestRepartitionAnnouncedLate(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -60,12 +59,12 @@ func TestRepartitionAnnouncedLate(t *testing.T) {
 	_, err := node.RepartitionLate(t.Context(), w.stream, w.cfg, first, "first", func() {
 		for _, late := range []*rollout.Update{same, other} {
 			if _, err := repartition.Run(t.Context(), w.stream, w.cfg, late, "late", func(string) {}); txn.CodeOf(err) != errcode.Aborted {
-				t.Errorf("who began later: %v", err)
+				t.Errorf("second repartition: %v", err)
 			}
 		}
 	})
 	if err != nil {
-		t.Errorf("who began first: %v", err)
+		t.Errorf("first repartition: %v", err)
 	}
 	state, err := registry.Read(t.Context(), w.stream, w.cfg.Names())
 	if err != nil {
@@ -73,7 +72,7 @@ func TestRepartitionAnnouncedLate(t *testing.T) {
 	}
 	for _, op := range state.Operations {
 		if op.GetAuthor() != "first" && op.GetAction() == registry.ActionRepartition {
-			t.Errorf("who came too late has announced %v", op)
+			t.Errorf("the second repartition announced %v", op)
 		}
 	}
 	if now := w.version(t); now != before+1 {

@@ -36,7 +36,7 @@ import (
 type lossyWorld struct {
 	*world
 	t            *testing.T
-	steward      *node.Node
+	leader       *node.Node
 	client       rpgv1.RpgServiceClient
 	operator     *admin.Service
 	kafka        *kafka.Admin
@@ -74,7 +74,7 @@ func newLossyWorld(t *testing.T) *lossyWorld {
 			return s.Partitions == 0 || s.Restoring > 0
 		})
 	})
-	w.steward, w.client = nodes[0], client(t, nodes[0])
+	w.leader, w.client = nodes[0], client(t, nodes[0])
 	w.payer, w.payee = keyInPartition("a", 0), keyInPartition("b", 1)
 	if _, err := audit.Call(t.Context(), w.client.CreatePlayer, &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "p", Username: "anna"}}); err != nil {
 		t.Fatal(err)
@@ -181,7 +181,9 @@ func (w *lossyWorld) awaitHealthy() {
 	eventually(w.t, "the status has no problems", func() bool { return w.problems() == "" })
 }
 
-func (w *lossyWorld) maintain() { w.steward.Chores(w.kafka, w.operator.Router)(w.t.Context()) }
+func (w *lossyWorld) maintain() {
+	w.leader.Maintenance(w.kafka, w.operator.Router).Round(w.t.Context(), 1)
+}
 
 // resolve requires that a resolution has the given result, or is rejected with an error that contains it.
 func (w *lossyWorld) resolve(id, choice, want string) {

@@ -32,8 +32,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// cleaningBroker returns the address of a broker that deletes what it may at once:
-// an Apache Kafka if tests use one, else an embedded broker with a folder.
+// cleaningBroker returns the address of a broker that cleans its logs eagerly: Apache Kafka if the
+// tests use it, and otherwise an embedded broker with a data directory.
 func cleaningBroker(t *testing.T) string {
 	t.Helper()
 	if os.Getenv(kafkatest.EnvKafka) == "" {
@@ -56,7 +56,7 @@ func cleaningBroker(t *testing.T) string {
 	return k.Bootstrap()
 }
 
-// topicSizes asks a broker how many bytes the largest partition of each topic has.
+// topicSizes returns the size in bytes of each topic's largest partition.
 func topicSizes(t *testing.T, bootstrap string) map[string]int64 {
 	t.Helper()
 	c, err := kgo.NewClient(kgo.SeedBrokers(bootstrap))
@@ -81,12 +81,12 @@ func topicSizes(t *testing.T, bootstrap string) map[string]int64 {
 	return out
 }
 
-// segment is the smallest that Apache Kafka takes.
+// segment is the smallest segment size that Apache Kafka accepts.
 const segment = 1 << 20
 
-// No topic grows without bound, and nothing is deleted that a target or a takeover
-// needs: under load, with brokers that clean small segments all the time, while a
-// storage target is not written for a while, and processors come and go.
+// No topic grows without bound, and no record that a target or a takeover needs is deleted. The
+// test runs under load, with brokers that constantly clean small segments, a storage target that is
+// stopped for a while, and processors that start and stop.
 func TestRetention(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: needs tens of thousands of transactions")
@@ -123,8 +123,8 @@ func TestRetention(t *testing.T) {
 	for _, spec := range topology.Topics(version.GetConfig()) {
 		small[spec.Name] = map[string]string{"segment.bytes": fmt.Sprint(segment), "segment.ms": "1000"}
 		if spec.Name == names.ResponseTopic() {
-			// Answers count as old from when they were made, and can be read once their Kafka
-			// transaction has ended, which takes seconds on a busy machine.
+			// A response's age counts from its creation, but it becomes readable only when its
+			// Kafka transaction ends, which takes seconds on a busy machine.
 			small[spec.Name]["retention.ms"] = "10000"
 		}
 	}
@@ -143,7 +143,7 @@ func TestRetention(t *testing.T) {
 	edge, stopEdge := start(node.Roles{Edge: true})
 	_, stopMain := start(node.Roles{Storage: true}, "main")
 	_, stopCopy := start(node.Roles{Storage: true}, "copy")
-	// Two of them, so that holds are told through the log.
+	// With two processors, markers go through the log.
 	janitor, stopProcessor := start(node.Roles{Processor: true})
 	_, stopOther := start(node.Roles{Processor: true})
 	b := newBank(t, client(t, edge), 40)
@@ -152,7 +152,7 @@ func TestRetention(t *testing.T) {
 	b.run(load, t, 48)
 
 	// Two days later.
-	trim := func() { janitor.Trim(t.Context(), admin, router, time.Now().Add(48*time.Hour)) }
+	trim := func() { janitor.Maintenance(admin, router).TrimTopics(t.Context(), time.Now().Add(48*time.Hour)) }
 	at := func(kind func(string) string) record.TopicPartition {
 		return record.TopicPartition{Topic: kind("character")}
 	}
@@ -186,11 +186,12 @@ func TestRetention(t *testing.T) {
 			}
 			return true
 		})
-		b.progress(t, 1) // it works meanwhile
+		b.progress(t, 1) // the load continues meanwhile
 		t.Logf("%s: %v", what, sizes)
 	}
 
-	// A target is away: the others' topics are short, and what it lacks stays.
+	// While a target is stopped, the changes that it lacks are kept and the other topics stay
+	// short.
 	stopCopy()
 	copyAt := func() int64 {
 		t.Helper()
@@ -202,20 +203,20 @@ func TestRetention(t *testing.T) {
 	}
 	position := copyAt()
 	b.until(t, "more changes than a takeover reads", func() bool { return ends()[changes] > position+13_000 })
-	b.until(t, "much in the state topic", func() bool { return ends()[state] > 3_000 })
+	b.until(t, "the state topic has grown", func() bool { return ends()[state] > 3_000 })
 	bounded("while a target is away", names.ProcessTopic("character"), names.StateTopic("character"), names.ResponseTopic())
 	if low := lows(); low[changes] > copyAt() || low[process] == 0 || low[state] == 0 {
-		t.Errorf("the logs begin at %v; the target that is away is at %d", low, copyAt())
+		t.Errorf("the logs begin at %v; the stopped target is at %d", low, copyAt())
 	}
 
-	// Another processor takes over, from logs that were shortened.
+	// Another processor takes over from the trimmed logs.
 	next, stopNext := start(node.Roles{Processor: true})
 	stopProcessor()
 	janitor = next
 	stopOther()
 	b.progress(t, 500)
 
-	// The target comes back, and then its records go, but for those that a takeover
+	// Once the target has caught up, its records are deleted, except for the margin that a takeover
 	// reads.
 	_, stopCopy = start(node.Roles{Storage: true}, "copy")
 	eventually(t, "the target catches up", func() bool { return ends()[changes]-copyAt() < 5_000 })
@@ -235,7 +236,7 @@ func TestRetention(t *testing.T) {
 	stop()
 	b.wg.Wait()
 
-	// What waits while nobody serves is not deleted, however old it is.
+	// Unprocessed requests are never deleted, however old they are.
 	stopNext()
 	var answered atomic.Int64
 	const waiting = 10
@@ -260,7 +261,7 @@ func TestRetention(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the requests are in the log", func() bool {
-		n := 0 // of records, several of which may share an offset
+		n := 0 // counts records, several of which may share an offset
 		for _, tp := range both {
 			if _, err := reader.ReadTo(t.Context(), tp, max(done[tp], 0), func(record.Record) error { n++; return nil }); err != nil {
 				t.Fatal(err)
@@ -283,7 +284,7 @@ func TestRetention(t *testing.T) {
 		t.Errorf("%d of %d requests were answered", answered.Load(), waiting)
 	}
 
-	// From empty caches: cache, log and databases have the same.
+	// With empty caches, the processors, the log and the databases still agree.
 	for _, target := range w.cfg.GetStorage().GetTargets() {
 		b.check(t, target.GetDsn())
 	}
@@ -294,8 +295,8 @@ func TestRetention(t *testing.T) {
 	stopCopy()
 }
 
-// sameEverywhere compares the log, as the last change of each character or the row
-// that lies behind it, with the rows of every target.
+// sameEverywhere checks that the rows of every target match each character's last change in the
+// log, or its row if the log has none.
 func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	t.Helper()
 	targets := map[string]node.Target{}
@@ -324,8 +325,8 @@ func (b *bank) sameEverywhere(t *testing.T, w *world, router *topology.Router) {
 	}
 }
 
-// Settings by which the brokers would delete otherwise are put right, and that is
-// written down; others are the operators' own.
+// Settings that affect deletion are restored, with an audit entry. Other settings are left to
+// operators.
 func TestSettingsAreRestored(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -344,15 +345,15 @@ func TestSettingsAreRestored(t *testing.T) {
 	if err := admin.AlterTopics(t.Context(), map[string]map[string]string{topic: {"retention.ms": "1000", "segment.ms": "60000"}}); err != nil {
 		t.Fatal(err)
 	}
-	drifted := func(want map[string]string) { // brokers need a moment to know what was changed
+	drifted := func(want map[string]string) { // brokers apply a change asynchronously
 		eventually(t, fmt.Sprintf("the drift is %v", want), func() bool {
 			drift, err := rollout.Drift(t.Context(), admin, v.GetConfig())
 			return err == nil && len(drift) == min(len(want), 1) && maps.Equal(drift[topic], want)
 		})
 	}
 	drifted(map[string]string{"retention.ms": "-1"})
-	for range 2 { // the second time there is nothing to do
-		if err := n.Restore(t.Context(), admin, router); err != nil {
+	for range 2 { // the second round has nothing to do
+		if err := n.Maintenance(admin, router).RestoreSettings(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		drifted(nil)
@@ -394,7 +395,7 @@ func TestGroupOffsetsExpire(t *testing.T) {
 		eventually(t, "the group is deleted", func() bool { return admin.DeleteGroups(t.Context(), []string{group}) == nil })
 	}
 	if _, err := w.repartition(t, t.Context(), 3); err == nil || !strings.Contains(err.Error(), "start the storage worker") {
-		t.Errorf("a change of partitions that cannot tell which changes to move: %v", err)
+		t.Errorf("repartition that cannot determine the unapplied changes: %v", err)
 	}
 	w.partitions(2)
 	n, _ = w.start(t, node.Roles{Edge: true, Processor: true})
@@ -428,7 +429,7 @@ func TestJournalsAreTrimmedToCheckpoints(t *testing.T) {
 	load, stop := context.WithCancel(t.Context())
 	defer stop()
 	b.run(load, t, 2)
-	trim := first.JournalTrimmer(admin, router)
+	trim := first.Maintenance(admin, router).TrimJournals
 	b.until(t, "a journal is trimmed", func() bool {
 		if err := trim(t.Context()); err != nil {
 			t.Fatal(err)

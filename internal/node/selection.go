@@ -11,8 +11,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// clientID names this process to the brokers, so that who owns a partition can
-// be told.
+// clientID returns the Kafka client ID of this process, from which operators can tell which process
+// owns a partition.
 func clientID(application string) string {
 	host, err := os.Hostname()
 	if err != nil {
@@ -21,8 +21,8 @@ func clientID(application string) string {
 	return fmt.Sprintf("%s@%s:%d", application, host, os.Getpid())
 }
 
-// usedConcerns returns the Concerns that the node's processor and storage
-// workers serve, in the order of the application.
+// usedConcerns returns the Concerns that the node's processor and storage workers serve, in the
+// application's order.
 func (c Config) usedConcerns() []Concern {
 	if len(c.Concerns) == 0 {
 		return c.Application.AllConcerns()
@@ -41,6 +41,14 @@ func (c Config) usedConcerns() []Concern {
 	return slices.DeleteFunc(c.Application.AllConcerns(), func(k Concern) bool { return !wanted[k.Definition.Name] })
 }
 
+// concernNames returns the names of usedConcerns.
+func (c Config) concernNames() (names []string) {
+	for _, k := range c.usedConcerns() {
+		names = append(names, k.Definition.Name)
+	}
+	return names
+}
+
 // writtenTargets returns the targets that the node's storage workers write to, in
 // the order of the platform file.
 func (c Config) writtenTargets() []*platformv1.Target {
@@ -57,8 +65,8 @@ func (c Config) writtenTargets() []*platformv1.Target {
 // writes reports whether the node's storage workers write to a target.
 func (c Config) writes(t *platformv1.Target) bool { return slices.Contains(c.writtenTargets(), t) }
 
-// usedTargets returns the targets that any role of the node talks to: a
-// processor reads from the primary, an edge needs none.
+// usedTargets returns the targets that the node needs: those that it writes to, and the primary if
+// it runs a processor.
 func (c Config) usedTargets() []*platformv1.Target {
 	used := map[string]bool{}
 	for _, t := range c.writtenTargets() {
@@ -70,9 +78,9 @@ func (c Config) usedTargets() []*platformv1.Target {
 	return slices.DeleteFunc(slices.Clone(c.Platform.GetStorage().GetTargets()), func(t *platformv1.Target) bool { return !used[t.GetName()] })
 }
 
-// shownTargets returns those, and for an edge and a portal also the others whose address is
-// known: they show what is in them.
-func (c Config) shownTargets() []*platformv1.Target {
+// openedTargets returns usedTargets and, for an edge or a portal, every other target that has an
+// address, so that its contents can be shown.
+func (c Config) openedTargets() []*platformv1.Target {
 	used := map[string]bool{}
 	for _, t := range c.usedTargets() {
 		used[t.GetName()] = true
@@ -82,7 +90,7 @@ func (c Config) shownTargets() []*platformv1.Target {
 	})
 }
 
-// checkServers reports missing addresses of servers that the node needs.
+// checkServers returns an error if a server that the node needs has no address.
 func (c Config) checkServers() error {
 	used := map[string]bool{}
 	for _, t := range c.usedTargets() {
@@ -97,7 +105,7 @@ func (c Config) checkServers() error {
 	return c.Platform.CheckServers(unused...)
 }
 
-// checkSelection reports Concerns and targets that do not exist.
+// checkSelection returns an error if Concerns or Targets has an unknown name.
 func (c Config) checkSelection() error {
 	var concerns, targets []string
 	for _, k := range c.Application.AllConcerns() {
@@ -106,16 +114,16 @@ func (c Config) checkSelection() error {
 	for _, t := range c.Platform.GetStorage().GetTargets() {
 		targets = append(targets, t.GetName())
 	}
-	return errors.Join(unknown("Concern", c.Application.Name, c.Concerns, concerns),
-		unknown("storage target", "the platform file", c.Targets, targets))
+	return errors.Join(checkNames("Concern", c.Application.Name, c.Concerns, concerns),
+		checkNames("storage target", "the platform file", c.Targets, targets))
 }
 
-func unknown(what, where string, wanted, known []string) error {
-	var faults []error
+func checkNames(kind, source string, wanted, known []string) error {
+	var errs []error
 	for _, name := range wanted {
 		if !slices.Contains(known, name) {
-			faults = append(faults, fmt.Errorf("%s has no %s %q%s; it has %s", where, what, name, suggest.Hint(name, known), strings.Join(known, ", ")))
+			errs = append(errs, fmt.Errorf("%s has no %s %q%s; it has %s", source, kind, name, suggest.Hint(name, known), strings.Join(known, ", ")))
 		}
 	}
-	return errors.Join(faults...)
+	return errors.Join(errs...)
 }

@@ -13,8 +13,8 @@ import (
 	platformv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/platform/v1"
 )
 
-// A node may serve some of the Concerns: a transaction passes through processes
-// of which each knows only its own, and their group gives out every partition.
+// A node can serve a subset of the Concerns. The group still assigns every partition, and a
+// transaction can span such nodes.
 func TestConcernsApart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -36,7 +36,7 @@ func TestConcernsApart(t *testing.T) {
 	if _, err := audit.Call(t.Context(), c.CreateCharacter, &rpgv1.CreateCharacterRequest{Character: &rpgv1.Character{Id: "c", PlayerId: "p", Fullname: "c"}}); err != nil {
 		t.Fatal(err)
 	}
-	// Players have two partitions, and so has the index of their names.
+	// Players have two partitions, and so does the index of their names.
 	for name, n := range map[string]struct {
 		node *node.Node
 		want int
@@ -76,7 +76,7 @@ func TestConcernsApart(t *testing.T) {
 	stopWriters()
 }
 
-// A node needs the servers of its roles only.
+// A node needs only the servers that its roles use.
 func TestServersOfRoles(t *testing.T) {
 	cfg := node.Config{Application: application(), Roles: node.Roles{Edge: true}, Platform: application().Complete(platformfile.Config{File: &platformv1.File{
 		Name: new("game"), Kafka: &platformv1.Kafka{Bootstrap: new("127.0.0.1:1")},

@@ -53,16 +53,15 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// Two databases get the same, each at its own pace: the one that is away holds
-// up neither the other nor the processors, and catches up exactly. What is not
-// cached is read from the primary.
+// Two databases receive the same changes independently. An unavailable one delays neither the other
+// nor the processors, and catches up completely. Cache misses are loaded from the primary.
 func TestTwoTargets(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*devpostgres.Server{"main": devpostgres.Own(t), "copy": devpostgres.Own(t)}
 	w := newWorld(t)
 	dsn := map[string]string{}
 	w.cfg.Storage.Targets = nil
-	// The order in the file means nothing.
+	// The order in the file does not matter.
 	for _, name := range []string{"copy", "main"} {
 		dsn[name] = servers[name].NewDatabase(t)
 		if _, err := pg.Migrate(t.Context(), dsn[name], db.Migrations(), nil); err != nil {
@@ -73,7 +72,7 @@ func TestTwoTargets(t *testing.T) {
 			role = "primary"
 		}
 		w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{Name: new(name), Type: new("postgres"), Role: new(role), Dsn: new(dsn[name])})
-		// A row that never was in the log, and tells where it was read.
+		// This row was never in the log, so its value shows which database it was loaded from.
 		conn, err := pgx.Connect(t.Context(), dsn[name])
 		if err != nil {
 			t.Fatal(err)
@@ -123,7 +122,7 @@ func TestTwoTargets(t *testing.T) {
 			done++
 		}
 	}
-	// has says whether a database has the latest change.
+	// has reports whether a database has the latest change.
 	has := func(name string) bool {
 		text, err := dump(t, dsn[name])
 		return err == nil && strings.Contains(text, fmt.Sprintf(",mark-%d,", done-1))
@@ -148,7 +147,7 @@ func TestTwoTargets(t *testing.T) {
 		}
 		work()
 		eventually(t, other+" goes on while "+name+" is away", func() bool { return has(other) })
-		eventually(t, "the status tells of "+name, func() bool { return failing(name) })
+		eventually(t, "the status mentions "+name, func() bool { return failing(name) })
 		if failing(other) {
 			t.Errorf("%s fails, too: %+v", other, n.StorageStatus())
 		}

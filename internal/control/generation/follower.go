@@ -1,0 +1,201 @@
+package generation
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// passedInterval is the interval between checks whether a reader has passed a retired generation.
+	passedInterval = 200 * time.Millisecond
+	// defaultRecheckInterval is the default of Follower.RecheckInterval.
+	defaultRecheckInterval = time.Hour
+	// recommitTimeout bounds the time for which recommitting the offsets of a retired generation
+	// delays newer changes.
+	recommitTimeout = 30 * time.Second
+)
+
+// Pauses reports the pauses that operators have set.
+type Pauses interface {
+	// Announced is closed once the pauses are known.
+	Announced() <-chan struct{}
+	// TargetPaused reports whether a storage target or a change handler is paused.
+	TargetPaused(name string) bool
+	// PausesChanged returns a channel that is closed at the next change.
+	PausesChanged() <-chan struct{}
+}
+
+// Follower runs a reader on each generation of a Concern's storage topic in turn. It starts a
+// generation only after the reader has passed the previous one, which keeps the changes of an
+// instance in order.
+type Follower struct {
+	Log      kafka.Config
+	Versions *Tracker
+	Pauses   Pauses
+	Concern  string
+	// Name is the name of the storage target or change handler.
+	Name string
+	// Read consumes the storage topic of one generation until its context is done. It must commit
+	// its group offsets when it starts, if the brokers lack them.
+	Read func(ctx context.Context, topic string, generation uint32) error
+	// Database holds the applied offsets of a storage target. It is nil for a change handler, whose
+	// only position is its group offset.
+	Database AppliedOffsets
+	// RecheckInterval is the interval between checks that the brokers still have the reader's
+	// offsets in retired generations. The default is one hour.
+	RecheckInterval time.Duration
+}
+
+// Run runs the reader, except while it is paused, until ctx is done or the reader fails.
+func (f *Follower) Run(ctx context.Context) error {
+	select {
+	case <-f.Pauses.Announced():
+	case <-ctx.Done():
+		return nil
+	}
+	for {
+		f.awaitPaused(ctx, false)
+		if ctx.Err() != nil {
+			return nil //nolint:nilerr // canceled by the caller
+		}
+		if err := runUntil(ctx, f.follow, func(ctx context.Context) { f.awaitPaused(ctx, true) }); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitPaused returns when the reader's pause state equals paused, or ctx is done.
+func (f *Follower) awaitPaused(ctx context.Context, paused bool) {
+	for {
+		changed := f.Pauses.PausesChanged()
+		if f.Pauses.TargetPaused(f.Name) == paused {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// follow reads the oldest generation that the reader has not passed, until ctx is done.
+func (f *Follower) follow(ctx context.Context) error {
+	for ctx.Err() == nil {
+		config := f.Versions.Version().GetConfig()
+		c, err := topology.ConcernOf(config, f.Concern)
+		if err != nil {
+			return err
+		}
+		generation := c.GetGeneration()
+		for _, r := range c.GetRetired() {
+			// After an error, read r anyway: the reader waits for its database and reports the outage.
+			if passed, err := f.passed(ctx, config, c, r); err != nil || !passed {
+				generation = r.GetGeneration()
+				break
+			}
+		}
+		if generation == c.GetGeneration() {
+			if err := f.recommit(ctx, config, c); err != nil {
+				return err
+			}
+		}
+		if err := f.read(ctx, config, generation, func(ctx context.Context) { f.awaitPassed(ctx, generation) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// read runs the reader on one generation until the function until returns.
+func (f *Follower) read(ctx context.Context, config *rkcyv1.PlatformConfig, generation uint32, until func(context.Context)) error {
+	topic := topology.NewNames(config).Of(f.Concern, topology.KindStorage, generation)
+	return runUntil(ctx, func(ctx context.Context) error { return f.Read(ctx, topic, generation) }, until)
+}
+
+func (f *Follower) passed(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration) (passed bool, err error) {
+	if f.Database != nil {
+		return f.Database.Passed(ctx, f.Concern, r)
+	}
+	err = withProgress(ctx, f.Log, config, func(p *Progress) error {
+		passed, err = p.Passed(ctx, c, r, f.Name)
+		return err
+	})
+	return passed, err
+}
+
+// awaitPassed returns when generation is retired and the reader has passed it, when the offsets of
+// an earlier generation must be recommitted, or when ctx is done.
+func (f *Follower) awaitPassed(ctx context.Context, generation uint32) {
+	recheck := time.NewTicker(cmp.Or(f.RecheckInterval, defaultRecheckInterval))
+	defer recheck.Stop()
+	for ctx.Err() == nil {
+		v, changed := f.Versions.Current()
+		c, _ := topology.ConcernOf(v.GetConfig(), f.Concern)
+		var poll <-chan time.Time
+		for _, r := range c.GetRetired() {
+			if r.GetGeneration() == generation {
+				if passed, err := f.passed(ctx, v.GetConfig(), c, r); err == nil && passed {
+					return
+				}
+				poll = time.After(passedInterval)
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-poll:
+		case <-recheck.C:
+			if generation == c.GetGeneration() && len(f.uncommitted(ctx, v.GetConfig(), c, c.GetRetired()...)) > 0 {
+				return
+			}
+		}
+	}
+}
+
+// recommit restores the group offsets of retired generations that the reader has passed. Their
+// topics are deleted only when those offsets are at the end. An offset can be missing because a
+// process died before it committed, or because the brokers expired it after a week without a
+// subscriber.
+func (f *Follower) recommit(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig) error {
+	for _, r := range f.uncommitted(ctx, config, c, c.GetRetired()...) {
+		limited, cancel := context.WithTimeout(ctx, recommitTimeout)
+		err := f.read(limited, config, r.GetGeneration(), func(ctx context.Context) {
+			for len(f.uncommitted(ctx, config, c, r)) > 0 {
+				select {
+				case <-ctx.Done():
+				case <-time.After(passedInterval):
+				}
+			}
+		})
+		cancel()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// uncommitted returns the generations in retired whose group offsets do not show that the reader has
+// passed them. It ignores errors, because recommitting is not urgent.
+func (f *Follower) uncommitted(ctx context.Context, config *rkcyv1.PlatformConfig, c *rkcyv1.ConcernConfig, retired ...*rkcyv1.RetiredGeneration) (out []*rkcyv1.RetiredGeneration) {
+	if len(retired) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	_ = withProgress(ctx, f.Log, config, func(p *Progress) error {
+		for _, r := range retired {
+			if passed, err := p.Passed(ctx, c, r, f.Name); err == nil && !passed {
+				out = append(out, r)
+			}
+		}
+		return nil
+	})
+	return out
+}

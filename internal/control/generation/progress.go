@@ -1,0 +1,130 @@
+package generation
+
+import (
+	"context"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// Progress tells from group offsets how far consumers have read retired generations.
+type Progress struct {
+	admin *kafka.Admin
+	names topology.Names
+	// topics holds the partition count of each topic that existed when the Progress was created.
+	topics map[string]int
+}
+
+// NewProgress returns the Progress of the platform that config describes.
+func NewProgress(ctx context.Context, admin *kafka.Admin, config *rkcyv1.PlatformConfig) (*Progress, error) {
+	topics, err := admin.Topics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &Progress{admin: admin, names: topology.NewNames(config), topics: topics}, nil
+}
+
+// withProgress calls fn with a Progress on a temporary connection.
+func withProgress(ctx context.Context, log kafka.Config, config *rkcyv1.PlatformConfig, fn func(*Progress) error) error {
+	admin, err := kafka.NewAdmin(log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	p, err := NewProgress(ctx, admin, config)
+	if err != nil {
+		return err
+	}
+	return fn(p)
+}
+
+// Exists reports whether a topic existed when p was created.
+func (p *Progress) Exists(topic string) bool {
+	_, ok := p.topics[topic]
+	return ok
+}
+
+// Passed reports whether all the named storage targets and change handlers have passed a retired
+// generation of c. It is true if the storage topic is gone, because only a passed generation is
+// deleted. Otherwise it is false if there are no readers.
+func (p *Progress) Passed(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, readers ...string) (bool, error) {
+	topic := p.names.Of(c.GetName(), topology.KindStorage, r.GetGeneration())
+	if !p.Exists(topic) {
+		return true, nil
+	}
+	tps := partitions(topic, r.GetPartitions())
+	for _, reader := range readers {
+		if handler := topology.ChangeHandlerOf(c, reader); handler != nil {
+			if beyond, err := p.startedAfter(ctx, c, r, handler); err != nil {
+				return false, err
+			} else if beyond {
+				continue
+			}
+		}
+		positions, err := p.admin.GroupPositions(ctx, p.names.StorageGroup(c.GetName(), reader), tps)
+		if err != nil {
+			return false, err
+		}
+		for i, end := range r.GetStorageEnds() {
+			if positions[tps[i]].Done() < end {
+				return false, nil
+			}
+		}
+	}
+	return len(readers) > 0, nil
+}
+
+// startedAfter reports whether a change handler does not need a retired generation, or has an offset
+// in a later one. Its offsets in the retired generation prove nothing then, because the brokers
+// expire the offsets of a topic without subscribers.
+func (p *Progress) startedAfter(ctx context.Context, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, handler *rkcyv1.ChangeHandlerConfig) (bool, error) {
+	if !handler.GetAll() && handler.GetSinceMs() > r.GetTimeMs() {
+		return true, nil
+	}
+	later := partitions(p.names.Of(c.GetName(), topology.KindStorage, c.GetGeneration()), c.GetPartitions())
+	for _, l := range c.GetRetired() {
+		if l.GetGeneration() > r.GetGeneration() {
+			later = append(later, partitions(p.names.Of(c.GetName(), topology.KindStorage, l.GetGeneration()), l.GetPartitions())...)
+		}
+	}
+	offsets, err := p.admin.GroupOffsets(ctx, p.names.StorageGroup(c.GetName(), handler.GetName()), later)
+	for _, offset := range offsets {
+		if offset >= 0 {
+			return true, err
+		}
+	}
+	return false, err
+}
+
+// Forwarded reports whether the processors have forwarded every request in a retired process topic.
+// Elapsed time proves nothing: they may have been down since the topic was retired.
+func (p *Progress) Forwarded(ctx context.Context, concern string, r *rkcyv1.RetiredGeneration) (bool, error) {
+	topic := p.names.Of(concern, topology.KindProcess, r.GetGeneration())
+	if !p.Exists(topic) {
+		return true, nil
+	}
+	tps := partitions(topic, int32(len(r.GetProcessEnds())))
+	committed, err := p.admin.GroupOffsets(ctx, p.names.ProcessGroup(), tps)
+	if err != nil {
+		return false, err
+	}
+	ends, err := p.admin.EndOffsets(ctx, tps)
+	if err != nil {
+		return false, err
+	}
+	for i, moved := range r.GetProcessEnds() {
+		if max(committed[tps[i]], moved) < ends[tps[i]] {
+			return false, nil
+		}
+	}
+	return true, nil
+}
+
+func partitions(topic string, n int32) (tps []record.TopicPartition) {
+	for i := range n {
+		tps = append(tps, record.TopicPartition{Topic: topic, Partition: i})
+	}
+	return tps
+}

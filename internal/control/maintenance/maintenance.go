@@ -1,0 +1,236 @@
+// Package maintenance runs the periodic tasks of a platform as a whole: it deletes records and topics
+// that are no longer needed, renews the offsets of idle change handlers, fences members that ignore a
+// published version, resolves overdue locks, and restores topic settings.
+//
+// Every eligible process calls Run, but only the maintenance leader acts. The election is not
+// exclusive, so each task must be safe when two processes run it at once.
+package maintenance
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/rollout"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// interval is the time between rounds.
+	interval = time.Minute
+	// settingsRounds is the number of rounds between checks of topic settings.
+	settingsRounds = 10
+	// taskTimeout bounds each task.
+	taskTimeout = 30 * time.Second
+	// maxPlatformRecords is the length at which the platform topic is replaced by a snapshot.
+	maxPlatformRecords = 1000
+	// maxAuditSubject limits the subject of an audit entry, in bytes.
+	maxAuditSubject = 1000
+)
+
+// Config configures a Worker. All fields are required unless noted.
+type Config struct {
+	Log    kafka.Config
+	Router *topology.Router
+	// Member is the ID of this process in the platform topic.
+	Member string
+	// State returns the latest state of the platform topic. It must not return nil.
+	State func() *registry.State
+	// Author names this process in fences.
+	Author string
+	// Targets are the storage targets in the local platform file. Their changes are retained even if
+	// the published version does not list them.
+	Targets []string
+	// HistoryGroup is the consumer group that records responses in the history, or "" if there is no
+	// history.
+	HistoryGroup string
+	// Parents are the Concerns that relations refer to.
+	Parents []string
+	// LockOverdue is the stall reason with which processors report overdue locks.
+	LockOverdue string
+	Operator    Operator
+	Checkpoints Checkpoints
+	// RenewOffsets commits a change handler's offsets in a storage topic again, so that they do not
+	// expire.
+	RenewOffsets func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error
+	Logger       *slog.Logger
+}
+
+// Operator performs audited operations; see admin.Service.
+type Operator interface {
+	// Begin records the start of an operation in the audit log.
+	Begin(ctx context.Context, reason, action, subject string, scope *rkcyv1.PauseScope) (*rkcyv1.Operation, error)
+	// End records its outcome.
+	End(ctx context.Context, op *rkcyv1.Operation, outcome string) error
+	// ResolveLocks releases the overdue locks in process partitions whose transactions have a
+	// recorded outcome.
+	ResolveLocks(ctx context.Context, partitions []record.TopicPartition, parents []string) error
+}
+
+// Worker runs the maintenance tasks. One goroutine uses it.
+type Worker struct {
+	cfg   Config
+	admin *kafka.Admin
+
+	// late holds the IDs of the members that had not acknowledged lateVersion in the previous round.
+	// It is nil if this process was not the leader then.
+	late        map[string]bool
+	lateVersion uint64
+	// renewals holds the time of the last renewal for each idle change handler, by consumer group.
+	renewals map[string]time.Time
+	// journalEnds are the end offsets of the journals in the previous round.
+	journalEnds map[record.TopicPartition]int64
+}
+
+// New returns a Worker that uses admin, which the caller closes.
+func New(cfg Config, admin *kafka.Admin) *Worker { return &Worker{cfg: cfg, admin: admin} }
+
+// Run runs a round at once and then every minute, until ctx is done.
+func Run(ctx context.Context, cfg Config) error {
+	admin, err := kafka.NewAdmin(cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	w := New(cfg, admin)
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for round := 1; ; round++ {
+		w.Round(ctx, round)
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+// Round runs the tasks once if this process is the leader. Rounds are numbered from 1. A task that
+// fails is logged, and does not stop the others.
+func (w *Worker) Round(ctx context.Context, round int) {
+	if !w.isLeader(ctx) {
+		w.late = nil // late members get a full round again when this process next leads
+		return
+	}
+	w.try(ctx, "compact the platform topic", w.compactPlatformTopic)
+	w.try(ctx, "renew the offsets of idle change handlers", w.renewIdleOffsets)
+	w.TrimTopics(ctx, time.Now())
+	w.try(ctx, "trim journals", w.TrimJournals)
+	w.try(ctx, "delete the topics of retired generations", func(ctx context.Context) error {
+		return w.DeleteRetired(ctx, w.cfg.Router.Config(), w.targets(), time.Now())
+	})
+	w.try(ctx, "fence late members", w.fenceLateMembers)
+	w.try(ctx, "resolve overdue locks", w.resolveLocks)
+	if round%settingsRounds == 0 {
+		w.try(ctx, "restore topic settings", w.RestoreSettings)
+	}
+}
+
+// try runs a task with a timeout, and logs its error unless the process is stopping.
+func (w *Worker) try(ctx context.Context, action string, task func(context.Context) error) {
+	limited, cancel := context.WithTimeout(ctx, taskTimeout)
+	defer cancel()
+	if err := task(limited); err != nil && ctx.Err() == nil {
+		w.cfg.Logger.Warn("cannot "+action+"; retrying in a later round", "error", err)
+	}
+}
+
+func (w *Worker) isLeader(ctx context.Context) (leader bool) {
+	w.try(ctx, "determine the maintenance leader", func(ctx context.Context) error {
+		alive, err := registry.Alive(ctx, w.admin, w.cfg.Router.Names())
+		leader = err == nil && w.cfg.State().Steward(alive).GetId() == w.cfg.Member
+		return err
+	})
+	return leader
+}
+
+// targets returns the storage targets in the published version or in the platform file.
+func (w *Worker) targets() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(w.cfg.Router.Config().GetStorageTargets(), w.cfg.Targets))))
+}
+
+func (w *Worker) compactPlatformTopic(ctx context.Context) error {
+	_, err := registry.Compact(ctx, w.cfg.Log, w.cfg.Router.Names(), maxPlatformRecords, time.Now())
+	return err
+}
+
+// resolveLocks releases overdue locks whose transactions have a recorded outcome.
+func (w *Worker) resolveLocks(ctx context.Context) error {
+	var overdue []record.TopicPartition
+	for _, m := range w.cfg.State().Members() {
+		for _, s := range m.GetStalls() {
+			if s.GetReason() != w.cfg.LockOverdue {
+				continue
+			}
+			for _, p := range s.GetPartitions() {
+				if tp := (record.TopicPartition{Topic: w.cfg.Router.Names().ProcessTopic(s.GetConcern()), Partition: p}); !slices.Contains(overdue, tp) {
+					overdue = append(overdue, tp)
+				}
+			}
+		}
+	}
+	if len(overdue) == 0 {
+		return nil
+	}
+	return w.cfg.Operator.ResolveLocks(ctx, overdue, w.cfg.Parents)
+}
+
+// fenceLateMembers fences the members that have not acknowledged the published version in two
+// consecutive rounds. A single round would also catch members that have just started, or all members
+// if the version was published just before it.
+func (w *Worker) fenceLateMembers(ctx context.Context) error {
+	version, names := w.cfg.State().Current.GetVersion(), w.cfg.Router.Names()
+	report, err := registry.LookAtAcks(ctx, w.admin, w.cfg.Log, names, registry.AckQuery{Version: version})
+	if err != nil {
+		return err
+	}
+	if w.lateVersion != version {
+		w.late, w.lateVersion = nil, version
+	}
+	var fence []*rkcyv1.Member
+	late := map[string]bool{}
+	for _, m := range slices.Concat(report.Missing, report.Dead) {
+		if w.late[m.GetId()] {
+			fence = append(fence, m)
+			w.cfg.Logger.Warn("fencing a process that has not acknowledged the published version",
+				"member", m.GetId(), "host", m.GetHost(), "roles", m.GetRoles(), "version", version)
+		}
+		late[m.GetId()] = true
+	}
+	w.late = late
+	return registry.FenceMembers(ctx, w.cfg.Log, names, version, w.cfg.Author, fence)
+}
+
+// RestoreSettings resets the topic settings that decide when brokers delete records to their
+// published values, and records that in the audit log.
+func (w *Worker) RestoreSettings(ctx context.Context) error {
+	drift, err := rollout.Drift(ctx, w.admin, w.cfg.Router.Config())
+	if err != nil || len(drift) == 0 {
+		return err
+	}
+	var settings []string
+	for _, topic := range slices.Sorted(maps.Keys(drift)) {
+		for _, name := range slices.Sorted(maps.Keys(drift[topic])) {
+			settings = append(settings, fmt.Sprintf("%s %s=%s", topic, name, drift[topic][name]))
+		}
+	}
+	subject := strings.Join(settings, ", ")
+	w.cfg.Logger.Warn("restoring topic settings that differ from the published version", "settings", subject)
+	const reason = "the changed settings could make the brokers delete needed records or keep obsolete ones"
+	op, err := w.cfg.Operator.Begin(ctx, reason, "restore settings", subject[:min(len(subject), maxAuditSubject)], nil)
+	if err != nil {
+		return err
+	}
+	if err := w.admin.AlterTopics(ctx, drift); err != nil {
+		return err
+	}
+	return w.cfg.Operator.End(ctx, op, "done")
+}

@@ -1,0 +1,180 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/control/generation"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+const (
+	// takeoverMargin is the number of storage records kept before the applied offset, because a new
+	// owner of the partition reads them.
+	takeoverMargin = 10_000
+	// retiredGrace is how long the topics of a retired generation are kept at least, for edges that
+	// have not yet seen the new version.
+	retiredGrace = time.Hour
+)
+
+// Checkpoints follows the checkpoints in state partitions; see processor.Checkpoints.
+type Checkpoints interface {
+	// Update reads the new checkpoints in the given state partitions.
+	Update(ctx context.Context, log kafka.Config, admin *kafka.Admin, states []record.TopicPartition) error
+	// JournalStarts returns the earliest offset of each journal that a checkpoint refers to.
+	JournalStarts() map[record.TopicPartition]int64
+}
+
+// TrimTopics deletes the records of process, storage and response topics that are past their
+// retention period at time now and that all their consumers have processed. It logs errors.
+func (w *Worker) TrimTopics(ctx context.Context, now time.Time) {
+	trim := func(r kafka.Retention, retentionMs int64) {
+		if retentionMs <= 0 || ctx.Err() != nil { // a period of 0 or less is unlimited
+			return
+		}
+		w.try(ctx, "delete old records", func(ctx context.Context) error {
+			return r.Apply(ctx, w.admin, now.Add(-time.Duration(retentionMs)*time.Millisecond))
+		})
+	}
+	names := w.cfg.Router.Names()
+	for _, c := range w.cfg.Router.Config().GetConcerns() {
+		trim(kafka.Retention{Topic: names.ProcessTopic(c.GetName()), Partitions: c.GetPartitions(), Groups: []string{names.ProcessGroup()}}, c.GetProcessRetentionMs())
+		changes := kafka.Retention{Topic: names.StorageTopic(c.GetName()), Partitions: c.GetPartitions(), Margin: takeoverMargin}
+		for _, reader := range readers(w.targets(), c) {
+			changes.Groups = append(changes.Groups, names.StorageGroup(c.GetName(), reader))
+		}
+		trim(changes, c.GetStorageRetentionMs())
+	}
+	responses := kafka.Retention{Topic: names.ResponseTopic(), Partitions: w.cfg.Router.Config().GetEdgeSlots(), NoReaders: w.cfg.HistoryGroup == ""}
+	if !responses.NoReaders {
+		responses.Groups = []string{w.cfg.HistoryGroup}
+	}
+	trim(responses, topology.ResponseRetention.Milliseconds())
+}
+
+// readers returns the names of everything that reads the storage topic of c: the targets and its
+// change handlers.
+func readers(targets []string, c *rkcyv1.ConcernConfig) []string {
+	names := slices.Clone(targets)
+	for _, h := range c.GetChangeHandlers() {
+		names = append(names, h.GetName())
+	}
+	return names
+}
+
+// TrimJournals deletes the journal records that no checkpoint refers to.
+func (w *Worker) TrimJournals(ctx context.Context) error {
+	journals, states, err := w.journalPartitions(ctx)
+	if err != nil {
+		return err
+	}
+	// The limit is where the journals ended in the previous round. A checkpoint that was written
+	// since then, or is still in flight, refers to no earlier offset.
+	ends := w.journalEnds
+	if w.journalEnds, err = w.admin.EndOffsets(ctx, journals); err != nil {
+		return err
+	}
+	if err := w.cfg.Checkpoints.Update(ctx, w.cfg.Log, w.admin, states); err != nil {
+		return err
+	}
+	needed := w.cfg.Checkpoints.JournalStarts()
+	starts, err := w.admin.LowWatermarks(ctx, journals)
+	if err != nil {
+		return err
+	}
+	limits := map[record.TopicPartition]int64{}
+	for _, tp := range journals {
+		limit := ends[tp]
+		if offset, ok := needed[tp]; ok {
+			limit = min(limit, offset)
+		}
+		if limit > starts[tp] {
+			limits[tp] = limit
+		}
+	}
+	if len(limits) == 0 {
+		return nil
+	}
+	return w.admin.DeleteRecordsBefore(ctx, limits)
+}
+
+// journalPartitions returns the existing journal partitions of all generations, and the matching
+// state partitions.
+func (w *Worker) journalPartitions(ctx context.Context) (journals, states []record.TopicPartition, err error) {
+	topics, err := w.admin.Topics(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	names := w.cfg.Router.Names()
+	add := func(concern string, generation uint32, partitions int32) {
+		journal, state := names.Of(concern, topology.KindJournal, generation), names.Of(concern, topology.KindState, generation)
+		if topics[journal] == 0 {
+			return
+		}
+		for i := range partitions {
+			journals = append(journals, record.TopicPartition{Topic: journal, Partition: i})
+			states = append(states, record.TopicPartition{Topic: state, Partition: i})
+		}
+	}
+	for _, c := range w.cfg.Router.Config().GetConcerns() {
+		add(c.GetName(), c.GetGeneration(), c.GetPartitions())
+		for _, r := range c.GetRetired() {
+			add(c.GetName(), r.GetGeneration(), r.GetPartitions())
+		}
+	}
+	return journals, states, nil
+}
+
+// DeleteRetired deletes the topics of each retired generation that all targets and change handlers
+// have passed and whose requests the processors have forwarded. A generation that must stay does not
+// block the others.
+func (w *Worker) DeleteRetired(ctx context.Context, config *rkcyv1.PlatformConfig, targets []string, now time.Time) error {
+	progress, err := generation.NewProgress(ctx, w.admin, config)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, c := range config.GetConcerns() {
+		for _, r := range c.GetRetired() {
+			if now.Sub(time.UnixMilli(r.GetTimeMs())) < retiredGrace {
+				continue
+			}
+			if err := w.deleteGeneration(ctx, progress, topology.NewNames(config), c, r, targets); err != nil {
+				errs = append(errs, fmt.Errorf("generation %d of Concern %s: %w", r.GetGeneration(), c.GetName(), err))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (w *Worker) deleteGeneration(
+	ctx context.Context, progress *generation.Progress, names topology.Names, c *rkcyv1.ConcernConfig, r *rkcyv1.RetiredGeneration, targets []string,
+) error {
+	var topics []string
+	for _, kind := range []topology.Kind{topology.KindProcess, topology.KindState, topology.KindStorage, topology.KindJournal} {
+		// With unlimited retention the storage topic stays: a target that is added later starts there.
+		if topic := names.Of(c.GetName(), kind, r.GetGeneration()); progress.Exists(topic) && (kind != topology.KindStorage || c.GetStorageRetentionMs() > 0) {
+			topics = append(topics, topic)
+		}
+	}
+	if len(topics) == 0 {
+		return nil
+	}
+	if passed, err := progress.Passed(ctx, c, r, readers(targets, c)...); err != nil || !passed {
+		return err
+	}
+	if forwarded, err := progress.Forwarded(ctx, c.GetName(), r); err != nil || !forwarded {
+		return err
+	}
+	if err := w.admin.DeleteTopics(ctx, topics); err != nil {
+		return err
+	}
+	w.cfg.Logger.Info("deleted the topics of a retired generation", "concern", c.GetName(), "generation", r.GetGeneration())
+	return nil
+}

@@ -1,0 +1,106 @@
+package member
+
+import (
+	"context"
+	"time"
+
+	"github.com/rocketcycle/rocketcycle/internal/kafka"
+	"github.com/rocketcycle/rocketcycle/internal/record"
+	"github.com/rocketcycle/rocketcycle/pkg/txn"
+	"github.com/rocketcycle/rocketcycle/pkg/txn/errcode"
+)
+
+// minLagLimit is the least time for which a member may lag, however short its session timeout is.
+const minLagLimit = 10 * time.Second
+
+func errFenced() error {
+	return txn.Errorf(errcode.FailedPrecondition, "this process was fenced because it did not acknowledge a platform version in time: "+
+		"its transactions are rejected and other processes take over its partitions; restart it")
+}
+
+func errLagging(offset int64, lag time.Duration) error {
+	return txn.Errorf(errcode.FailedPrecondition, "this process has failed for %v to read the platform topic up to offset %d, although the brokers are reachable, "+
+		"so it may have missed versions or pauses; restart it", lag.Round(time.Second), offset)
+}
+
+// Evicted is closed when the process must stop working. Err then returns the reason.
+func (m *Member) Evicted() <-chan struct{} { return m.evicted }
+
+// Err returns the reason for the eviction, or nil.
+func (m *Member) Err() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.err
+}
+
+// evict keeps only the first reason.
+func (m *Member) evict(reason error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.err == nil {
+		m.err = reason
+		close(m.evicted)
+	}
+}
+
+// WatchLag evicts the member if Watch stays behind the end of the platform topic for three session
+// timeouts, or for minLagLimit if that is longer. Such a process would never read its own fence, so
+// it has to detect the lag itself. WatchLag uses separate connections, and runs until ctx is done.
+func (m *Member) WatchLag(ctx context.Context) error {
+	select {
+	case <-m.announced:
+	case <-ctx.Done():
+		return nil
+	}
+	admin, err := kafka.NewAdmin(m.cfg.Log)
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	detector := lagDetector{limit: max(3*m.cfg.SessionTimeout, minLagLimit)}
+	topic := record.TopicPartition{Topic: m.cfg.Names.PlatformTopic()}
+	tick := time.NewTicker(m.cfg.SessionTimeout / 2)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+		lookup, cancel := context.WithTimeout(ctx, m.cfg.SessionTimeout)
+		ends, err := admin.EndOffsets(lookup, []record.TopicPartition{topic})
+		cancel()
+		if err != nil {
+			continue // a broker outage is no reason to stop
+		}
+		if err := detector.check(m.State().Next, ends[topic], time.Now()); err != nil && ctx.Err() == nil {
+			m.cfg.Logger.Error("the process no longer receives the platform topic", "error", err)
+			m.evict(err)
+			return nil
+		}
+	}
+}
+
+// lagDetector checks that a reader reaches each observed end of a topic within a time limit.
+type lagDetector struct {
+	limit time.Duration
+	// goal is an end offset that the reader has not reached yet, or 0.
+	goal int64
+	// since is when goal was observed.
+	since time.Time
+}
+
+// check compares the reader's next offset with the end of the topic. It returns an error if the
+// reader has missed its goal for longer than the limit.
+func (d *lagDetector) check(next, end int64, now time.Time) error {
+	if next >= d.goal {
+		d.goal = 0
+	}
+	switch lag := now.Sub(d.since); {
+	case d.goal > 0 && lag > d.limit:
+		return errLagging(d.goal, lag)
+	case d.goal == 0 && end > next:
+		d.goal, d.since = end, now
+	}
+	return nil
+}

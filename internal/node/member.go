@@ -1,0 +1,83 @@
+package node
+
+import (
+	"context"
+	"os"
+
+	"github.com/rocketcycle/rocketcycle/internal/admin"
+	"github.com/rocketcycle/rocketcycle/internal/control/maintenance"
+	"github.com/rocketcycle/rocketcycle/internal/control/member"
+	"github.com/rocketcycle/rocketcycle/internal/control/registry"
+	"github.com/rocketcycle/rocketcycle/internal/control/topology"
+	"github.com/rocketcycle/rocketcycle/internal/engine"
+	"github.com/rocketcycle/rocketcycle/internal/flows/changehandler"
+	"github.com/rocketcycle/rocketcycle/internal/processor"
+	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
+)
+
+// names returns the names of the roles, as they appear in the platform topic.
+func (r Roles) names() (names []string) {
+	for _, role := range []struct {
+		enabled bool
+		name    string
+	}{{r.Edge, "edge"}, {r.Admin, registry.RoleAdmin}, {r.Processor, registry.RoleProcess}, {r.Storage, "storage"}, {r.Portal, "portal"}} {
+		if role.enabled {
+			names = append(names, role.name)
+		}
+	}
+	return names
+}
+
+// newMember returns the node's membership, which passes each state of the platform topic on to the
+// components.
+func (n *Node) newMember(router *topology.Router) *member.Member {
+	self := &rkcyv1.Member{Id: n.id, Roles: n.cfg.Roles.names(), Gossip: n.peers.Addr(), Edge: n.edgeID}
+	self.Host, _ = os.Hostname()
+	return member.New(member.Config{
+		Log: n.cfg.log(), Names: router.Names(), Self: self, SessionTimeout: n.cfg.SessionTimeout, Logger: n.cfg.Logger,
+		OnPauses: n.processors.setPauses,
+		OnState: func(previous, s *registry.State) {
+			if s.Current.GetVersion() > n.versions.Version().GetVersion() {
+				n.cfg.Logger.Info("a new version of the platform was published", "version", s.Current.GetVersion(), "author", s.Current.GetAuthor())
+				router.Update(s.Current.GetConfig())
+				n.versions.Update(s.Current)
+			}
+			if n.server != nil && (previous == nil || previous.Current != s.Current) {
+				n.server.LimitCallers(s.Current.GetConfig().GetCallers())
+			}
+		},
+	})
+}
+
+// runMaintenance takes part in maintenance until ctx is done.
+func (n *Node) runMaintenance(ctx context.Context, router *topology.Router) error {
+	if !await(ctx, n.member.Announced()) {
+		return nil
+	}
+	return maintenance.Run(ctx, n.maintenanceConfig(router))
+}
+
+func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
+	log := n.cfg.log()
+	author := "maintenance " + log.ClientID
+	cfg := maintenance.Config{
+		Log: log, Router: router, Member: n.id, State: n.member.State, Author: author, Logger: n.cfg.Logger,
+		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{},
+		Operator: admin.New(admin.Config{Log: log, Router: router, History: n.history(), Author: func(context.Context) string { return author }}),
+		RenewOffsets: func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error {
+			return changehandler.Keep(ctx, n.changeHandlerConfig(c, handler, topic))
+		},
+	}
+	for _, t := range n.cfg.Platform.GetStorage().GetTargets() {
+		cfg.Targets = append(cfg.Targets, t.GetName())
+	}
+	if n.cfg.history() > 0 {
+		cfg.HistoryGroup = router.Names().HistoryGroup(n.cfg.Platform.Primary().GetName())
+	}
+	for _, c := range n.cfg.Application.AllConcerns() {
+		for _, r := range c.Definition.Relations {
+			cfg.Parents = append(cfg.Parents, r.Parent)
+		}
+	}
+	return cfg
+}
