@@ -1,4 +1,4 @@
-// Package telemetry lists every metric of the platform and makes instruments of
-// the list, so that what is documented is what is measured. It knows the
-// OpenTelemetry API only; internal/telemetry/provider has the SDK.
+// Package telemetry lists every metric of the platform and creates instruments from that list, so
+// that the documentation matches what is measured. It depends only on the OpenTelemetry API;
+// package provider sets up the SDK.
 package telemetry

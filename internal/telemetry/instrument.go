@@ -11,19 +11,19 @@ import (
 	"go.opentelemetry.io/otel/metric/noop"
 )
 
-// Scope is the name of the meters and tracers of the platform.
+// Scope is the instrumentation scope of the platform's meters and tracers.
 const Scope = "github.com/rocketcycle/rocketcycle"
 
-// Instruments makes instruments of the catalogue. It is used by one goroutine.
+// Instruments creates the instruments that Catalogue lists. It is not safe for concurrent use.
 type Instruments struct {
 	meter    metric.Meter
 	byName   map[string]Metric
 	observed []func(context.Context, metric.Observer)
 	used     []metric.Observable
-	faults   []error
+	errs     []error
 }
 
-// New returns the maker of a provider's instruments; nil: they do nothing.
+// New returns Instruments for a provider. If provider is nil, the instruments do nothing.
 func New(provider metric.MeterProvider) *Instruments {
 	if provider == nil {
 		provider = noop.NewMeterProvider()
@@ -38,12 +38,12 @@ func New(provider metric.MeterProvider) *Instruments {
 func (i *Instruments) find(name string, kind Kind) Metric {
 	m, ok := i.byName[name]
 	if !ok || m.Kind != kind {
-		i.faults = append(i.faults, fmt.Errorf("telemetry: the catalogue has no %s %s", kind, name))
+		i.errs = append(i.errs, fmt.Errorf("telemetry: the catalogue has no %s %s", kind, name))
 	}
 	return m
 }
 
-// Buckets are those of durations, seconds.
+// Buckets returns the bucket boundaries of duration histograms, in seconds.
 func Buckets() []float64 {
 	return []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60}
 }
@@ -52,24 +52,23 @@ func Buckets() []float64 {
 func (i *Instruments) Histogram(name string) metric.Float64Histogram {
 	m := i.find(name, KindHistogram)
 	h, err := i.meter.Float64Histogram(name, metric.WithUnit(m.Unit), metric.WithDescription(m.Help), metric.WithExplicitBucketBoundaries(Buckets()...))
-	i.faults = append(i.faults, err)
+	i.errs = append(i.errs, err)
 	return h
 }
 
-// Sample takes a value of a counter or gauge and its labels.
+// Sample records one value of a counter or gauge, with its labels.
 type Sample func(value float64, labels ...attribute.KeyValue)
 
-// Observe makes a counter or gauge whose values read tells whenever they are
-// asked for.
+// Observe creates a counter or gauge. Each collection calls read to get its values.
 func (i *Instruments) Observe(name string, read func(Sample)) {
 	var at metric.Float64Observable
 	switch m := i.byName[name]; m.Kind {
 	case KindCounter:
 		c, err := i.meter.Float64ObservableCounter(name, metric.WithUnit(m.Unit), metric.WithDescription(m.Help))
-		i.faults, at = append(i.faults, err), c
+		i.errs, at = append(i.errs, err), c
 	case KindGauge:
 		g, err := i.meter.Float64ObservableGauge(name, metric.WithUnit(m.Unit), metric.WithDescription(m.Help))
-		i.faults, at = append(i.faults, err), g
+		i.errs, at = append(i.errs, err), g
 	case KindHistogram:
 		fallthrough
 	default:
@@ -84,17 +83,17 @@ func (i *Instruments) Observe(name string, read func(Sample)) {
 	})
 }
 
-// Start makes the observed metrics known to the provider, until stop is called.
-// before, where set, is called first whenever they are asked for. Of several readers
-// one asks at a time, so that what before takes down is for its own answer.
+// Start registers the observed metrics with the provider, until stop is called. Each collection
+// first calls before, unless it is nil. Collections run one at a time, so before can take a
+// snapshot for the callbacks that follow.
 func (i *Instruments) Start(before func()) (stop func() error, err error) {
 	if err := i.Err(); err != nil {
 		return nil, err
 	}
-	var asking sync.Mutex
+	var collecting sync.Mutex
 	r, err := i.meter.RegisterCallback(func(ctx context.Context, o metric.Observer) error {
-		asking.Lock()
-		defer asking.Unlock()
+		collecting.Lock()
+		defer collecting.Unlock()
 		if before != nil {
 			before()
 		}
@@ -109,5 +108,5 @@ func (i *Instruments) Start(before func()) (stop func() error, err error) {
 	return r.Unregister, nil
 }
 
-// Err returns what was wrong with the instruments made so far.
-func (i *Instruments) Err() error { return errors.Join(i.faults...) }
+// Err returns the errors from creating the instruments so far.
+func (i *Instruments) Err() error { return errors.Join(i.errs...) }

@@ -12,17 +12,17 @@ import (
 	"github.com/rocketcycle/rocketcycle/internal/telemetry"
 )
 
-// Readers that ask at the same time do not get into each other's answers.
-func TestSeveralReaders(t *testing.T) {
+// Concurrent collections must not see each other's snapshots.
+func TestConcurrentCollectionsAreSerialized(t *testing.T) {
 	readers := []*metric.ManualReader{metric.NewManualReader(), metric.NewManualReader()}
 	i := telemetry.New(metric.NewMeterProvider(metric.WithReader(readers[0]), metric.WithReader(readers[1])))
 	var asked atomic.Int64
-	now := int64(0) // is that of one answer
+	now := int64(0) // the snapshot of one collection
 	i.Observe("rkcy.edge.in_flight", func(s telemetry.Sample) {
 		before := now
 		runtime.Gosched()
 		if now != before {
-			t.Error("the values of an answer have changed while it was made")
+			t.Error("the snapshot changed during a collection")
 		}
 		s(float64(now))
 	})

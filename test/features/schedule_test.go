@@ -165,7 +165,7 @@ func TestScheduleIsTakenOver(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := o.await("end", func(s *adminv1.ScheduleStatus) bool { return len(s.GetRuns()) == 2 && s.GetState() == "failed" })
-	if !strings.Contains(s.GetError(), "nobody can say any more") {
+	if !strings.Contains(s.GetError(), "its outcome is unknown") {
 		t.Error(s.GetError())
 	}
 	platform, err := o.GetStatus(t.Context(), &adminv1.GetStatusRequest{})

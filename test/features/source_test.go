@@ -91,7 +91,7 @@ func TestSource(t *testing.T) {
 			missing = e
 		}
 	}
-	for _, want := range []string{`bank.wages c1 aborted: unknown field "gold"`, "bank.wages c2 aborted: the record has no value", "bank.binary  aborted: the frame of the schema registry is cut off", "bank.wages c3 aborted: character \"c3\" does not exist"} {
+	for _, want := range []string{`bank.wages c1 aborted: unknown field "gold"`, "bank.wages c2 aborted: the record has no value", "bank.binary  aborted: the schema registry header of the record is truncated", "bank.wages c3 aborted: character \"c3\" does not exist"} {
 		if !strings.Contains(reasons, want) {
 			t.Errorf("no record with %q\n%s", want, reasons)
 		}
@@ -237,7 +237,7 @@ func TestSourceIsTakenOver(t *testing.T) {
 	must(o.Resume(t.Context(), source))
 	await("given up", used(4))
 	errs, err := o.ListDeadLetters(t.Context(), &adminv1.ListDeadLettersRequest{})
-	if err != nil || len(errs.GetDeadLetters()) != 1 || errs.GetDeadLetters()[0].GetDisposition() != "uncertain" || !strings.Contains(errs.GetDeadLetters()[0].GetReason(), "nobody can say") {
+	if err != nil || len(errs.GetDeadLetters()) != 1 || errs.GetDeadLetters()[0].GetDisposition() != "uncertain" || !strings.Contains(errs.GetDeadLetters()[0].GetReason(), "its outcome is unknown") {
 		t.Errorf("%v, %v", errs, err)
 	}
 	out, err := o.Redrive(t.Context(), &adminv1.RedriveRequest{All: true, Reason: "test"})

@@ -1,9 +1,11 @@
-// Package changehandler gives the committed changes of a Concern to a function: every one, in the
-// order of its instance, until the function has dealt with it. It knows storage topics and
-// nothing of the rest of the platform.
+// Package changehandler delivers the committed changes of a Concern to the application. It reads
+// one generation of a storage topic, and keeps its position in a consumer group.
 //
-//	w, err := changehandler.New(changehandler.Config{Log: log, Group: group, Topic: topic, Do: send})
-//	err = w.Run(ctx)
+// A Worker calls a function for every change, at least once and in order for each instance. A
+// Publisher sends the events in the changes to their Kafka topics, exactly once.
+//
+//	w := changehandler.New(changehandler.Config{Log: log, Group: group, Topic: topic, Do: send, ...})
+//	err := w.Run(ctx)
 package changehandler
 
 import (
@@ -23,60 +25,63 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Config configures a Worker. All fields but All are needed.
+// Config configures a Worker or a Publisher. All fields except All are required.
 type Config struct {
 	Log kafka.Config
-	// Group is the consumer group, which has the position, and Topic a storage topic.
-	Group, Topic string
-	// Concern is for people.
+	// Group is the consumer group that holds the handler's offsets.
+	Group string
+	// Topic is the storage topic to read.
+	Topic string
+	// Concern is the name of the Concern, for messages.
 	Concern string
-	// Primary is the group of those who write the primary database: it tells how the changes
-	// are numbered where a new consumer begins.
+	// Primary is the consumer group of the primary's storage workers. A new handler derives the
+	// sequence number at its first offset from that group's position.
 	Primary string
-	// Since is when the consumer was made, which gets the changes after that; with All, it gets
-	// those before, too.
+	// Since is when the handler was published. A new handler starts with the changes after that.
 	Since time.Time
-	All   bool
-	// Do deals with a change. It is called concurrently for different instances, again after
-	// an error, and perhaps again after a success.
+	// All makes a new handler start with the oldest change in the log instead.
+	All bool
+	// Do handles a change. It is called concurrently for different instances. It is called again
+	// after an error, and may be called again after a success.
 	Do func(context.Context, *rkcyv1.Change) error
-	// Skip reports whether an operator wants a change that fails to be passed over, by its ID.
+	// Skip reports whether an operator has asked to skip the failing change with this ID.
 	Skip           func(id string) bool
 	SessionTimeout time.Duration
 	Logger         *slog.Logger
-	// Guard refuses offsets of Group that were lost or reset.
+	// Guard rejects offsets of Group that were lost or reset.
 	Guard *registry.OffsetGuard
 }
 
 const (
-	// callsMost is how many calls of Do run at once in a process.
+	// maxCalls limits the concurrent calls of Do in one Worker.
 	callsMost = 16
-	// callTimeout bounds each.
+	// callTimeout bounds each call.
 	callTimeout = 30 * time.Second
-	// openMost and openBytes bound the changes of a partition that are not dealt with; then it
-	// waits. They have to fit into the note of a position.
+	// maxPending and maxPendingBytes limit the unhandled changes of a partition; at either limit
+	// the partition is paused. The list of pending changes must fit in the offset metadata.
 	openMost, openBytes = 400, 16 << 20
-	// pollMost is how much openMost may be exceeded by.
+	// maxPollRecords limits the records of one poll, by which maxPending can be exceeded.
 	pollMost = 100
-	// retryFirst and retryMost are pauses before a call is repeated.
+	// minBackoff and maxBackoff bound the delay before a failed call is retried.
 	retryFirst, retryMost = 100 * time.Millisecond, time.Minute
-	// tellInterval is how often positions are committed.
+	// commitInterval is the interval between offset commits.
 	tellInterval = 200 * time.Millisecond
-	// stopTimeout is how long calls may go on when a partition goes to another process.
+	// stopTimeout is how long running calls may continue after their partition is revoked.
 	stopTimeout = 5 * time.Second
-	// askTimeout bounds questions to the brokers.
+	// lookupTimeout bounds the requests that find where partitions start.
 	askTimeout = 10 * time.Second
 )
 
-// Worker is a member of the group. Several share the partitions.
+// Worker runs a change handler as a member of its consumer group. Several workers share the
+// partitions.
 type Worker struct {
 	cfg   Config
 	group *kafka.Group
 	admin *kafka.Admin
-	calls chan struct{} // has room for those that may run
+	calls chan struct{} // semaphore for calls of Do
 	parts map[record.TopicPartition]*partition
 	told  time.Time
-	again time.Time // when partitions that could not be started are tried again
+	again time.Time // when to retry the partitions that could not be started
 
 	dealt   atomic.Uint64
 	failing atomic.Pointer[string]
@@ -88,8 +93,8 @@ func New(cfg Config) *Worker {
 	return &Worker{cfg: cfg, calls: make(chan struct{}, callsMost), parts: map[record.TopicPartition]*partition{}}
 }
 
-// Status returns how many changes were dealt with, what fails, "" for nothing, and when the
-// oldest change that is not dealt with came into the log. It is safe for concurrent use.
+// Status returns the number of handled changes, a description of the current failures or "", and
+// the log time of the oldest pending change. It is safe for concurrent use.
 func (w *Worker) Status() (dealt uint64, failing string, oldest time.Time) {
 	if f := w.failing.Load(); f != nil {
 		failing = *f
@@ -100,21 +105,22 @@ func (w *Worker) Status() (dealt uint64, failing string, oldest time.Time) {
 	return w.dealt.Load(), failing, oldest
 }
 
-// Run works until ctx ends; then it waits for calls that run, but not for long. It is called once.
+// Run handles changes until ctx is done, and then waits up to stopTimeout for running calls. It
+// must be called only once.
 func (w *Worker) Run(ctx context.Context) error {
 	admin, err := kafka.NewAdmin(w.cfg.Log)
 	if err != nil {
-		return fmt.Errorf("consumer: %w", err)
+		return fmt.Errorf("change handler: %w", err)
 	}
 	defer admin.Close()
 	w.admin = admin
 	w.group, err = kafka.NewGroup(w.cfg.Log, kafka.GroupConfig{Group: w.cfg.Group, Topics: []string{w.cfg.Topic}, SessionTimeout: w.cfg.SessionTimeout}, w)
 	if err != nil {
-		return fmt.Errorf("consumer: %w", err)
+		return fmt.Errorf("change handler: %w", err)
 	}
 	for ctx.Err() == nil {
 		if err := w.turn(ctx); err != nil && ctx.Err() == nil {
-			return errors.Join(fmt.Errorf("consumer: %w", err), w.group.Close())
+			return errors.Join(fmt.Errorf("change handler: %w", err), w.group.Close())
 		}
 	}
 	return w.group.Close()
@@ -128,7 +134,7 @@ func (w *Worker) Assigned(tps []record.TopicPartition) {
 	}
 }
 
-// Revoked implements kafka.Listener. What is not dealt with is left to the next owner.
+// Revoked implements kafka.Listener. Pending changes are left to the next owner.
 func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
 	var ending []*partition
 	for _, tp := range tps {
@@ -137,9 +143,9 @@ func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
 			ending = append(ending, p)
 		}
 	}
-	late := time.Now().Add(stopTimeout)
+	deadline := time.Now().Add(stopTimeout)
 	for _, p := range ending {
-		p.end(time.Until(late))
+		p.end(time.Until(deadline))
 	}
 	if !lost {
 		w.tell(ending)
@@ -149,25 +155,26 @@ func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
 	}
 }
 
-// turn starts partitions, reads, and tells how far they are.
+// poll starts new partitions, dispatches one batch of records, and commits offsets when they are
+// due.
 func (w *Worker) turn(ctx context.Context) error {
 	if time.Now().After(w.again) {
 		w.start(ctx)
 	}
-	var stop, goOn []record.TopicPartition
+	var pause, resume []record.TopicPartition
 	for tp, p := range w.parts {
 		if full := !p.started || p.full(); full != p.paused {
 			if p.paused = full; full {
-				stop = append(stop, tp)
+				pause = append(pause, tp)
 			} else {
-				goOn = append(goOn, tp)
+				resume = append(resume, tp)
 			}
 		}
 	}
-	if err := w.group.Pause(stop...); err != nil {
+	if err := w.group.Pause(pause...); err != nil {
 		return err
 	}
-	if err := w.group.Resume(goOn...); err != nil {
+	if err := w.group.Resume(resume...); err != nil {
 		return err
 	}
 	records, err := w.group.Poll(ctx, pollMost, 50*time.Millisecond)
@@ -187,7 +194,7 @@ func (w *Worker) turn(ctx context.Context) error {
 	return nil
 }
 
-// start finds out where new partitions begin.
+// start starts the partitions that are assigned but not yet running.
 func (w *Worker) start(ctx context.Context) {
 	var fresh []record.TopicPartition
 	for tp, p := range w.parts {
@@ -208,7 +215,7 @@ func (w *Worker) start(ctx context.Context) {
 		}
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
-		w.cfg.Logger.Error("a consumer of changes is held up; trying again", "group", w.cfg.Group, "error", err)
+		w.cfg.Logger.Error("cannot start the partitions of a change handler; retrying", "group", w.cfg.Group, "error", err)
 		w.again = time.Now().Add(time.Second)
 	}
 }
@@ -225,7 +232,7 @@ func (w *Worker) startAt(p *partition, s start) error {
 	return nil
 }
 
-// start is where a partition begins, or why it cannot.
+// start is the position at which a partition starts, or the error that prevents it.
 type start struct {
 	offset int64
 	note   Note
@@ -236,7 +243,8 @@ func (s start) position() kafka.Position {
 	return kafka.Position{Offset: s.offset, Metadata: s.note.String()}
 }
 
-// locate returns the start of each partition, and commits those that the group does not have yet.
+// locate returns the start of each partition, and commits it if the group has no position of its
+// own there.
 func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
 	committed, err := group.Committed(ctx, tps)
 	if err != nil {
@@ -264,7 +272,7 @@ func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Gro
 	return starts, nil
 }
 
-// begin is locate for a member that is about to process the partitions.
+// begin is like locate, and also records that the handler has started the partitions.
 func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Group, tps []record.TopicPartition) (map[record.TopicPartition]start, error) {
 	starts, err := c.locate(ctx, admin, group, tps)
 	if err != nil {
@@ -282,7 +290,8 @@ func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Grou
 	return starts, nil
 }
 
-// place completes a committed position. It is missing for a new handler, and has no metadata if an operator set it.
+// resolve completes a committed position. A new handler has none, and a position that an operator
+// has set has no metadata.
 func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Note, error) {
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
@@ -308,14 +317,14 @@ func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPa
 		}
 	}
 	if err == nil && at.Offset < low {
-		err = fmt.Errorf("changes are missing: %s has dealt with %s[%d] up to offset %d, but the log begins at %d; %s",
+		err = fmt.Errorf("changes are missing: %s has handled %s[%d] up to offset %d, but the log begins at %d; %s",
 			c.Group, tp.Topic, tp.Partition, at.Offset, low, c.Guard.Remedy())
 	}
 	return at, note, err
 }
 
-// numbered returns how to begin at an offset. A record may come again in the log, so the number of
-// the change before has to be known.
+// startAtOffset returns the position from which to handle the changes at offset and later. The log
+// can contain duplicates, so the position needs the sequence number of the preceding change.
 func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Note, error) {
 	if offset == 0 {
 		return 0, Note{}, nil
@@ -325,10 +334,10 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.Topi
 		return 0, Note{}, err
 	}
 	known := written[tp].AppliedOffset()
-	if known.Next < offset { // what lies between is read and passed over
+	if known.Next < offset { // read from the primary's position, and skip the changes before offset
 		return known.Next, Note{Number: known.Number, Next: offset}, nil
 	}
-	// From where the number is known it is followed back.
+	// Work backwards from the primary's position, where the sequence number is known.
 	type run struct{ first, last uint64 }
 	var runs []run
 	reader, err := kafka.NewReader(c.Log)
@@ -340,7 +349,7 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.Topi
 	if err != nil {
 		return 0, Note{}, err
 	}
-	// The watermark may lie within the pack at its offset.
+	// The applied offset may point into the middle of an aggregated record.
 	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r record.Record) error {
 		if r.Next() > known.Next {
 			return nil
@@ -361,14 +370,15 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.Topi
 	return offset, Note{Number: number}, err
 }
 
-// keeper is a member of a group that reads nothing.
+// idleMember is a group member that reads nothing.
 type keeper struct{ given []record.TopicPartition }
 
 func (k *keeper) Assigned(tps []record.TopicPartition)  { k.given = append(k.given, tps...) }
 func (k *keeper) Revoked([]record.TopicPartition, bool) { k.given = nil }
 
-// Keep joins the group of a consumer that nobody runs, for a moment: brokers forget the positions of
-// groups without members. A new consumer gets its first one.
+// RenewOffsets briefly joins the group of a handler that no process runs and commits its offsets
+// again, because brokers expire the offsets of a group without members. A new handler gets its
+// first offsets.
 func Keep(ctx context.Context, c Config) error {
 	admin, err := kafka.NewAdmin(c.Log)
 	if err != nil {
@@ -397,7 +407,7 @@ func Keep(ctx context.Context, c Config) error {
 	return errors.Join(err, group.Close())
 }
 
-// tell commits the positions that have changed.
+// commit commits the positions that have changed.
 func (w *Worker) tell(parts []*partition) {
 	at := map[record.TopicPartition]kafka.Position{}
 	for _, p := range parts {
@@ -406,7 +416,7 @@ func (w *Worker) tell(parts []*partition) {
 		}
 	}
 	if err := w.group.Commit(at); err != nil {
-		w.cfg.Logger.Debug("positions of a consumer could not be committed", "group", w.cfg.Group, "error", err)
+		w.cfg.Logger.Debug("cannot commit the offsets of a change handler", "group", w.cfg.Group, "error", err)
 		return
 	}
 	for tp, now := range at {
@@ -414,24 +424,24 @@ func (w *Worker) tell(parts []*partition) {
 	}
 }
 
-// report updates what Status tells.
+// report updates the values that Status returns.
 func (w *Worker) report() {
-	var faults []string
+	var failures []string
 	var oldest time.Time
 	for tp, p := range w.parts {
 		if gap := p.gap(tp); gap != "" {
-			faults = append(faults, gap)
+			failures = append(failures, gap)
 		}
 		_, note, since := p.look()
-		if fault := note.Fault(); fault != "" {
-			faults = append(faults, fault)
+		if failure := note.Fault(); failure != "" {
+			failures = append(failures, failure)
 		}
 		if !since.IsZero() && (oldest.IsZero() || since.Before(oldest)) {
 			oldest = since
 		}
 	}
-	slices.Sort(faults)
-	text := strings.Join(faults, "; ")
+	slices.Sort(failures)
+	text := strings.Join(failures, "; ")
 	w.failing.Store(&text)
 	w.oldest.Store(&oldest)
 }

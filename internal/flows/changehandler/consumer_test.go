@@ -23,7 +23,8 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// feed is a storage topic with one partition, and what consumers got of it.
+// feed is a storage topic with one partition, and a record of the changes that handlers received
+// from it.
 type feed struct {
 	*testing.T
 	log      kafka.Config
@@ -56,7 +57,7 @@ func newFeed(t *testing.T) *feed {
 	return f
 }
 
-// write appends changes, written as "key number".
+// write appends changes, each given as "key sequence".
 func (f *feed) write(changes ...string) {
 	f.Helper()
 	var batch []record.Record
@@ -132,7 +133,8 @@ func (f *feed) await(what string, ok func() bool) {
 	}
 }
 
-// gets waits until exactly these changes were dealt with since the last call, those of a key in order.
+// gets waits until exactly these changes have been handled since the last call, in order for each
+// key.
 func (f *feed) gets(want ...string) {
 	f.Helper()
 	f.await(fmt.Sprintf("%q", want), func() bool {
@@ -168,8 +170,8 @@ func (f *feed) position(group string) (int64, changehandler.Note) {
 	return at[tp].Offset, note
 }
 
-// An instance that fails holds up itself only, also when the consumer is started again: what was
-// dealt with does not come again.
+// A failing instance blocks only its own changes. After a restart, handled changes are not
+// delivered again.
 func TestOneFails(t *testing.T) {
 	f := newFeed(t)
 	cfg := f.config("mails")
@@ -186,7 +188,7 @@ func TestOneFails(t *testing.T) {
 	}
 	f.await("the status says so", func() bool { n, fault, _ := w.Status(); return n == 3 && strings.Contains(fault, "no such address") })
 	stop()
-	// The log has changes twice after another processor has taken over.
+	// After a processor takeover, the log contains duplicates.
 	f.write("b 4", "c 5", "c 6", "a 8", "a 7", "a 8")
 	_, stop = f.run(cfg)
 	f.gets("c 6", "a 7", "a 8")
@@ -196,12 +198,12 @@ func TestOneFails(t *testing.T) {
 	stop()
 }
 
-// A new consumer begins with what is published after it, or with all. It must know how changes are
-// numbered, as a record may come again.
+// A new handler starts with the changes after its publication, or with all changes. It must find
+// the sequence number there, to recognize duplicates.
 func TestNew(t *testing.T) {
 	f := newFeed(t)
 	f.write("a 1", "a 2", "a 1", "a 2", "a 3 copied")
-	time.Sleep(2 * time.Millisecond) // timestamps have ms
+	time.Sleep(2 * time.Millisecond) // timestamps have millisecond resolution
 	later := f.config("later")
 	later.All, later.Since = false, time.Now()
 	time.Sleep(2 * time.Millisecond)
@@ -221,7 +223,7 @@ func TestNew(t *testing.T) {
 		t.Fatal(err)
 	}
 	if offset, note := f.position("later.2"); offset != 5 || note.Number != 3 {
-		t.Errorf("a consumer that does not run yet begins at %d after change %d", offset, note.Number)
+		t.Errorf("a handler that has not run yet starts at %d after change %d", offset, note.Number)
 	}
 	_, stop = f.run(later)
 	f.gets("b 4")
@@ -233,7 +235,7 @@ type assigned struct{}
 func (assigned) Assigned([]record.TopicPartition)      {}
 func (assigned) Revoked([]record.TopicPartition, bool) {}
 
-// A panic is an error, and what is no change holds up its instance.
+// A panic counts as an error, and an undecodable record blocks its instance.
 func TestFaults(t *testing.T) {
 	f := newFeed(t)
 	cfg := f.config("mails")
@@ -261,7 +263,6 @@ func TestFaults(t *testing.T) {
 	f.gets("d 3")
 }
 
-// A note fits into what brokers take.
 func TestNote(t *testing.T) {
 	t.Parallel()
 	n := changehandler.Note{Number: 1 << 60, Next: 1 << 60, Open: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512), Error: strings.Repeat("<", 5000), ID: txn.NewID().String()}
@@ -269,11 +270,11 @@ func TestNote(t *testing.T) {
 		t.Errorf("%d bytes", len(text))
 	}
 	if _, err := changehandler.ParseNote("7"); err == nil {
-		t.Error("the note of a database is taken for that of a consumer")
+		t.Error("a storage worker's metadata was parsed as a change handler's")
 	}
 }
 
-// written notes how far the primary target is.
+// written commits the primary target's position.
 func (f *feed) written(at record.AppliedOffset) {
 	f.Helper()
 	group, err := kafka.NewGroup(f.log, kafka.GroupConfig{Group: f.topic + ".main", Topics: []string{f.topic}}, assigned{})
@@ -289,7 +290,7 @@ func (f *feed) written(at record.AppliedOffset) {
 	}
 }
 
-// Of changes that share an offset, only those that were not dealt with come again.
+// Of several changes that share an offset, only the pending ones are delivered again.
 func TestPacks(t *testing.T) {
 	f := newFeed(t)
 	f.packs = true
@@ -299,14 +300,15 @@ func TestPacks(t *testing.T) {
 	f.gets("a 1", "a 4", "c 3", "c 6")
 	stop()
 	f.set("b", "")
-	time.Sleep(2 * time.Millisecond) // timestamps have ms
+	time.Sleep(2 * time.Millisecond) // timestamps have millisecond resolution
 	later := f.config("later")
 	later.All = false
 	f.write("a 7", "b 8", "c 9")
 	_, stop = f.run(f.config("mails"))
 	f.gets("b 2", "b 5", "a 7", "b 8", "c 9")
 	stop()
-	// A new consumer gets all of its first pack, though the database has only a part.
+	// A new handler gets all of its first aggregated record, although the database has applied only
+	// part of it.
 	f.written(record.AppliedOffset{Next: 2, Number: 8})
 	_, stop = f.run(later)
 	f.gets("a 7", "b 8", "c 9")

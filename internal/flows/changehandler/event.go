@@ -16,22 +16,23 @@ import (
 // Encoder writes events as CloudEvents in the binary mode of its Kafka binding:
 // https://github.com/cloudevents/spec/blob/v1.0.2/cloudevents/bindings/kafka-protocol-binding.md
 type Encoder struct {
-	// Source is the attribute of that name.
+	// Source is the CloudEvents source attribute.
 	Source string
-	// Protobuf: values are serialized messages, not JSON.
+	// Protobuf selects the protobuf encoding for values instead of JSON.
 	Protobuf bool
-	// Registry, where set, has the schemas of the messages, whose ids values begin with.
+	// Registry, if set, registers the schemas of the events. Each value is then protobuf, prefixed
+	// with the ID of its schema.
 	Registry *Registry
 }
 
-// Encode returns the records of what a change has published.
+// Encode returns one record for each event of a change.
 func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Record, err error) {
 	for i, event := range c.GetEvents() {
 		kind, value := "application/protobuf", event.GetValue()
 		if !e.Protobuf || e.Registry != nil {
 			found, err := protoregistry.GlobalTypes.FindMessageByURL(event.GetType())
 			if err != nil {
-				return nil, fmt.Errorf("this program does not know %s, which another version has published: %w", event.GetType(), err)
+				return nil, fmt.Errorf("event type %s was published by another version of the program and is unknown to this one: %w", event.GetType(), err)
 			}
 			m := found.New().Interface()
 			if err := proto.Unmarshal(value, m); err != nil {
@@ -44,7 +45,7 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 			} else {
 				kind = "application/json"
 				if value, err = (protojson.MarshalOptions{UseProtoNames: true, EmitDefaultValues: true}).Marshal(m); err != nil {
-					return nil, fmt.Errorf("%s as JSON: %w", event.GetType(), err)
+					return nil, fmt.Errorf("encode %s as JSON: %w", event.GetType(), err)
 				}
 			}
 		}
@@ -60,7 +61,7 @@ func (e Encoder) Encode(ctx context.Context, c *rkcyv1.Change) (out []record.Rec
 	return out, nil
 }
 
-// Decode returns the message of a record that Encode has made, without a schema registry.
+// Decode returns the message in a record that Encode produced without a schema registry.
 func Decode(r record.Record) (proto.Message, error) {
 	headers := map[string]string{}
 	for _, h := range r.Headers {

@@ -9,18 +9,20 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Note is what a consumer commits with its position, which is the offset of the first change
-// that it has not dealt with. Status and metrics show it, too.
+// Metadata is committed with a handler's offset, which is that of its first pending change: one
+// that has been read but not yet handled. The status command reads it too.
 type Note struct {
-	// Number is that of the change before that one, which may have the same offset.
+	// Sequence is the sequence number of the change before the first pending one. The two may share
+	// an offset.
 	Number uint64 `json:"n"`
-	// Next is behind all that was read, if there are open changes; all others before it were
-	// dealt with.
+	// Next is the offset after the last change that was read, if any are pending. Every change
+	// before Next that is not in Pending has been handled.
 	Next int64 `json:"next,omitempty"`
-	// Open has the distances between the numbers of open changes, from Number on, as varints.
+	// Pending holds the sequence numbers of the pending changes, as varint deltas that start from
+	// Sequence.
 	Open []byte `json:"open,omitempty"`
 	last uint64
-	// Failing is how many instances fail. Key, ID and Error are those of the first.
+	// Failing is the number of instances whose change fails. Key, ID and Error describe the first.
 	Failing int    `json:"failing,omitempty"`
 	Key     string `json:"key,omitempty"`
 	ID      string `json:"id,omitempty"`
@@ -28,30 +30,30 @@ type Note struct {
 }
 
 const (
-	// noteMost is how long a note may be for the brokers.
+	// maxMetadataBytes is the brokers' default limit for offset metadata.
 	noteMost = 4096
-	// noteText is how much of a key and of an error it has.
+	// maxTextBytes limits Key and Error.
 	noteText = 256
 )
 
-// ParseNote reads what String has written.
+// ParseMetadata parses the result of Metadata.String.
 func ParseNote(text string) (n Note, err error) {
 	if err := json.Unmarshal([]byte(text), &n); err != nil {
-		return n, fmt.Errorf("the position of a consumer has a note that cannot be read, %q: %w", text, err)
+		return n, fmt.Errorf("invalid offset metadata %q of a change handler: %w", text, err)
 	}
 	return n, nil
 }
 
-// String returns the note for the group.
+// String encodes the metadata for an offset commit.
 func (n Note) String() string {
 	n.Key, n.Error = short(n.Key), short(n.Error)
 	text, err := json.Marshal(n)
-	if len(text) > noteMost { // escaped characters take more
+	if len(text) > noteMost { // JSON escapes can expand the text
 		n.Key, n.Error = "", ""
 		text, err = json.Marshal(n)
 	}
 	if err != nil {
-		panic(err) // numbers and strings
+		panic(err) // cannot happen with numbers and strings
 	}
 	return string(text)
 }
@@ -63,7 +65,7 @@ func short(text string) string {
 	return text
 }
 
-// Fault says what fails, "" for nothing.
+// Failure describes the failing changes, or returns "" if there are none.
 func (n Note) Fault() string {
 	switch {
 	case n.Failing > 1:
@@ -74,13 +76,13 @@ func (n Note) Fault() string {
 	return n.Error
 }
 
-// add adds the next open change.
+// add appends a pending change.
 func (n *Note) add(number uint64) {
 	n.Open = binary.AppendUvarint(n.Open, number-max(n.last, n.Number))
 	n.last = number
 }
 
-// numbers returns those of open changes.
+// sequences returns the sequence numbers of the pending changes.
 func (n Note) numbers() (out []uint64) {
 	for number, rest := n.Number, n.Open; len(rest) > 0; {
 		distance, size := binary.Uvarint(rest)
@@ -93,7 +95,7 @@ func (n Note) numbers() (out []uint64) {
 	return out
 }
 
-// ID names a change: the same whenever it comes, and no other has it.
+// ID returns the unique ID of a change, which is the same in every delivery.
 func ID(c *rkcyv1.Change) string {
 	id, err := protocol.IDFromBytes(c.GetTxnId())
 	if err != nil {

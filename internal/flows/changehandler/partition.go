@@ -18,17 +18,17 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// partition is one that a worker owns. The worker's goroutine reads it, and one goroutine for each
-// instance with open changes works on these.
+// partition is a partition that a worker owns. The worker's goroutine adds changes to it, and each
+// instance with pending changes has a goroutine that handles them.
 type partition struct {
 	w       *Worker
 	tp      record.TopicPartition
 	started bool
 	paused  bool
-	fault   string // why it cannot be started
+	fault   string // why the partition cannot be started
 	told    kafka.Position
 
-	more, run       context.Context //nolint:containedctx // of the goroutines
+	more, run       context.Context //nolint:containedctx // they last as long as the partition is owned
 	endNew, endRuns context.CancelFunc
 	running         sync.WaitGroup
 
@@ -36,23 +36,23 @@ type partition struct {
 	cursor
 	open   []*change
 	bytes  int
-	queues map[string][]*change // of open, by instance; the first is worked on
+	queues map[string][]*change // pending changes by instance key; the first is being handled
 }
 
-// change is one that was read and is not dealt with.
+// change is a change that has been read but not yet handled.
 type change struct {
 	*rkcyv1.Change
 	offset int64
-	number uint64 // the same as before if the record has none
-	before uint64 // number of the change before it
+	number uint64 // equal to previous if the record has no sequence number
+	before uint64 // sequence number of the preceding change
 	came   time.Time
 	size   int
-	fault  error // why it cannot be read
+	fault  error // set if the record cannot be decoded
 	tries  int
-	failed string // the last error
+	failed string // error of the last call
 }
 
-// id names the change; one that cannot be read by its place.
+// id returns the ID of the change, or an ID based on its offset if it cannot be decoded.
 func (c *change) id() string { return cmp.Or(ID(c.Change), fmt.Sprint("at-", c.offset)) }
 
 func newPartition(w *Worker, tp record.TopicPartition) *partition {
@@ -62,7 +62,7 @@ func newPartition(w *Worker, tp record.TopicPartition) *partition {
 	return p
 }
 
-// end waits for the calls that run, up to a limit, and cancels them then.
+// drain waits for the running calls, and cancels them after limit.
 func (p *partition) end(limit time.Duration) {
 	defer p.endRuns()
 	done := make(chan struct{})
@@ -75,25 +75,25 @@ func (p *partition) end(limit time.Duration) {
 	select {
 	case <-done:
 	case <-time.After(max(limit, 0) + time.Second):
-		p.w.cfg.Logger.Warn("a consumer does not stop, though its context has ended; another process begins with the same change", "group", p.w.cfg.Group, "partition", p.tp.Partition)
+		p.w.cfg.Logger.Warn("a change handler ignores the cancellation of its context; the next owner of the partition will handle the same change concurrently", "group", p.w.cfg.Group, "partition", p.tp.Partition)
 	}
 }
 
-// begin takes over where the group is.
+// begin positions the partition at a committed offset.
 func (p *partition) begin(offset int64, at Note) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cursor = newCursor(offset, at)
 }
 
-// full reports whether nothing more is to be read.
+// full reports whether the partition has reached its limit of pending changes.
 func (p *partition) full() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.open) >= openMost || p.bytes >= openBytes
 }
 
-// take reads a record and has somebody work on it, if it is a change that counts.
+// add queues the change in a record, unless it is a duplicate or internal.
 func (p *partition) take(r record.Record) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -102,7 +102,8 @@ func (p *partition) take(r record.Record) {
 		return
 	}
 	c.number = p.number
-	// A copy, since it may stay open for long, and would keep its whole pack.
+	// Copy the value: a change may stay pending for long, and would retain its whole aggregated
+	// record.
 	if c.Change, c.fault = wire.Change(bytes.Clone(r.Value)); c.fault != nil {
 		c.Change = &rkcyv1.Change{Key: string(r.Key)}
 	} else if len(c.GetTxnId()) == 0 {
@@ -116,7 +117,7 @@ func (p *partition) take(r record.Record) {
 	}
 }
 
-// work deals with a change and those of the same instance that follow.
+// work handles a change, and then the changes that are queued for the same instance.
 func (p *partition) work(c *change) {
 	for c != nil && p.deal(c) {
 		p.w.dealt.Add(1)
@@ -133,7 +134,8 @@ func (p *partition) work(c *change) {
 	}
 }
 
-// deal calls the function until it has dealt with a change; false: the partition ends.
+// handle calls the handler until it succeeds or an operator skips the change. It returns false if
+// the partition stops first.
 func (p *partition) deal(c *change) bool {
 	for pause := retryFirst; ; pause = min(2*pause, retryMost) {
 		select {
@@ -153,15 +155,15 @@ func (p *partition) deal(c *change) bool {
 			return false
 		}
 		if p.w.cfg.Skip(c.id()) {
-			p.w.cfg.Logger.Warn("a consumer passes over a change, as an operator said", "group", p.w.cfg.Group, "key", c.GetKey(), "change", c.id(), "error", err)
+			p.w.cfg.Logger.Warn("a change handler skipped a change at an operator's request", "group", p.w.cfg.Group, "key", c.GetKey(), "change", c.id(), "error", err)
 			return true
 		}
 		p.mu.Lock()
-		news := c.failed != err.Error()
+		changed := c.failed != err.Error()
 		c.failed, c.tries = err.Error(), c.tries+1
 		p.mu.Unlock()
-		if news {
-			p.w.cfg.Logger.Warn("a consumer failed; trying again", "group", p.w.cfg.Group, "key", c.GetKey(), "partition", p.tp.Partition, "offset", c.offset, "error", err)
+		if changed {
+			p.w.cfg.Logger.Warn("a change handler failed; retrying", "group", p.w.cfg.Group, "key", c.GetKey(), "partition", p.tp.Partition, "offset", c.offset, "error", err)
 		}
 		select {
 		case <-time.After(pause/2 + rand.N(pause)): //nolint:gosec // jitter
@@ -171,18 +173,18 @@ func (p *partition) deal(c *change) bool {
 	}
 }
 
-// call calls the function once. A panic is an error.
+// call calls the handler once, and converts a panic to an error.
 func (p *partition) call(c *change) (err error) {
 	if c.fault != nil {
 		return c.fault
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			p.w.cfg.Logger.Error("a consumer panicked", "group", p.w.cfg.Group, "key", c.GetKey(), "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
+			p.w.cfg.Logger.Error("a change handler panicked", "group", p.w.cfg.Group, "key", c.GetKey(), "panic", fmt.Sprint(r), "stack", string(debug.Stack()))
 			err = fmt.Errorf("panic: %v", r)
 		}
 	}()
-	ctx, cancel := context.WithTimeoutCause(p.run, callTimeout, fmt.Errorf("not done after %v", callTimeout))
+	ctx, cancel := context.WithTimeoutCause(p.run, callTimeout, fmt.Errorf("the handler timed out after %v", callTimeout))
 	defer cancel()
 	if err = p.w.cfg.Do(ctx, c.Change); err != nil && ctx.Err() != nil {
 		err = errors.Join(context.Cause(ctx), err)
@@ -190,14 +192,15 @@ func (p *partition) call(c *change) (err error) {
 	return err
 }
 
-// position returns what the group is to know. ok is false while what was dealt with before is
-// read again.
+// position returns the position to commit. ok is false until the partition has started and has
+// reread everything that the previous owner read.
 func (p *partition) position() (at kafka.Position, ok bool) {
 	offset, note, _ := p.look()
 	return kafka.Position{Offset: offset, Metadata: note.String()}, p.started && p.read >= p.until
 }
 
-// look returns the offset of the first open change, what is open, and when the oldest of it came.
+// snapshot returns the offset of the first pending change, the metadata to commit with it, and that
+// change's log time.
 func (p *partition) look() (offset int64, n Note, oldest time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -220,15 +223,18 @@ func (p *partition) look() (offset int64, n Note, oldest time.Time) {
 	return offset, n, oldest
 }
 
-// cursor is how far a partition was read.
+// cursor is the read position in a partition. It filters out duplicates and changes that were
+// already handled.
 type cursor struct {
 	order  record.Sequence
 	read   int64  // offset of the next record
-	number uint64 // of the last change that was read
-	// Before until, only the numbers in left were not dealt with when it was read before.
+	number uint64 // sequence number of the last change that was read
+	// The previous owner read up to the offset until, and handled every change except those whose
+	// sequence numbers are in remaining.
 	until int64
 	left  map[uint64]bool
-	// highest is the highest number that was read. Above number, it shows a gap.
+	// highest is the highest sequence number seen. If it is greater than sequence, a change is
+	// missing.
 	highest uint64
 }
 
@@ -249,7 +255,7 @@ func newCursor(offset int64, at Note) cursor {
 	return c
 }
 
-// take reads a record, and reports whether somebody has to deal with it.
+// advance moves past a record, and reports whether it must be handled.
 func (c *cursor) take(r *record.Record) bool {
 	if r.Offset < c.read {
 		return false
@@ -261,7 +267,7 @@ func (c *cursor) take(r *record.Record) bool {
 	if r.Sequence != 0 {
 		c.number = r.Sequence
 	}
-	// A copy is in a former generation of the topic, too.
+	// A record that a repartition copied was already handled in the previous generation.
 	copied := slices.ContainsFunc(r.Headers, func(h record.Header) bool { return h.Key == record.Again })
 	return !copied && (r.Offset >= c.until || c.left[c.number])
 }

@@ -15,39 +15,40 @@ import (
 	rkcyv1 "github.com/rocketcycle/rocketcycle/proto/rkcy/v1"
 )
 
-// Publisher sends the events of changes to their topics, each once: a Kafka transaction has them, and the
-// position up to which they were sent. Several share the partitions.
+// Publisher sends the events in committed changes to their topics exactly once: it writes the
+// events and its offsets in one Kafka transaction. Several publishers share the partitions.
 type Publisher struct {
 	cfg Config
-	// encode returns the records for what a change has published.
+	// encode returns the records for the events of a change.
 	encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)
 	group  *kafka.Group
-	out    *kafka.Transactor // nil until it is needed
+	out    *kafka.Transactor // nil until the first event
 	given  []record.TopicPartition
 	parts  map[record.TopicPartition]*cursor
 	told   map[record.TopicPartition]kafka.Position
 	last   time.Time
-	// refusals says why partitions in given cannot be started, and retry is when to try them again.
+	// rejections says why partitions in assigned cannot be started.
 	refusals []string
-	retry    time.Time
+	// retry is when to try those partitions again.
+	retry time.Time
 
 	sent    atomic.Uint64
 	failing atomic.Pointer[string]
 }
 
 const (
-	// publishMost is how many changes are read for a transaction.
+	// maxPublishRecords limits the changes that are read for one transaction.
 	publishMost = 1000
-	// publishTimeout bounds a transaction, also once Run has been told to end.
+	// publishTimeout bounds a transaction, which may outlive the context of Run.
 	publishTimeout = 10 * time.Second
 )
 
-// NewPublisher returns a publisher. Run starts it. Of the configuration, it does not need Do and Skip.
+// NewPublisher returns a publisher, which Run starts. It does not use cfg.Do and cfg.Skip.
 func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) *Publisher {
 	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, told: map[record.TopicPartition]kafka.Position{}}
 }
 
-// Status is that of a Worker. sent counts events.
+// Status is like Worker.Status, but counts events and leaves oldest zero.
 func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 	if f := p.failing.Load(); f != nil {
 		failing = *f
@@ -58,14 +59,14 @@ func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 // Assigned implements kafka.Listener.
 func (p *Publisher) Assigned(tps []record.TopicPartition) { p.given = append(p.given, tps...) }
 
-// Revoked implements kafka.Listener. There is no transaction then, as both belong to one goroutine.
+// Revoked implements kafka.Listener. No transaction is open, because Run calls it from Poll.
 func (p *Publisher) Revoked([]record.TopicPartition, bool) {
 	p.given, p.refusals, p.retry = nil, nil, time.Time{}
 	clear(p.parts)
 	clear(p.told)
 }
 
-// Run publishes until ctx ends, or until something has failed, after which another publisher can go on.
+// Run publishes until ctx is done or an error occurs. A new publisher can then continue.
 func (p *Publisher) Run(ctx context.Context) error {
 	admin, err := kafka.NewAdmin(p.cfg.Log)
 	if err != nil {
@@ -82,7 +83,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 		if p.out != nil {
 			p.out.Close()
 		}
-		_ = p.group.Close() // if it has not been
+		_ = p.group.Close() // in case it is still open
 	}()
 	for ctx.Err() == nil {
 		if err := p.turn(ctx, admin); err != nil && ctx.Err() == nil {
@@ -93,7 +94,7 @@ func (p *Publisher) Run(ctx context.Context) error {
 	return p.group.Close()
 }
 
-// fail has the status say what is wrong, which it reads from the position.
+// fail records an error in the offset metadata, where the status command reads it.
 func (p *Publisher) fail(err error) {
 	text := err.Error()
 	p.failing.Store(&text)
@@ -102,15 +103,15 @@ func (p *Publisher) fail(err error) {
 		if note, bad := ParseNote(told.Metadata); bad == nil {
 			note.Error = text
 			at[tp] = kafka.Position{Offset: told.Offset, Metadata: note.String()}
-			break // once is enough
+			break // one partition is enough
 		}
 	}
 	if err := p.group.Commit(at); err != nil {
-		p.cfg.Logger.Debug("the status cannot say what is wrong with events", "group", p.cfg.Group, "error", err)
+		p.cfg.Logger.Debug("cannot record the error of an event publisher in its offsets", "group", p.cfg.Group, "error", err)
 	}
 }
 
-// turn reads changes and publishes what they have.
+// poll reads one batch of changes and publishes their events.
 func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	records, err := p.group.Poll(ctx, publishMost, 100*time.Millisecond)
 	if err != nil {
@@ -119,7 +120,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	if err := p.start(ctx, admin); err != nil {
 		return err
 	}
-	// What has begun is finished, also after ctx has ended.
+	// Finish the batch even if ctx is done.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), publishTimeout)
 	defer cancel()
 	var events []record.Record
@@ -191,12 +192,12 @@ func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[
 	return nil
 }
 
-// start begins to read partitions that were given.
+// start starts reading the newly assigned partitions.
 func (p *Publisher) start(ctx context.Context, admin *kafka.Admin) error {
 	if len(p.given) == 0 || time.Now().Before(p.retry) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*askTimeout) // the transaction of who has died has to end
+	ctx, cancel := context.WithTimeout(ctx, 3*askTimeout) // may wait for a dead publisher's transaction to end
 	defer cancel()
 	starts, err := p.cfg.begin(ctx, admin, p.group, p.given)
 	if err != nil {

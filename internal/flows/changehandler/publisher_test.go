@@ -36,7 +36,7 @@ func paid(t *testing.T, topic string, cents int64) *rkcyv1.Change {
 	return &rkcyv1.Change{Key: "b", TxnId: id[:], EffectiveTimeMs: 1_700_000_000_123, Events: []*rkcyv1.Event{{Type: "golden.event.BillPaid", Topic: topic, Value: value}}}
 }
 
-// Events are there once for readers with read_committed, though changes come twice in the log, and though a
+// Readers with read_committed see each event once, even if the log has duplicate changes and a
 // publisher dies between sending and committing.
 func TestPublisherDies(t *testing.T) {
 	f := newFeed(t)
@@ -77,7 +77,7 @@ func TestPublisherDies(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer reader.Close()
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // an open transaction holds it up
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // an open transaction blocks the read
 		defer cancel()
 		_, _ = reader.ReadTo(ctx, record.TopicPartition{Topic: events}, kafka.OffsetBeginning, func(r record.Record) error {
 			m, err := changehandler.Decode(r)
@@ -110,7 +110,7 @@ func TestPublisherDies(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Error(err)
 	}
-	// What cannot be encoded is not passed over, and the status says so.
+	// An event that cannot be encoded is not skipped, and the status reports it.
 	stop = publish(func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, errors.New("no such type") })
 	write(7)
 	f.await("the status says so", func() bool { _, note := f.position("events"); return strings.Contains(note.Fault(), "no such type") })
@@ -125,7 +125,7 @@ func TestPublisherDies(t *testing.T) {
 	}
 }
 
-// Events have the attributes of CloudEvents as headers.
+// Events carry their CloudEvents attributes as headers.
 func TestEncode(t *testing.T) {
 	c := paid(t, "shop.bills", 7)
 	for _, protobuf := range []bool{false, true} {
@@ -149,11 +149,11 @@ func TestEncode(t *testing.T) {
 	}
 	c.Events[0].Type = "golden.event.Unknown"
 	if _, err := (changehandler.Encoder{}).Encode(t.Context(), c); err == nil || !strings.Contains(err.Error(), "golden.event.Unknown") {
-		t.Errorf("a type that is not known: %v", err)
+		t.Errorf("unknown type: %v", err)
 	}
 }
 
-// With a schema registry, a value begins with the id of its schema.
+// With a schema registry, a value starts with the ID of its schema.
 func TestSchemaRegistry(t *testing.T) {
 	var asked []string
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -182,7 +182,7 @@ func TestSchemaRegistry(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The id, and the place of the message in its file: one number, the third.
+		// The schema ID, then the message's index path: one element, for the third message.
 		want := append([]byte{0, 0, 0, 1, 2, 2, 4}, c.GetEvents()[0].GetValue()...)
 		if !slices.Equal(records[0].Value, want) {
 			t.Errorf("%v, want %v", records[0].Value, want)

@@ -19,16 +19,15 @@ import (
 	"google.golang.org/protobuf/types/descriptorpb"
 )
 
-// Registry is a Confluent schema registry, which knows types by ids:
+// Registry is a client of a Confluent schema registry. It is not safe for concurrent use. See
 // https://docs.confluent.io/platform/current/schema-registry/fundamentals/serdes-develop/index.html#wire-format
-// It is used by one goroutine.
 type Registry struct {
-	// URL may have a user and a password.
+	// URL is the base URL of the registry. It may include a user and a password.
 	URL string
-	ids map[string]int32 // by subject and type
+	ids map[string]int32 // schema IDs by subject and message type
 }
 
-// schema is one as the registry has it.
+// schema is the registry's JSON representation of a schema.
 type schema struct {
 	Schema     string      `json:"schema"`
 	SchemaType string      `json:"schemaType"`
@@ -41,8 +40,8 @@ type reference struct {
 	Version int    `json:"version"`
 }
 
-// frame returns a serialized message with what readers find its schema by: a zero, the id of the schema,
-// and the place of the message in its file.
+// frame prefixes a serialized message with the registry's header: a zero byte, the schema ID, and
+// the index path of the message in its file.
 func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.MessageDescriptor, value []byte) ([]byte, error) {
 	subject := topic + "-value"
 	key := subject + " " + string(m.FullName())
@@ -50,7 +49,7 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 	if !known {
 		var err error
 		if id, _, err = r.register(ctx, subject, m.ParentFile()); err != nil {
-			return nil, fmt.Errorf("the schema of %s: %w", m.FullName(), err)
+			return nil, fmt.Errorf("register the schema of %s: %w", m.FullName(), err)
 		}
 		if r.ids == nil {
 			r.ids = map[string]int32{}
@@ -64,9 +63,9 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 		}
 		path = append([]int64{int64(d.Index())}, path...)
 	}
-	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id)) //nolint:gosec // as the registry gave it
+	out := binary.BigEndian.AppendUint32([]byte{0}, uint32(id)) //nolint:gosec // IDs are not negative
 	if len(path) == 1 && path[0] == 0 {
-		out = append(out, 0) // the first message, in short
+		out = append(out, 0) // shorthand for the first message
 	} else {
 		out = binary.AppendVarint(out, int64(len(path)))
 		for _, i := range path {
@@ -76,14 +75,14 @@ func (r *Registry) frame(ctx context.Context, topic string, m protoreflect.Messa
 	return append(out, value...), nil
 }
 
-// register makes a file, and those that it needs, known under a subject.
+// register registers a file under a subject, after the files that it imports.
 func (r *Registry) register(ctx context.Context, subject string, file protoreflect.FileDescriptor) (id int32, version int, err error) {
 	plain := withoutOptions(file)
 	s := schema{SchemaType: "PROTOBUF"}
 	for i := range file.Imports().Len() {
 		imported := file.Imports().Get(i)
 		if strings.HasPrefix(imported.Path(), "google/protobuf/") || !slices.Contains(plain.GetDependency(), imported.Path()) {
-			continue // the registry has the former
+			continue // the registry has the well-known types built in
 		}
 		_, version, err := r.register(ctx, imported.Path(), imported.FileDescriptor)
 		if err != nil {
@@ -96,17 +95,17 @@ func (r *Registry) register(ctx context.Context, subject string, file protorefle
 		return 0, 0, err
 	}
 	s.Schema = base64.StdEncoding.EncodeToString(raw)
-	var answer struct {
+	var response struct {
 		ID      int32 `json:"id"`
 		Version int   `json:"version"`
 	}
 	path := "/subjects/" + url.PathEscape(subject)
-	if err := r.post(ctx, path+"/versions", s, &answer); err != nil {
+	if err := r.post(ctx, path+"/versions", s, &response); err != nil {
 		return 0, 0, err
 	}
-	id = answer.ID
-	err = r.post(ctx, path, s, &answer) // which version that is
-	return id, answer.Version, err
+	id = response.ID
+	err = r.post(ctx, path, s, &response) // look up the version
+	return id, response.Version, err
 }
 
 func (r *Registry) post(ctx context.Context, path string, in, out any) error {
@@ -119,26 +118,26 @@ func (r *Registry) post(ctx context.Context, path string, in, out any) error {
 		return err
 	}
 	request.Header.Set("Content-Type", "application/vnd.schemaregistry.v1+json")
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return fmt.Errorf("the schema registry: %w", err)
+		return fmt.Errorf("schema registry: %w", err)
 	}
-	defer func() { _ = answer.Body.Close() }()
-	text, err := io.ReadAll(io.LimitReader(answer.Body, 1<<20))
-	if err == nil && answer.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s: %s", answer.Status, text)
+	defer func() { _ = response.Body.Close() }()
+	text, err := io.ReadAll(io.LimitReader(response.Body, 1<<20))
+	if err == nil && response.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s", response.Status, text)
 	}
 	if err == nil {
 		err = json.Unmarshal(text, out)
 	}
 	if err != nil {
-		return fmt.Errorf("the schema registry: %w", err)
+		return fmt.Errorf("schema registry: %w", err)
 	}
 	return nil
 }
 
-// withoutOptions returns a file as other programs need it: without options, and without imports that only
-// these need.
+// withoutOptions returns a file's descriptor without options, and without the imports that only
+// options use.
 func withoutOptions(file protoreflect.FileDescriptor) *descriptorpb.FileDescriptorProto {
 	f := protodesc.ToFileDescriptorProto(file)
 	f.Options, f.Service, f.Extension, f.PublicDependency, f.WeakDependency = nil, nil, nil, nil, nil

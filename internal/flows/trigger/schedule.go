@@ -18,39 +18,41 @@ import (
 )
 
 const (
+	// scheduleInterval is the interval between checks of the schedules and sources.
 	scheduleInterval = 250 * time.Millisecond
-	// laterEdges is how long the other edges leave a run to the one that started first, and
-	// claimTimeout how long an edge waits until it reads its own claim.
-	laterEdges   = 2 * time.Second
+	// standbyDelay is how long the other edges leave a run to the oldest edge.
+	laterEdges = 2 * time.Second
+	// leaseTimeout is how long an edge waits to read its own lease before it requests it again.
 	claimTimeout = 10 * time.Second
 )
 
-// schedules calls methods of this edge at the times of the published schedules. The platform
-// topic says which edge makes which run.
+// schedules calls methods of this edge at the times of the published schedules. An edge leases a
+// run by appending a record to the platform topic; the first record for an attempt wins.
 type schedules struct {
 	runner *Runner
 	log    kafka.Config
-	// state is what was looked at last, and next when something comes after that.
+	// state is the latest state that was checked.
 	state *registry.State
-	next  map[string]time.Time
-	// claims are what this edge may claim, by schedule, or has claimed.
+	// next holds when each schedule is next due according to state.
+	next map[string]time.Time
+	// leases holds the lease that this edge has requested or is about to request, by schedule.
 	claims map[string]claim
-	alive  map[string]bool // as of asked
+	alive  map[string]bool // live members, as of aliveAt
 	asked  time.Time
 
 	calls   sync.WaitGroup
 	mu      sync.Mutex
-	running map[string]bool // ids of runs
+	running map[string]bool // runs in progress, by schedule and run ID
 }
 
-// claim is an attempt of a run that an edge claims from a time on.
+// lease is this edge's request for one attempt of a run.
 type claim struct {
 	id      string
 	attempt uint32
-	from    time.Time
+	from    time.Time // earliest time to send the request
 }
 
-// ServeSchedules runs schedules until ctx ends.
+// ServeSchedules runs the published schedules until ctx is done.
 func (r *Runner) ServeSchedules(ctx context.Context) error {
 	s := &schedules{runner: r, log: r.Log, next: map[string]time.Time{}, claims: map[string]claim{}, running: map[string]bool{}}
 	defer s.calls.Wait()
@@ -72,7 +74,8 @@ func (r *Runner) ServeSchedules(ctx context.Context) error {
 	}
 }
 
-// look makes the run of a schedule that has to be made, if it is this edge's turn.
+// check starts a schedule's run if this edge has its lease. It requests the lease of a run that is
+// due, or whose edge has died.
 func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 	name, member, now := c.GetName(), s.runner.Member, s.runner.Now()
 	run := &rkcyv1.ScheduleRun{Schedule: name, Member: member, BegunMs: now.UnixMilli()}
@@ -83,7 +86,7 @@ func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 		}
 		due, next := s.state.Due(c, now)
 		if due.IsZero() {
-			if next.IsZero() { // it is paused
+			if next.IsZero() { // the schedule is paused
 				next = now.Add(time.Hour)
 			}
 			s.next[name] = next
@@ -98,24 +101,24 @@ func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 	default:
 		run.Id, run.PlannedMs, run.Attempt = open.GetId(), open.GetPlannedMs(), open.GetAttempt()+1
 	}
-	mine := s.claims[name]
-	if mine.id != run.GetId() || mine.attempt != run.GetAttempt() {
-		mine = claim{run.GetId(), run.GetAttempt(), time.Now()}
+	request := s.claims[name]
+	if request.id != run.GetId() || request.attempt != run.GetAttempt() {
+		request = claim{run.GetId(), run.GetAttempt(), time.Now()}
 		if !s.first() {
-			mine.from = mine.from.Add(laterEdges)
+			request.from = request.from.Add(laterEdges)
 		}
 	}
-	// A program of an earlier version leaves what it does not have to others.
-	if !time.Now().Before(mine.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
-		mine.from = time.Now().Add(claimTimeout)
+	// An older program that lacks the method leaves the run to other edges.
+	if !time.Now().Before(request.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
+		request.from = time.Now().Add(claimTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {
-			s.runner.Logger.Warn("a schedule has to wait", "schedule", name, "error", err)
+			s.runner.Logger.Warn("cannot request the lease of a scheduled run; retrying", "schedule", name, "error", err)
 		}
 	}
-	s.claims[name] = mine
+	s.claims[name] = request
 }
 
-// first says whether no other edge has started before this one.
+// isOldestEdge reports whether no other edge joined before this one.
 func (s *schedules) first() bool {
 	for _, m := range s.state.Members() {
 		if m.GetEdge() != 0 {
@@ -125,7 +128,7 @@ func (s *schedules) first() bool {
 	return true
 }
 
-// gone says whether a member does not live any more.
+// isDead reports whether a member has left or its session has expired.
 func (s *schedules) gone(ctx context.Context, member string) bool {
 	if !s.state.Has(member) {
 		return true
@@ -146,7 +149,7 @@ func (s *schedules) append(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 	return registry.Append(ctx, s.log, s.runner.Names, "run", &rkcyv1.PlatformRecord{Kind: &rkcyv1.PlatformRecord_Run{Run: r}})
 }
 
-// begin makes the call of a run, unless it is being made.
+// start starts a run, unless it is already in progress.
 func (s *schedules) begin(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -163,8 +166,8 @@ func (s *schedules) begin(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	})
 }
 
-// run makes the call of a run, and writes down how it ended. If ctx ends first, another edge
-// makes the call again.
+// run calls the method of a run and records the outcome. If ctx is done first, another edge repeats
+// the call.
 func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	logger := s.runner.Logger.With("schedule", r.GetSchedule(), "planned", time.UnixMilli(r.GetPlannedMs()).UTC())
 	end := &rkcyv1.ScheduleRun{Schedule: r.GetSchedule(), Id: r.GetId(), Member: r.GetMember(), Attempt: r.GetAttempt()}
@@ -184,7 +187,7 @@ func (s *schedules) run(ctx context.Context, r *rkcyv1.ScheduleRun) {
 		if err = s.append(ctx, end); err == nil || ctx.Err() != nil {
 			return
 		}
-		logger.Warn("the end of a run is not written down yet", "error", err)
+		logger.Warn("cannot record the outcome of a scheduled run; retrying", "error", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Second):

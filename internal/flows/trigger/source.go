@@ -31,17 +31,17 @@ import (
 )
 
 const (
-	// sourceRecords is from how many records on, that an edge has in hand of a source, it reads no
-	// more. It goes on with half of that.
+	// maxInFlight is the number of unfinished records at which an edge stops reading a source. It
+	// resumes at half that number.
 	sourceRecords = 256
-	// sourceCommit is how often the position is committed that was reached.
+	// commitInterval is the interval between offset commits while no records arrive.
 	sourceCommit = time.Second
 	// idleMetadata is the metadata of a position after which no record is in progress. A position without
 	// metadata was reset by a tool.
 	idleMetadata = "idle"
 )
 
-// ServeSources uses the records of the published sources until ctx ends.
+// ServeSources processes the records of the published sources until ctx is done.
 func (r *Runner) ServeSources(ctx context.Context) {
 	type worker struct {
 		of   *platformv1.Source
@@ -64,7 +64,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 		}
 		last = state
 		for _, c := range state.Current.GetConfig().GetSources() {
-			// A program of an earlier version leaves what it does not have to others.
+			// An older program that lacks the method leaves the source to other edges.
 			if state.SourcePaused(c.GetName()) == nil && gateway.CheckCall(c.GetMethod(), nil) == nil {
 				wanted[c.GetName()] = c
 			}
@@ -88,44 +88,47 @@ func (r *Runner) ServeSources(ctx context.Context) {
 	}
 }
 
-// source is this edge's share of the records of a source.
+// source processes this edge's partitions of a source.
 type source struct {
 	*platformv1.Source
 	runner   *Runner
 	names    topology.Names
 	group    *kafka.Group
 	producer *kafka.Producer
-	// given are partitions that are to be started. full says that the others are not read.
+	// assigned lists the partitions that have not been started.
 	given []record.TopicPartition
-	full  bool
-	// guard protects the offsets in the source's own topic. retry is when to try the partitions in
-	// given again, after an attempt that did not start them all.
+	// full is true while the started partitions are paused.
+	full bool
+	// guard protects the offsets in the source's own topic.
 	guard *registry.OffsetGuard
+	// retry is when to try again to start the partitions in assigned.
 	retry time.Time
 
 	calls sync.WaitGroup
 	mu    sync.Mutex
 	parts map[record.TopicPartition]*intake
-	// waiting are records behind one with the same key that is in use.
+	// waiting has an entry for each key with a record in progress, and holds the records queued
+	// after it.
 	waiting map[string][]*taken
 	inHand  int
 }
 
-// intake is what this edge has of a partition.
+// partition is the state of a started partition.
 type intake struct {
-	ctx  context.Context //nolint:containedctx // ends when the partition goes to others
+	ctx  context.Context //nolint:containedctx // canceled when the partition is revoked
 	stop context.CancelFunc
-	// next is the offset of the next record to read, and list what was read before it and is not
-	// committed, in order.
+	// next is the offset of the next record to read.
 	next int64
+	// jobs are the uncommitted records before next, in order.
 	list []*taken
-	// Records before until may have been used by others, since begun.
+	// Records before the offset until may have been submitted by a previous owner, at firstAttempt
+	// or later.
 	until     int64
 	begun     time.Time
 	committed kafka.Position
 }
 
-// taken is a record that is in use, or was and is not committed.
+// job is a record whose offset has not been committed yet.
 type taken struct {
 	record.Record
 	in    *intake
@@ -133,8 +136,8 @@ type taken struct {
 	done  bool
 }
 
-// position is where the next owner of the partition has to begin, with a note on what may have
-// been used behind that, and since when.
+// position returns the offset at which the next owner must start. Its metadata says up to which
+// offset records may already have been submitted, and since when.
 func (p *intake) position() kafka.Position {
 	at, begun := kafka.Position{Offset: p.next, Metadata: idleMetadata}, time.Time{}
 	if len(p.list) > 0 {
@@ -154,7 +157,7 @@ func (p *intake) position() kafka.Position {
 	return at
 }
 
-// useSource uses records of a source until ctx ends or something fails.
+// runSource processes the records of a source until ctx is done or an error occurs.
 func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
 	s := &source{Source: c, runner: r, names: names, parts: map[record.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
 	s.guard = &registry.OffsetGuard{
@@ -186,7 +189,8 @@ func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platfor
 		}
 		next = append(next, s.take(records)...)
 		if len(next) > 0 || time.Since(committed) > sourceCommit {
-			// What is used now is noted before: if all edges are away for long, nobody uses it again.
+			// Commit the time of the first attempt before making it. After an outage longer than
+			// the idempotency window, that keeps the next owner from submitting the records again.
 			switch err := s.commit(); {
 			case err == nil:
 				committed = time.Now()
@@ -196,18 +200,18 @@ func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platfor
 				next = nil
 			case time.Since(committed) > max(4*s.runner.SessionTimeout, time.Minute):
 				return err
-			default: // partitions are about to move, which the next Poll tells
-				r.Logger.Debug("the position of a source is not committed yet", "source", c.GetName(), "error", err)
+			default: // usually a rebalance, which the next Poll completes
+				r.Logger.Debug("cannot commit the offsets of a source; retrying", "source", c.GetName(), "error", err)
 			}
 		}
 		if err := s.bound(); err != nil {
 			return err
 		}
 	}
-	return s.commit() // what has ended; the rest is used by others, or later
+	return s.commit() // unfinished records are left to the next owner
 }
 
-// bound stops reading while there is much in hand.
+// throttle pauses the partitions while too many records are in flight.
 func (s *source) bound() error {
 	s.mu.Lock()
 	full := s.inHand >= sourceRecords || s.full && s.inHand > sourceRecords/2
@@ -228,8 +232,8 @@ func (s *source) Assigned(tps []record.TopicPartition) {
 	s.given, s.retry = append(s.given, tps...), time.Time{}
 }
 
-// Revoked implements kafka.Listener. What is in use is used again by the next owner, which gets
-// the same results.
+// Revoked implements kafka.Listener. The next owner repeats the unfinished requests with the same
+// idempotency keys, and gets the same results.
 func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 	s.given = slices.DeleteFunc(s.given, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
 	s.runner.stalls.Delete(s)
@@ -243,7 +247,7 @@ func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 	}
 }
 
-// take notes that records are about to be used.
+// admit creates a job for each new record.
 func (s *source) take(records []record.Record) (out []*taken) {
 	now := s.runner.Now()
 	s.mu.Lock()
@@ -251,7 +255,7 @@ func (s *source) take(records []record.Record) (out []*taken) {
 	for _, r := range records {
 		p := s.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
 		if p == nil || r.Offset < p.next {
-			continue // a partition that went, or a record that is read again after a pause
+			continue // the partition was revoked, or the record was reread after a pause
 		}
 		t := &taken{Record: r, in: p, begun: now}
 		if r.Offset < p.until {
@@ -265,7 +269,7 @@ func (s *source) take(records []record.Record) (out []*taken) {
 	return out
 }
 
-// commit notes how far the source is, if that has changed.
+// commit commits the positions that have changed.
 func (s *source) commit() error {
 	s.mu.Lock()
 	at := map[record.TopicPartition]kafka.Position{}
@@ -291,7 +295,7 @@ func (s *source) commit() error {
 	return nil
 }
 
-// use makes the call of a record when the ones before it with the same key have ended.
+// dispatch runs a job after the earlier jobs with the same key.
 func (s *source) use(t *taken) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -310,7 +314,7 @@ func (s *source) use(t *taken) {
 	})
 }
 
-// after returns the next record with the same key.
+// finish ends a job, and returns the next job with the same key, or nil.
 func (s *source) after(t *taken) *taken {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -329,7 +333,7 @@ func (s *source) after(t *taken) *taken {
 	return list[0]
 }
 
-// call makes a request of a record, and quarantines the record if that is refused for good.
+// call submits the request in a record, and writes a dead letter if it fails permanently.
 func (s *source) call(t *taken) {
 	ctx, q := t.in.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
@@ -339,7 +343,7 @@ func (s *source) call(t *taken) {
 		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Sequence == 0 {
 			return
 		}
-		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // the same for a record that was redriven twice
+		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // unchanged if the redrive wrote the record twice
 		if sent := time.UnixMilli(q.GetTimeMs()); sent.Before(begun) {
 			begun = sent
 		}
@@ -357,20 +361,21 @@ func (s *source) call(t *taken) {
 	q.TimeMs, q.Reason, q.Disposition, q.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), fateOf(err, txnIDs), nil
 	value, err := proto.Marshal(q)
 	if err != nil { // cannot happen
-		s.runner.Logger.Error("a record of a source is lost", "source", s.GetName(), "record", key, "error", err)
+		s.runner.Logger.Error("cannot encode a dead letter; the source record is lost", "source", s.GetName(), "record", key, "error", err)
 		return
 	}
-	// Whoever quarantines it once more writes the same record, which readers take once.
+	// The writer ID depends only on the record, so readers drop a dead letter that is written
+	// twice.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
 	rec := record.Record{
 		Topic: s.names.DeadLetterTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
-	s.runner.Logger.Warn("a record of a source is quarantined", "source", s.GetName(), "record", key, "reason", q.GetReason())
+	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key, "reason", q.GetReason())
 	for {
 		if _, err = s.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
 			return
 		}
-		s.runner.Logger.Warn("a record of a source is not quarantined yet", "source", s.GetName(), "record", key, "error", err)
+		s.runner.Logger.Warn("cannot write a dead letter; retrying", "source", s.GetName(), "record", key, "error", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(time.Second):
@@ -378,18 +383,20 @@ func (s *source) call(t *taken) {
 	}
 }
 
-// idempotencyHome is the Concern whose error topic has records of sources, too.
+// deadLetterConcern returns the Concern whose dead-letter topic also receives the records of
+// sources.
 func (r *Runner) idempotencyHome() string {
 	return r.State().Current.GetConfig().GetIdempotencyCoordinator()
 }
 
-// fateOf says what became of a request that failed. It may have become several transactions.
+// dispositionOf classifies the effects of a failed request, which may have run several
+// transactions.
 func fateOf(err error, txnIDs string) rkcyv1.Disposition {
 	for _, d := range status.Convert(err).Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
 		switch {
 		case ok && (info.GetMetadata()[errdetail.Outcome] == errdetail.OutcomeUnknown ||
-			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // it was used while the source had another method
+			info.GetMetadata()[errdetail.Field] == "idempotency_key"): // the key was used while the source had another method
 			return rkcyv1.Disposition_DISPOSITION_UNCERTAIN
 		case ok && errdetail.KeptEffects(info.GetMetadata()):
 			return rkcyv1.Disposition_DISPOSITION_PARTIALLY_UNDONE
@@ -401,9 +408,9 @@ func fateOf(err error, txnIDs string) rkcyv1.Disposition {
 	return rkcyv1.Disposition_DISPOSITION_ABORTED
 }
 
-// requestIn returns the request in the value of a record: the data of a CloudEvent, and without the
-// frame that clients of a schema registry put before it, which is a zero byte, the id of the schema,
-// and for protobuf the place of the message in its file.
+// extractRequest returns the request in a record's value. It unwraps a structured CloudEvent, and
+// strips a schema registry's header: a zero byte, the schema ID and, for protobuf, the index path
+// of the message.
 func requestIn(value []byte, headers []record.Header, asJSON bool) ([]byte, error) {
 	for _, h := range headers {
 		if strings.EqualFold(h.Key, "content-type") && strings.HasPrefix(string(h.Value), "application/cloudevents+json") {
@@ -415,10 +422,10 @@ func requestIn(value []byte, headers []record.Header, asJSON bool) ([]byte, erro
 	switch {
 	case value == nil:
 		return nil, errors.New("the record has no value")
-	case len(value) == 0 || value[0] != 0: // neither JSON nor a message begins so
+	case len(value) == 0 || value[0] != 0: // neither JSON nor protobuf can start with a zero byte
 		return value, nil
 	case len(value) < 5:
-		return nil, errors.New("the frame of the schema registry is cut off")
+		return nil, errors.New("the schema registry header of the record is truncated")
 	}
 	value = value[5:]
 	if asJSON {
@@ -427,9 +434,9 @@ func requestIn(value []byte, headers []record.Header, asJSON bool) ([]byte, erro
 	for more, first := int64(1), true; more > 0; more-- {
 		number, n := binary.Varint(value)
 		if n <= 0 {
-			return nil, errors.New("the frame of the schema registry is cut off")
+			return nil, errors.New("the schema registry header of the record is truncated")
 		}
-		if value = value[n:]; first { // how many follow
+		if value = value[n:]; first { // the first number is the length of the path
 			more, first = 1+number, false
 		}
 	}

@@ -30,7 +30,7 @@ func (r *Runner) Stalls() (stalls []*rkcyv1.Stall) {
 }
 
 // start begins to read the assigned partitions. A partition without a safe position stays in
-// s.given and is reported as a stall.
+// s.assigned and is reported as a stall.
 func (s *source) start(ctx context.Context) error {
 	if len(s.given) == 0 || time.Now().Before(s.retry) {
 		return nil
@@ -75,10 +75,11 @@ func (s *source) start(ctx context.Context) error {
 	return nil
 }
 
-// locate returns, for each partition in s.given, either where it begins or why it must not.
+// locate returns, for each partition in s.assigned, either its start position or the reason why it
+// must not start.
 //
 // The redrive topic needs no guard. Its records carry their idempotency keys and the time of their
-// first use, so reading it again from the beginning repeats no effect.
+// first attempt, so reading it again from the beginning repeats no effect.
 func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake, map[record.TopicPartition]error, error) {
 	committed, err := s.group.Committed(ctx, s.given)
 	if err != nil {
@@ -121,7 +122,7 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake,
 	return parts, refusals, nil
 }
 
-// offsetRanges returns the first and the end offset of each partition in s.given.
+// offsetRanges returns the first and the end offset of each partition in s.assigned.
 func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicPartition]int64, err error) {
 	admin, err := kafka.NewAdmin(s.runner.Log)
 	if err != nil {
@@ -134,7 +135,7 @@ func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicP
 	return lows, ends, err
 }
 
-// report sets the stall of the source, or clears it if there are no refusals.
+// report sets the stall of the source, or clears it if there are no rejections.
 func (s *source) report(refusals map[record.TopicPartition]error) {
 	if len(refusals) == 0 {
 		s.runner.stalls.Delete(s)

@@ -1,5 +1,5 @@
-// Package trigger makes the requests that no client makes: those of schedules, and those for the records
-// of other topics. See docs/design/schedules-and-sources.md.
+// Package trigger calls the methods of an edge on behalf of schedules and of sources, which are
+// Kafka topics of other systems. See docs/design/schedules-and-sources.md.
 package trigger
 
 import (
@@ -23,9 +23,9 @@ import (
 	edgev1 "github.com/rocketcycle/rocketcycle/proto/rkcy/edge/v1"
 )
 
-// callOnce calls a method of this edge until it has an outcome that stays. begun is when
-// somebody first called it with this idempotency key: once that is so long ago that the key may
-// be forgotten, it is not called again.
+// callOnce calls a method of this edge, and retries until the outcome is final. firstAttempt is
+// when any edge first used the request's idempotency key. Once the key may have expired, callOnce
+// gives up with an unknown outcome.
 func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, begun time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		// The last attempt must end within the window: by default, attempts take up to 1 h and start for 22 h.
@@ -35,16 +35,16 @@ func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON boo
 		if r.Now().Sub(begun) > window-2*timeout {
 			last := ""
 			if err != nil {
-				last = "; the last try: " + status.Convert(err).Message()
+				last = "; last error: " + status.Convert(err).Message()
 			}
-			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "begun at %s, and nobody can say any more whether it took effect%s", begun.UTC().Format(time.RFC3339), last).
+			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s", begun.UTC().Format(time.RFC3339), last).
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
 		}
-		again := false
-		if txnIDs, again, err = r.Server.Call(ctx, caller, asJSON, e); err == nil || !again || ctx.Err() != nil {
+		retryable := false
+		if txnIDs, retryable, err = r.Server.Call(ctx, caller, asJSON, e); err == nil || !retryable || ctx.Err() != nil {
 			return txnIDs, err
 		}
-		r.Logger.Warn("a call is made again", "caller", caller.ID(), "method", e.GetMethod(), "pause", pause, "error", err)
+		r.Logger.Warn("retrying a request", "caller", caller.ID(), "method", e.GetMethod(), "pause", pause, "error", err)
 		select {
 		case <-ctx.Done():
 			return txnIDs, err
@@ -58,8 +58,9 @@ type Runner struct {
 	Server *edge.Server
 	Log    kafka.Config
 	Names  topology.Names
-	// State returns what the platform topic says now. Member is the id of this process in it.
-	State          func() *registry.State
+	// State returns the latest state of the platform topic.
+	State func() *registry.State
+	// Member is the ID of this process in the platform topic.
 	Member         string
 	SessionTimeout time.Duration
 	Now            func() time.Time
