@@ -119,7 +119,7 @@ func (s *Service) failing(ctx context.Context, name string) (out []*adminv1.Skip
 			return nil, kafkalog.Unavailable(err)
 		}
 		for _, p := range at {
-			if note, _ := changehandler.ParseNote(p.Metadata); note.Failing > 0 {
+			if note, _ := changehandler.ParseMetadata(p.Metadata); note.Failing > 0 {
 				out = append(out, &adminv1.SkippableChange{Concern: c.GetName(), Key: note.Key, Id: note.ID, Error: note.Error})
 			}
 		}

@@ -235,15 +235,15 @@ func (l *looker) askReader(ctx context.Context, group string, tps []record.Topic
 	}
 	l.at.committed[group], l.at.numbers[group] = map[record.TopicPartition]int64{}, map[record.TopicPartition]uint64{}
 	for _, tp := range tps {
-		note := changehandler.Note{Number: at[tp].AppliedOffset().Number}
+		note := changehandler.Metadata{Sequence: at[tp].AppliedOffset().Number}
 		if isConsumer {
-			note, _ = changehandler.ParseNote(at[tp].Metadata)
+			note, _ = changehandler.ParseMetadata(at[tp].Metadata)
 		}
 		l.at.committed[group][tp] = max(at[tp].Offset, note.Next)
 		if at[tp].Metadata != "" || !isConsumer && at[tp].Offset < 0 { // a new target needs all changes
-			l.at.numbers[group][tp] = note.Number
+			l.at.numbers[group][tp] = note.Sequence
 		}
-		if fault := note.Fault(); fault != "" {
+		if fault := note.Failure(); fault != "" {
 			l.at.faults[group] = append(l.at.faults[group], fault)
 		}
 	}

@@ -163,7 +163,7 @@ func client(t *testing.T, n *node.Node) rpgv1.RpgServiceClient {
 	return rpgv1.NewRpgServiceClient(conn)
 }
 
-func TestValidate(t *testing.T) {
+func TestConfigValidateReportsEveryProblem(t *testing.T) {
 	err := node.Config{Application: node.Application{Concerns: []node.Concern{
 		{Definition: rpgv1.NewPlayer(logic.Player{}), Mapping: store.CharacterMapping()},
 	}}, Platform: platformfile.Config{File: &platformv1.File{Name: new("UPPER")}}, Store: resultcache.StoreConfig{MemoryBytes: -1}}.WithDefaults().Validate()

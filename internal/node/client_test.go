@@ -17,7 +17,7 @@ import (
 
 // Two clients trade while one edge stops. Each trade takes effect once, each client reads its own
 // writes, and the remaining edge reports the outcome of a trade that the stopped edge accepted.
-func TestClientsSurviveAnEdge(t *testing.T) {
+func TestClientsFailOverWhenEdgeStops(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

@@ -17,7 +17,7 @@ import (
 
 // A client that reads directly from owners sees its own writes. After the owner stops, it falls
 // back to its edge.
-func TestClientAsksOwners(t *testing.T) {
+func TestClientReadsDirectlyFromOwners(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	_, stopOwner := w.start(t, node.AllRoles())

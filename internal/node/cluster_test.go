@@ -46,7 +46,7 @@ func becomes(t *testing.T, ok func(context.Context) string) {
 
 // Nodes find each other through the platform topic alone. Each learns who owns the partitions and
 // which nodes have left.
-func TestCluster(t *testing.T) {
+func TestNodesDiscoverPeersAndOwners(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	one, stopOne := w.start(t, node.AllRoles())
@@ -108,7 +108,7 @@ func TestCluster(t *testing.T) {
 	})
 }
 
-func TestClusterRefusals(t *testing.T) {
+func TestNewRejectsInvalidClusterConfig(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	for _, bad := range []peers.Config{

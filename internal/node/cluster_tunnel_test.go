@@ -73,7 +73,7 @@ func goldOf(ctx context.Context, c edgev1.ReadServiceClient, in *edgev1.ReadRequ
 
 // An edge without a processor reads from the owner's cache and sees the session's writes. If the
 // advertised owner is stale or unreachable, it gets the correct value through the log.
-func TestRemoteReads(t *testing.T) {
+func TestRemoteReadsFallBackToLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	owner, stopOwner := w.start(t, node.AllRoles())
@@ -241,7 +241,7 @@ func TestRemoteReadsWhileOwnersMove(t *testing.T) {
 
 // A client asks a second edge for the outcome of a transaction. It comes from the edge that
 // submitted the transaction, or from the log if that edge is unreachable.
-func TestResultOfAnotherEdge(t *testing.T) {
+func TestOutcomeComesFromSubmittingEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})
@@ -311,7 +311,7 @@ func TestResultOfAnotherEdge(t *testing.T) {
 
 // An edge that restarts with its store still knows the outcomes of its transactions. If the store
 // is damaged or belongs to another edge, it reads the log.
-func TestResultsOverRestart(t *testing.T) {
+func TestResultCacheSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	_, stopOwner := w.start(t, node.Roles{Processor: true, Storage: true})

@@ -14,7 +14,7 @@ import (
 )
 
 // A platform file need not list the index Concerns of unique fields.
-func TestComplete(t *testing.T) {
+func TestCompleteAddsIndexConcerns(t *testing.T) {
 	app := application()
 	file := platformfile.Config{File: &platformv1.File{Name: new("game"), Concerns: []*platformv1.Concern{
 		{Name: new("player"), Partitions: new(int32(3)), Retention: &platformv1.Retention{DeadLetter: new("forever")}}, {Name: new("character")},

@@ -62,7 +62,7 @@ func (w *world) replaceQuotas(t *testing.T, value int32) *rkcyv1.ConfigVersion {
 
 // Handlers in two processors always see one complete version, and never go back to an older one. A
 // new processor waits until it has loaded the latest version.
-func TestConfigConcerns(t *testing.T) {
+func TestHandlersSeeWholeConfigVersions(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	seen := &observant{}

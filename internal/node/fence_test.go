@@ -82,7 +82,7 @@ func fenced(t *testing.T, what string, ended <-chan error) {
 
 // A fenced node stops, whatever its role. Other nodes take over its partitions, and nothing is
 // lost.
-func TestFencedMembersEnd(t *testing.T) {
+func TestFencedNodesStop(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.Roles{Processor: true, Edge: true})
@@ -117,7 +117,7 @@ func TestFencedMembersEnd(t *testing.T) {
 }
 
 // A node stops with an error if its session timeout is invalid or the brokers reject it.
-func TestSessionTimeoutIsRefused(t *testing.T) {
+func TestInvalidSessionTimeoutStopsNode(t *testing.T) {
 	w := newWorld(t)
 	for _, c := range []struct {
 		timeout time.Duration
@@ -141,7 +141,7 @@ func TestSessionTimeoutIsRefused(t *testing.T) {
 
 // A processor that keeps working but no longer receives the platform topic is named in the next
 // update's report and fenced. It stops by itself, and others take over.
-func TestDeafProcessorEnds(t *testing.T) {
+func TestProcessorStopsWhenPlatformWatchHangs(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -219,7 +219,7 @@ func (w *world) silent(t *testing.T, role string) (id string, leave func()) {
 
 // The maintenance leader fences a member that misses the same version in two of its rounds. It
 // spares a member that has just joined, or whose first miss was under another leader.
-func TestStewardFences(t *testing.T) {
+func TestMaintenanceFencesLateMembers(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.Roles{Storage: true})
@@ -279,7 +279,7 @@ func TestStewardFences(t *testing.T) {
 
 // A snapshot omits a member whose session has expired. The member announces itself again, so that
 // updates wait for it.
-func TestForgottenMemberComesBack(t *testing.T) {
+func TestMemberRejoinsAfterSnapshotOmitsIt(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.Roles{Storage: true})

@@ -52,7 +52,7 @@ func forgetOffsets(t *testing.T, bootstrap, group, topic string, partitions int3
 
 // The topics of a retired generation are deleted even if the readers' offsets expired or were never
 // committed. A generation that must stay does not block the others.
-func TestFormerTopicsAreRemoved(t *testing.T) {
+func TestRetiredTopicsAreDeletedAfterOffsetsExpire(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

@@ -17,7 +17,7 @@ import (
 
 // A search by player name finds the transactions on a sword of one of the player's characters, even
 // when only the history still records them.
-func TestHistory(t *testing.T) {
+func TestHistorySearchFollowsUniqueNames(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n := w.withPortal(t, func(c *node.Config) { c.Portal.MaxTransactions = 1 })

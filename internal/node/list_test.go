@@ -18,7 +18,7 @@ import (
 )
 
 // After a trade, a list at any edge shows the client both updated characters.
-func TestListService(t *testing.T) {
+func TestListSeesOwnWritesAtEveryEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

@@ -65,7 +65,7 @@ func (n *Node) maintenanceConfig(router *topology.Router) maintenance.Config {
 		LockOverdue: engine.ReasonLockOverdue, Checkpoints: &processor.Checkpoints{},
 		Operator: admin.New(admin.Config{Log: log, Router: router, History: n.history(), Author: func(context.Context) string { return author }}),
 		RenewOffsets: func(ctx context.Context, c *rkcyv1.ConcernConfig, handler, topic string) error {
-			return changehandler.Keep(ctx, n.changeHandlerConfig(c, handler, topic))
+			return changehandler.RenewOffsets(ctx, n.changeHandlerConfig(c, handler, topic))
 		},
 	}
 	for _, t := range n.cfg.Platform.GetStorage().GetTargets() {

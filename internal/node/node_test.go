@@ -34,7 +34,7 @@ func gold(t *testing.T, c rpgv1.RpgServiceClient, id string) int64 {
 
 // A handler panic aborts its transaction without stopping the process. The caller gets an error, a
 // dead letter is written, and the instances are unchanged and usable.
-func TestHandlerPanic(t *testing.T) {
+func TestHandlerPanicAbortsOnlyItsTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
@@ -115,7 +115,7 @@ func TestHandlerPanic(t *testing.T) {
 }
 
 // Each role can run in its own process.
-func TestRoles(t *testing.T) {
+func TestRolesRunInSeparateNodes(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	_, stopStorage := w.start(t, node.Roles{Storage: true})
@@ -148,7 +148,7 @@ func TestRoles(t *testing.T) {
 }
 
 // A node that cannot start returns an error that says why.
-func TestRefusedStart(t *testing.T) {
+func TestRunReportsWhyStartFailed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	run := func(change func(*node.Config)) error {

@@ -98,7 +98,7 @@ func await[M proto.Message](t *testing.T, n *node.Node, path string, into M, wan
 }
 
 // The portal shows each step of a transaction and the location of each of its records.
-func TestPortalActivity(t *testing.T) {
+func TestPortalShowsStepsAndRecords(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n := w.withPortal(t, nil)
@@ -220,7 +220,7 @@ func TestPortalActivity(t *testing.T) {
 
 // A portal can run without other roles. It drops its recent transactions while idle, and finds
 // older ones in the log.
-func TestPortalAlone(t *testing.T) {
+func TestPortalRunsWithoutOtherRoles(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -261,7 +261,7 @@ func TestPortalAlone(t *testing.T) {
 
 // If the default address is in use, the portal picks a free port. It never replaces an explicit
 // address.
-func TestPortalAddress(t *testing.T) {
+func TestPortalFallsBackOnlyFromDefaultAddress(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var l net.ListenConfig
@@ -295,7 +295,7 @@ func TestPortalAddress(t *testing.T) {
 }
 
 // The portal rejects pages of other sites, both cross-origin and through DNS rebinding.
-func TestPortalOtherSites(t *testing.T) {
+func TestPortalRejectsOtherSites(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n := w.withPortal(t, func(c *node.Config) { c.Roles = node.Roles{Portal: true}; c.Portal.Hosts = []string{"portal.example"} })

@@ -18,7 +18,7 @@ import (
 // After a repartition, the new topics start with only the changes that the primary lacked. If a
 // lagging target then becomes the primary, processors must wait until it has applied the earlier
 // generation, or they would load and write back stale rows.
-func TestAnotherPrimaryAfterRepartition(t *testing.T) {
+func TestProcessorWaitsForNewPrimaryAfterRepartition(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.cfg.Storage.Targets = append(w.cfg.GetStorage().GetTargets(), &platformv1.Target{

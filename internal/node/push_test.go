@@ -103,7 +103,7 @@ func tradeOf(gold int64) *rpgv1.TradeRequest {
 
 // Every edge returns the same events for a committed or aborted transaction, immediately and from
 // any cursor.
-func TestWatchAfterTheEnd(t *testing.T) {
+func TestWatchReplaysFinishedTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
@@ -154,7 +154,7 @@ func TestWatchAfterTheEnd(t *testing.T) {
 	}
 }
 
-func TestWatchRefusals(t *testing.T) {
+func TestWatchRejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
@@ -182,7 +182,7 @@ func TestWatchRefusals(t *testing.T) {
 
 // A watch of a running transaction receives its outcome. If the edge stops, the watch ends with a
 // retryable code and can resume at another edge.
-func TestWatchLive(t *testing.T) {
+func TestWatchFollowsRunningTransaction(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.Roles{Edge: true})
@@ -276,7 +276,7 @@ func (ws wsClient) receive(t *testing.T) *edgev1.ServerFrame {
 
 // Every edge delivers every change of an instance, including changes made through other edges. A
 // client that reconnects misses none.
-func TestSubscribe(t *testing.T) {
+func TestSubscriptionMissesNoChangeAfterReconnect(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

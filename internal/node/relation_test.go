@@ -153,7 +153,7 @@ func seen(t *testing.T, c rpgv1.RpgServiceClient, player string) string {
 	return strings.Join(text, ", ")
 }
 
-func TestPlayersKnowTheirCharacters(t *testing.T) {
+func TestParentKeepsCopyOfChildren(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	limits := rpgv1.NewLimitsConfig(logic.ValidateLimits)
@@ -292,7 +292,7 @@ func mask(paths ...string) *fieldmaskpb.FieldMask { return &fieldmaskpb.FieldMas
 
 // A name in a row that predates the platform is reserved, in any spelling. Its player can release
 // it like any other name.
-func TestUsernamesOfRowsThatWereThere(t *testing.T) {
+func TestUniqueValuesOfExistingRowsAreReserved(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.rows(t, "old", `INSERT INTO player (id, username, active, limits_id, rkcy_version, rkcy_time) VALUES ('old', 'Zoe', true, '', 1, now()) RETURNING id`)

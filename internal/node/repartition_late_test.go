@@ -59,7 +59,7 @@ func (w *world) lateEdge(t *testing.T, version *rkcyv1.PlatformVersion) *txnclie
 
 // An edge that has missed a repartition is still served: its records in the retired topics are
 // forwarded with their idempotency keys.
-func TestRepartitionLateEdge(t *testing.T) {
+func TestRepartitionForwardsRequestsOfOutdatedEdge(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -103,7 +103,7 @@ func TestRepartitionLateEdge(t *testing.T) {
 
 // If the unapplied changes are too large to carry over, the repartition fails without effect and
 // processing continues on the old partitions.
-func TestRepartitionTooMuch(t *testing.T) {
+func TestRepartitionRejectsLargeBacklog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.Roles{Processor: true, Edge: true})

@@ -21,7 +21,7 @@ import (
 
 // The reported pause ends when processors have resumed every partition, including idle ones. Paused
 // partitions are not waited for.
-func TestRepartitionResumed(t *testing.T) {
+func TestRepartitionWaitsForProcessorsToResume(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})

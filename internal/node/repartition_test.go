@@ -196,7 +196,7 @@ func (b *bank) check(t *testing.T, dsn string) {
 
 // Partitions are added and removed under load. Nothing is lost or duplicated, every request gets a
 // response, and the database receives every change.
-func TestRepartition(t *testing.T) {
+func TestRepartitionUnderLoadLosesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, _ := w.start(t, node.AllRoles())
@@ -268,7 +268,7 @@ func TestRepartition(t *testing.T) {
 }
 
 // An ordinary update must not change the number of partitions.
-func TestRepartitionRefusedByApply(t *testing.T) {
+func TestUpdateRejectsPartitionChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.partitions(5)

@@ -12,7 +12,7 @@ import (
 )
 
 // Of two concurrent repartitions, one succeeds and the other returns an error.
-func TestRepartitionByTwo(t *testing.T) {
+func TestConcurrentRepartitionsHaveOneWinner(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})
@@ -49,7 +49,7 @@ func TestRepartitionByTwo(t *testing.T) {
 }
 
 // A repartition that finds another one in progress gives up without stopping any processor.
-func TestRepartitionAnnouncedLate(t *testing.T) {
+func TestSecondRepartitionStopsNoProcessor(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.start(t, node.Roles{Processor: true})

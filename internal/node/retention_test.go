@@ -87,7 +87,7 @@ const segment = 1 << 20
 // No topic grows without bound, and no record that a target or a takeover needs is deleted. The
 // test runs under load, with brokers that constantly clean small segments, a storage target that is
 // stopped for a while, and processors that start and stop.
-func TestRetention(t *testing.T) {
+func TestRetentionKeepsOnlyNeededRecords(t *testing.T) {
 	if testing.Short() {
 		t.Skip("-short: needs tens of thousands of transactions")
 	}

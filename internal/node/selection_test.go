@@ -15,7 +15,7 @@ import (
 
 // A node can serve a subset of the Concerns. The group still assigns every partition, and a
 // transaction can span such nodes.
-func TestConcernsApart(t *testing.T) {
+func TestNodesServeDisjointConcerns(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	start := func(roles node.Roles, concerns ...string) (*node.Node, func()) {
@@ -77,7 +77,7 @@ func TestConcernsApart(t *testing.T) {
 }
 
 // A node needs only the servers that its roles use.
-func TestServersOfRoles(t *testing.T) {
+func TestNodeNeedsOnlyServersOfItsRoles(t *testing.T) {
 	cfg := node.Config{Application: application(), Roles: node.Roles{Edge: true}, Platform: application().Complete(platformfile.Config{File: &platformv1.File{
 		Name: new("game"), Kafka: &platformv1.Kafka{Bootstrap: new("127.0.0.1:1")},
 		Concerns: []*platformv1.Concern{{Name: new("player")}, {Name: new("character")}},

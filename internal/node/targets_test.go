@@ -55,7 +55,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 
 // Two databases receive the same changes independently. An unavailable one delays neither the other
 // nor the processors, and catches up completely. Cache misses are loaded from the primary.
-func TestTwoTargets(t *testing.T) {
+func TestTargetOutageDoesNotBlockOtherTarget(t *testing.T) {
 	t.Parallel()
 	servers := map[string]*devpostgres.Server{"main": devpostgres.Own(t), "copy": devpostgres.Own(t)}
 	w := newWorld(t)

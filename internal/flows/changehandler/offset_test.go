@@ -34,7 +34,7 @@ func (f *feed) runUntil(r reader, what string, ok func(failing string) bool) {
 }
 
 // A reader whose offset was lost or reset stops until an operator has set it and resumed the reader.
-func TestLostOrResetOffsetIsRefused(t *testing.T) {
+func TestLostOrResetOffsetIsRejected(t *testing.T) {
 	t.Parallel()
 	for name, open := range map[string]func(changehandler.Config) reader{
 		"handler": func(cfg changehandler.Config) reader { return changehandler.New(cfg) },

@@ -20,15 +20,15 @@ import (
 type Publisher struct {
 	cfg Config
 	// encode returns the records for the events of a change.
-	encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)
-	group  *kafka.Group
-	out    *kafka.Transactor // nil until the first event
-	given  []record.TopicPartition
-	parts  map[record.TopicPartition]*cursor
-	told   map[record.TopicPartition]kafka.Position
-	last   time.Time
+	encode     func(context.Context, *rkcyv1.Change) ([]record.Record, error)
+	group      *kafka.Group
+	transactor *kafka.Transactor // nil until the first event
+	assigned   []record.TopicPartition
+	parts      map[record.TopicPartition]*cursor
+	committed  map[record.TopicPartition]kafka.Position
+	lastCommit time.Time
 	// rejections says why partitions in assigned cannot be started.
-	refusals []string
+	rejections []string
 	// retry is when to try those partitions again.
 	retry time.Time
 
@@ -38,14 +38,14 @@ type Publisher struct {
 
 const (
 	// maxPublishRecords limits the changes that are read for one transaction.
-	publishMost = 1000
+	maxPublishRecords = 1000
 	// publishTimeout bounds a transaction, which may outlive the context of Run.
 	publishTimeout = 10 * time.Second
 )
 
 // NewPublisher returns a publisher, which Run starts. It does not use cfg.Do and cfg.Skip.
 func NewPublisher(cfg Config, encode func(context.Context, *rkcyv1.Change) ([]record.Record, error)) *Publisher {
-	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, told: map[record.TopicPartition]kafka.Position{}}
+	return &Publisher{cfg: cfg, encode: encode, parts: map[record.TopicPartition]*cursor{}, committed: map[record.TopicPartition]kafka.Position{}}
 }
 
 // Status is like Worker.Status, but counts events and leaves oldest zero.
@@ -57,13 +57,13 @@ func (p *Publisher) Status() (sent uint64, failing string, oldest time.Time) {
 }
 
 // Assigned implements kafka.Listener.
-func (p *Publisher) Assigned(tps []record.TopicPartition) { p.given = append(p.given, tps...) }
+func (p *Publisher) Assigned(tps []record.TopicPartition) { p.assigned = append(p.assigned, tps...) }
 
 // Revoked implements kafka.Listener. No transaction is open, because Run calls it from Poll.
 func (p *Publisher) Revoked([]record.TopicPartition, bool) {
-	p.given, p.refusals, p.retry = nil, nil, time.Time{}
+	p.assigned, p.rejections, p.retry = nil, nil, time.Time{}
 	clear(p.parts)
-	clear(p.told)
+	clear(p.committed)
 }
 
 // Run publishes until ctx is done or an error occurs. A new publisher can then continue.
@@ -80,13 +80,13 @@ func (p *Publisher) Run(ctx context.Context) error {
 		return fmt.Errorf("events: %w", err)
 	}
 	defer func() {
-		if p.out != nil {
-			p.out.Close()
+		if p.transactor != nil {
+			p.transactor.Close()
 		}
 		_ = p.group.Close() // in case it is still open
 	}()
 	for ctx.Err() == nil {
-		if err := p.turn(ctx, admin); err != nil && ctx.Err() == nil {
+		if err := p.poll(ctx, admin); err != nil && ctx.Err() == nil {
 			p.fail(err)
 			return errors.Join(fmt.Errorf("events: %w", err), p.group.Close())
 		}
@@ -99,10 +99,10 @@ func (p *Publisher) fail(err error) {
 	text := err.Error()
 	p.failing.Store(&text)
 	at := map[record.TopicPartition]kafka.Position{}
-	for tp, told := range p.told {
-		if note, bad := ParseNote(told.Metadata); bad == nil {
-			note.Error = text
-			at[tp] = kafka.Position{Offset: told.Offset, Metadata: note.String()}
+	for tp, told := range p.committed {
+		if metadata, bad := ParseMetadata(told.Metadata); bad == nil {
+			metadata.Error = text
+			at[tp] = kafka.Position{Offset: told.Offset, Metadata: metadata.String()}
 			break // one partition is enough
 		}
 	}
@@ -112,8 +112,8 @@ func (p *Publisher) fail(err error) {
 }
 
 // poll reads one batch of changes and publishes their events.
-func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
-	records, err := p.group.Poll(ctx, publishMost, 100*time.Millisecond)
+func (p *Publisher) poll(ctx context.Context, admin *kafka.Admin) error {
+	records, err := p.group.Poll(ctx, maxPublishRecords, 100*time.Millisecond)
 	if err != nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 	for i := range records {
 		r := &records[i]
 		part := p.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]
-		if part == nil || !part.take(r) {
+		if part == nil || !part.advance(r) {
 			continue
 		}
 		c, err := wire.Change(r.Value)
@@ -143,17 +143,17 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		}
 		events = append(events, own...)
 	}
-	if len(events) == 0 && time.Since(p.last) < tellInterval {
+	if len(events) == 0 && time.Since(p.lastCommit) < commitInterval {
 		return nil
 	}
-	p.last = time.Now()
+	p.lastCommit = time.Now()
 	at := map[record.TopicPartition]kafka.Position{}
 	for tp, part := range p.parts {
-		note := Note{Number: part.number}
+		metadata := Metadata{Sequence: part.sequence}
 		if part.read < part.until {
-			note.Next = part.until
+			metadata.Next = part.until
 		}
-		if now := (kafka.Position{Offset: part.read, Metadata: note.String()}); now != p.told[tp] {
+		if now := (kafka.Position{Offset: part.read, Metadata: metadata.String()}); now != p.committed[tp] {
 			at[tp] = now
 		}
 	}
@@ -166,7 +166,7 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		return err
 	}
 	for tp, now := range at {
-		p.told[tp] = now
+		p.committed[tp] = now
 	}
 	var gaps []string
 	for tp, part := range p.parts {
@@ -175,17 +175,17 @@ func (p *Publisher) turn(ctx context.Context, admin *kafka.Admin) error {
 		}
 	}
 	slices.Sort(gaps)
-	p.failing.Store(new(strings.Join(append(gaps, p.refusals...), "; ")))
+	p.failing.Store(new(strings.Join(append(gaps, p.rejections...), "; ")))
 	return nil
 }
 
 func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[record.TopicPartition]kafka.Position) (err error) {
-	if p.out == nil {
-		if p.out, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group); err != nil {
+	if p.transactor == nil {
+		if p.transactor, err = kafka.NewTransactor(ctx, p.cfg.Log, p.cfg.Group); err != nil {
 			return err
 		}
 	}
-	if err := p.out.Commit(ctx, events, p.group, at); err != nil {
+	if err := p.transactor.Commit(ctx, events, p.group, at); err != nil {
 		return err
 	}
 	p.sent.Add(uint64(len(events)))
@@ -194,27 +194,27 @@ func (p *Publisher) publish(ctx context.Context, events []record.Record, at map[
 
 // start starts reading the newly assigned partitions.
 func (p *Publisher) start(ctx context.Context, admin *kafka.Admin) error {
-	if len(p.given) == 0 || time.Now().Before(p.retry) {
+	if len(p.assigned) == 0 || time.Now().Before(p.retry) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*askTimeout) // may wait for a dead publisher's transaction to end
+	ctx, cancel := context.WithTimeout(ctx, 3*lookupTimeout) // may wait for a dead publisher's transaction to end
 	defer cancel()
-	starts, err := p.cfg.begin(ctx, admin, p.group, p.given)
+	starts, err := p.cfg.begin(ctx, admin, p.group, p.assigned)
 	if err != nil {
 		return err
 	}
-	tps := p.given
-	p.given, p.refusals = nil, nil
+	tps := p.assigned
+	p.assigned, p.rejections = nil, nil
 	for _, tp := range tps {
 		s := starts[tp]
 		if s.err != nil {
-			p.given, p.refusals, p.retry = append(p.given, tp), append(p.refusals, s.err.Error()), time.Now().Add(time.Second)
+			p.assigned, p.rejections, p.retry = append(p.assigned, tp), append(p.rejections, s.err.Error()), time.Now().Add(time.Second)
 			continue
 		}
 		if err := p.group.Start(tp, s.offset); err != nil {
 			return err
 		}
-		p.parts[tp], p.told[tp] = new(newCursor(s.offset, s.note)), s.position()
+		p.parts[tp], p.committed[tp] = new(newCursor(s.offset, s.metadata)), s.position()
 	}
 	return nil
 }

@@ -38,7 +38,7 @@ func paid(t *testing.T, topic string, cents int64) *rkcyv1.Change {
 
 // Readers with read_committed see each event once, even if the log has duplicate changes and a
 // publisher dies between sending and committing.
-func TestPublisherDies(t *testing.T) {
+func TestEventsArePublishedOnceAfterCrash(t *testing.T) {
 	f := newFeed(t)
 	events := kafkatest.Name("events")
 	if _, err := f.admin.EnsureTopics(t.Context(), []kafka.TopicSpec{{Name: events, Partitions: 1, Replication: 1}}); err != nil {
@@ -113,20 +113,20 @@ func TestPublisherDies(t *testing.T) {
 	// An event that cannot be encoded is not skipped, and the status reports it.
 	stop = publish(func(context.Context, *rkcyv1.Change) ([]record.Record, error) { return nil, errors.New("no such type") })
 	write(7)
-	f.await("the status says so", func() bool { _, note := f.position("events"); return strings.Contains(note.Fault(), "no such type") })
+	f.await("the status says so", func() bool { _, note := f.position("events"); return strings.Contains(note.Failure(), "no such type") })
 	if err := stop(); err == nil {
 		t.Error("it goes on")
 	}
 	stop = publish(encode)
 	f.await("it is published in the end", func() bool { return slices.Equal(published(), []int64{1, 2, 3, 4, 5, 6, 7}) })
-	f.await("the status forgets", func() bool { _, note := f.position("events"); return note.Fault() == "" })
+	f.await("the status forgets", func() bool { _, note := f.position("events"); return note.Failure() == "" })
 	if err := stop(); err != nil {
 		t.Error(err)
 	}
 }
 
 // Events carry their CloudEvents attributes as headers.
-func TestEncode(t *testing.T) {
+func TestEncodeSetsCloudEventsHeaders(t *testing.T) {
 	c := paid(t, "shop.bills", 7)
 	for _, protobuf := range []bool{false, true} {
 		records, err := changehandler.Encoder{Source: "/shop/test/bill", Protobuf: protobuf}.Encode(t.Context(), c)
@@ -154,7 +154,7 @@ func TestEncode(t *testing.T) {
 }
 
 // With a schema registry, a value starts with the ID of its schema.
-func TestSchemaRegistry(t *testing.T) {
+func TestEncodePrefixesSchemaID(t *testing.T) {
 	var asked []string
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var schema struct{ Schema, SchemaType string }

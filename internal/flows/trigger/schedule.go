@@ -21,9 +21,9 @@ const (
 	// scheduleInterval is the interval between checks of the schedules and sources.
 	scheduleInterval = 250 * time.Millisecond
 	// standbyDelay is how long the other edges leave a run to the oldest edge.
-	laterEdges = 2 * time.Second
+	standbyDelay = 2 * time.Second
 	// leaseTimeout is how long an edge waits to read its own lease before it requests it again.
-	claimTimeout = 10 * time.Second
+	leaseTimeout = 10 * time.Second
 )
 
 // schedules calls methods of this edge at the times of the published schedules. An edge leases a
@@ -36,9 +36,9 @@ type schedules struct {
 	// next holds when each schedule is next due according to state.
 	next map[string]time.Time
 	// leases holds the lease that this edge has requested or is about to request, by schedule.
-	claims map[string]claim
-	alive  map[string]bool // live members, as of aliveAt
-	asked  time.Time
+	leases  map[string]lease
+	alive   map[string]bool // live members, as of aliveAt
+	aliveAt time.Time
 
 	calls   sync.WaitGroup
 	mu      sync.Mutex
@@ -46,7 +46,7 @@ type schedules struct {
 }
 
 // lease is this edge's request for one attempt of a run.
-type claim struct {
+type lease struct {
 	id      string
 	attempt uint32
 	from    time.Time // earliest time to send the request
@@ -54,7 +54,7 @@ type claim struct {
 
 // ServeSchedules runs the published schedules until ctx is done.
 func (r *Runner) ServeSchedules(ctx context.Context) error {
-	s := &schedules{runner: r, log: r.Log, next: map[string]time.Time{}, claims: map[string]claim{}, running: map[string]bool{}}
+	s := &schedules{runner: r, log: r.Log, next: map[string]time.Time{}, leases: map[string]lease{}, running: map[string]bool{}}
 	defer s.calls.Wait()
 	tick := time.NewTicker(scheduleInterval)
 	defer tick.Stop()
@@ -69,14 +69,14 @@ func (r *Runner) ServeSchedules(ctx context.Context) error {
 			s.state, s.next = state, map[string]time.Time{}
 		}
 		for _, c := range state.Current.GetConfig().GetSchedules() {
-			s.look(ctx, c)
+			s.check(ctx, c)
 		}
 	}
 }
 
 // check starts a schedule's run if this edge has its lease. It requests the lease of a run that is
 // due, or whose edge has died.
-func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
+func (s *schedules) check(ctx context.Context, c *platformv1.Schedule) {
 	name, member, now := c.GetName(), s.runner.Member, s.runner.Now()
 	run := &rkcyv1.ScheduleRun{Schedule: name, Member: member, BegunMs: now.UnixMilli()}
 	switch open := registry.OpenRun(s.state.Schedule(name)); {
@@ -94,32 +94,32 @@ func (s *schedules) look(ctx context.Context, c *platformv1.Schedule) {
 		}
 		run.Id, run.PlannedMs, run.Attempt = due.UTC().Format(time.RFC3339), due.UnixMilli(), 1
 	case open.GetMember() == member:
-		s.begin(ctx, open)
+		s.start(ctx, open)
 		return
-	case open.GetMember() != "" && !s.gone(ctx, open.GetMember()):
+	case open.GetMember() != "" && !s.isDead(ctx, open.GetMember()):
 		return
 	default:
 		run.Id, run.PlannedMs, run.Attempt = open.GetId(), open.GetPlannedMs(), open.GetAttempt()+1
 	}
-	request := s.claims[name]
+	request := s.leases[name]
 	if request.id != run.GetId() || request.attempt != run.GetAttempt() {
-		request = claim{run.GetId(), run.GetAttempt(), time.Now()}
-		if !s.first() {
-			request.from = request.from.Add(laterEdges)
+		request = lease{run.GetId(), run.GetAttempt(), time.Now()}
+		if !s.isOldestEdge() {
+			request.from = request.from.Add(standbyDelay)
 		}
 	}
 	// An older program that lacks the method leaves the run to other edges.
 	if !time.Now().Before(request.from) && gateway.CheckCall(c.GetMethod(), nil) == nil {
-		request.from = time.Now().Add(claimTimeout)
+		request.from = time.Now().Add(leaseTimeout)
 		if err := s.append(ctx, run); err != nil && ctx.Err() == nil {
 			s.runner.Logger.Warn("cannot request the lease of a scheduled run; retrying", "schedule", name, "error", err)
 		}
 	}
-	s.claims[name] = request
+	s.leases[name] = request
 }
 
 // isOldestEdge reports whether no other edge joined before this one.
-func (s *schedules) first() bool {
+func (s *schedules) isOldestEdge() bool {
 	for _, m := range s.state.Members() {
 		if m.GetEdge() != 0 {
 			return m.GetId() == s.runner.Member
@@ -129,12 +129,12 @@ func (s *schedules) first() bool {
 }
 
 // isDead reports whether a member has left or its session has expired.
-func (s *schedules) gone(ctx context.Context, member string) bool {
+func (s *schedules) isDead(ctx context.Context, member string) bool {
 	if !s.state.Has(member) {
 		return true
 	}
-	if time.Since(s.asked) > s.runner.SessionTimeout/2 {
-		s.asked, s.alive = time.Now(), nil
+	if time.Since(s.aliveAt) > s.runner.SessionTimeout/2 {
+		s.aliveAt, s.alive = time.Now(), nil
 		if admin, err := kafka.NewAdmin(s.log); err == nil {
 			defer admin.Close()
 			if s.alive, err = registry.Alive(ctx, admin, s.runner.Names); err != nil {
@@ -150,7 +150,7 @@ func (s *schedules) append(ctx context.Context, r *rkcyv1.ScheduleRun) error {
 }
 
 // start starts a run, unless it is already in progress.
-func (s *schedules) begin(ctx context.Context, r *rkcyv1.ScheduleRun) {
+func (s *schedules) start(ctx context.Context, r *rkcyv1.ScheduleRun) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id := r.GetSchedule() + "/" + r.GetId()

@@ -33,9 +33,9 @@ import (
 const (
 	// maxInFlight is the number of unfinished records at which an edge stops reading a source. It
 	// resumes at half that number.
-	sourceRecords = 256
+	maxInFlight = 256
 	// commitInterval is the interval between offset commits while no records arrive.
-	sourceCommit = time.Second
+	commitInterval = time.Second
 	// idleMetadata is the metadata of a position after which no record is in progress. A position without
 	// metadata was reset by a tool.
 	idleMetadata = "idle"
@@ -44,8 +44,8 @@ const (
 // ServeSources processes the records of the published sources until ctx is done.
 func (r *Runner) ServeSources(ctx context.Context) {
 	type worker struct {
-		of   *platformv1.Source
-		stop context.CancelFunc
+		config *platformv1.Source
+		stop   context.CancelFunc
 	}
 	workers := map[string]worker{}
 	var running sync.WaitGroup
@@ -70,7 +70,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 			}
 		}
 		for name, w := range workers {
-			if !proto.Equal(w.of, wanted[name]) {
+			if !proto.Equal(w.config, wanted[name]) {
 				w.stop()
 				delete(workers, name)
 			}
@@ -81,7 +81,7 @@ func (r *Runner) ServeSources(ctx context.Context) {
 				workers[name] = worker{c, stop}
 				running.Go(func() {
 					defer stop()
-					supervise.Run(own, r.Logger, "source "+name, func(ctx context.Context) error { return r.useSource(ctx, r.Names, c) })
+					supervise.Run(own, r.Logger, "source "+name, func(ctx context.Context) error { return r.runSource(ctx, r.Names, c) })
 				})
 			}
 		}
@@ -96,7 +96,7 @@ type source struct {
 	group    *kafka.Group
 	producer *kafka.Producer
 	// assigned lists the partitions that have not been started.
-	given []record.TopicPartition
+	assigned []record.TopicPartition
 	// full is true while the started partitions are paused.
 	full bool
 	// guard protects the offsets in the source's own topic.
@@ -106,60 +106,60 @@ type source struct {
 
 	calls sync.WaitGroup
 	mu    sync.Mutex
-	parts map[record.TopicPartition]*intake
+	parts map[record.TopicPartition]*partition
 	// waiting has an entry for each key with a record in progress, and holds the records queued
 	// after it.
-	waiting map[string][]*taken
-	inHand  int
+	waiting  map[string][]*job
+	inFlight int
 }
 
 // partition is the state of a started partition.
-type intake struct {
+type partition struct {
 	ctx  context.Context //nolint:containedctx // canceled when the partition is revoked
 	stop context.CancelFunc
 	// next is the offset of the next record to read.
 	next int64
 	// jobs are the uncommitted records before next, in order.
-	list []*taken
+	jobs []*job
 	// Records before the offset until may have been submitted by a previous owner, at firstAttempt
 	// or later.
-	until     int64
-	begun     time.Time
-	committed kafka.Position
+	until        int64
+	firstAttempt time.Time
+	committed    kafka.Position
 }
 
 // job is a record whose offset has not been committed yet.
-type taken struct {
+type job struct {
 	record.Record
-	in    *intake
-	begun time.Time
-	done  bool
+	partition    *partition
+	firstAttempt time.Time
+	done         bool
 }
 
 // position returns the offset at which the next owner must start. Its metadata says up to which
 // offset records may already have been submitted, and since when.
-func (p *intake) position() kafka.Position {
-	at, begun := kafka.Position{Offset: p.next, Metadata: idleMetadata}, time.Time{}
-	if len(p.list) > 0 {
-		at.Offset, begun = p.list[0].Offset, p.list[0].begun
+func (p *partition) position() kafka.Position {
+	at, firstAttempt := kafka.Position{Offset: p.next, Metadata: idleMetadata}, time.Time{}
+	if len(p.jobs) > 0 {
+		at.Offset, firstAttempt = p.jobs[0].Offset, p.jobs[0].firstAttempt
 	}
-	for _, t := range p.list {
-		if t.begun.Before(begun) {
-			begun = t.begun
+	for _, t := range p.jobs {
+		if t.firstAttempt.Before(firstAttempt) {
+			firstAttempt = t.firstAttempt
 		}
 	}
 	if p.next < p.until {
-		begun = p.begun
+		firstAttempt = p.firstAttempt
 	}
-	if !begun.IsZero() {
-		at.Metadata = fmt.Sprintf("%d %d", max(p.next, p.until), begun.UnixMilli())
+	if !firstAttempt.IsZero() {
+		at.Metadata = fmt.Sprintf("%d %d", max(p.next, p.until), firstAttempt.UnixMilli())
 	}
 	return at
 }
 
 // runSource processes the records of a source until ctx is done or an error occurs.
-func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
-	s := &source{Source: c, runner: r, names: names, parts: map[record.TopicPartition]*intake{}, waiting: map[string][]*taken{}}
+func (r *Runner) runSource(ctx context.Context, names topology.Names, c *platformv1.Source) (err error) {
+	s := &source{Source: c, runner: r, names: names, parts: map[record.TopicPartition]*partition{}, waiting: map[string][]*job{}}
 	s.guard = &registry.OffsetGuard{
 		Log: r.Log, Names: names, State: r.State, Reader: &rkcyv1.PauseScope{Source: c.GetName()}, Group: names.SourceGroup(c.GetName()),
 	}
@@ -178,24 +178,24 @@ func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platfor
 		err = errors.Join(err, s.group.Close())
 		s.calls.Wait()
 	}()
-	var next []*taken
+	var next []*job
 	for committed := time.Now(); ctx.Err() == nil; {
-		records, err := s.group.Poll(ctx, sourceRecords, 50*time.Millisecond)
+		records, err := s.group.Poll(ctx, maxInFlight, 50*time.Millisecond)
 		if err == nil {
 			err = s.start(ctx)
 		}
 		if err != nil {
 			return err
 		}
-		next = append(next, s.take(records)...)
-		if len(next) > 0 || time.Since(committed) > sourceCommit {
+		next = append(next, s.admit(records)...)
+		if len(next) > 0 || time.Since(committed) > commitInterval {
 			// Commit the time of the first attempt before making it. After an outage longer than
 			// the idempotency window, that keeps the next owner from submitting the records again.
 			switch err := s.commit(); {
 			case err == nil:
 				committed = time.Now()
 				for _, t := range next {
-					s.use(t)
+					s.dispatch(t)
 				}
 				next = nil
 			case time.Since(committed) > max(4*s.runner.SessionTimeout, time.Minute):
@@ -204,7 +204,7 @@ func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platfor
 				r.Logger.Debug("cannot commit the offsets of a source; retrying", "source", c.GetName(), "error", err)
 			}
 		}
-		if err := s.bound(); err != nil {
+		if err := s.throttle(); err != nil {
 			return err
 		}
 	}
@@ -212,9 +212,9 @@ func (r *Runner) useSource(ctx context.Context, names topology.Names, c *platfor
 }
 
 // throttle pauses the partitions while too many records are in flight.
-func (s *source) bound() error {
+func (s *source) throttle() error {
 	s.mu.Lock()
-	full := s.inHand >= sourceRecords || s.full && s.inHand > sourceRecords/2
+	full := s.inFlight >= maxInFlight || s.full && s.inFlight > maxInFlight/2
 	all := slices.Collect(maps.Keys(s.parts))
 	s.mu.Unlock()
 	if full == s.full || len(all) == 0 {
@@ -229,13 +229,13 @@ func (s *source) bound() error {
 
 // Assigned implements kafka.Listener.
 func (s *source) Assigned(tps []record.TopicPartition) {
-	s.given, s.retry = append(s.given, tps...), time.Time{}
+	s.assigned, s.retry = append(s.assigned, tps...), time.Time{}
 }
 
 // Revoked implements kafka.Listener. The next owner repeats the unfinished requests with the same
 // idempotency keys, and gets the same results.
 func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
-	s.given = slices.DeleteFunc(s.given, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
+	s.assigned = slices.DeleteFunc(s.assigned, func(tp record.TopicPartition) bool { return slices.Contains(tps, tp) })
 	s.runner.stalls.Delete(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -248,7 +248,7 @@ func (s *source) Revoked(tps []record.TopicPartition, _ bool) {
 }
 
 // admit creates a job for each new record.
-func (s *source) take(records []record.Record) (out []*taken) {
+func (s *source) admit(records []record.Record) (out []*job) {
 	now := s.runner.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -257,13 +257,13 @@ func (s *source) take(records []record.Record) (out []*taken) {
 		if p == nil || r.Offset < p.next {
 			continue // the partition was revoked, or the record was reread after a pause
 		}
-		t := &taken{Record: r, in: p, begun: now}
+		t := &job{Record: r, partition: p, firstAttempt: now}
 		if r.Offset < p.until {
-			t.begun = p.begun
+			t.firstAttempt = p.firstAttempt
 		}
 		p.next = r.Offset + 1
-		s.inHand++
-		p.list = append(p.list, t)
+		s.inFlight++
+		p.jobs = append(p.jobs, t)
 		out = append(out, t)
 	}
 	return out
@@ -274,8 +274,8 @@ func (s *source) commit() error {
 	s.mu.Lock()
 	at := map[record.TopicPartition]kafka.Position{}
 	for tp, p := range s.parts {
-		for len(p.list) > 0 && p.list[0].done {
-			p.list = p.list[1:]
+		for len(p.jobs) > 0 && p.jobs[0].done {
+			p.jobs = p.jobs[1:]
 		}
 		if now := p.position(); now != p.committed {
 			at[tp] = now
@@ -296,7 +296,7 @@ func (s *source) commit() error {
 }
 
 // dispatch runs a job after the earlier jobs with the same key.
-func (s *source) use(t *taken) {
+func (s *source) dispatch(t *job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if key := string(t.Key); key != "" {
@@ -308,19 +308,19 @@ func (s *source) use(t *taken) {
 		s.waiting[key] = nil
 	}
 	s.calls.Go(func() {
-		for t := t; t != nil; t = s.after(t) {
+		for t := t; t != nil; t = s.finish(t) {
 			s.call(t)
 		}
 	})
 }
 
 // finish ends a job, and returns the next job with the same key, or nil.
-func (s *source) after(t *taken) *taken {
+func (s *source) finish(t *job) *job {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.inHand--
+	s.inFlight--
 	key := string(t.Key)
-	t.done = t.in.ctx.Err() == nil
+	t.done = t.partition.ctx.Err() == nil
 	if key == "" {
 		return nil
 	}
@@ -334,32 +334,32 @@ func (s *source) after(t *taken) *taken {
 }
 
 // call submits the request in a record, and writes a dead letter if it fails permanently.
-func (s *source) call(t *taken) {
-	ctx, q := t.in.ctx, &rkcyv1.DeadLetter{
+func (s *source) call(t *job) {
+	ctx, letter := t.partition.ctx, &rkcyv1.DeadLetter{
 		Topic: t.Topic, Partition: t.Partition, Offset: t.Offset, Key: t.Key, Value: t.Value, RecordTimeMs: t.Time.UnixMilli(), Source: s.GetName(),
 	}
-	key, begun := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.begun
+	key, firstAttempt := fmt.Sprintf("%s/%d/%d", t.Topic, t.Partition, t.Offset), t.firstAttempt
 	if t.Topic == s.names.SourceTopic() {
-		if proto.Unmarshal(t.Value, q) != nil || q.GetSource() != s.GetName() || t.Sequence == 0 {
+		if proto.Unmarshal(t.Value, letter) != nil || letter.GetSource() != s.GetName() || t.Sequence == 0 {
 			return
 		}
 		key = fmt.Sprintf("redrive/%x/%d", t.Writer, t.Sequence) // unchanged if the redrive wrote the record twice
-		if sent := time.UnixMilli(q.GetTimeMs()); sent.Before(begun) {
-			begun = sent
+		if sent := time.UnixMilli(letter.GetTimeMs()); sent.Before(firstAttempt) {
+			firstAttempt = sent
 		}
 	}
 	asJSON := s.GetFormat() == "json"
-	body, err := requestIn(q.GetValue(), t.Headers, asJSON)
+	body, err := extractRequest(letter.GetValue(), t.Headers, asJSON)
 	var txnIDs string
 	if err == nil {
-		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, begun,
+		txnIDs, err = s.runner.callOnce(ctx, auth.Principal{Kind: auth.KindSource, Name: s.GetName(), Role: auth.Submitter}, asJSON, firstAttempt,
 			&edgev1.Envelope{Method: s.GetMethod(), Body: body, IdempotencyKey: key})
 	}
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	q.TimeMs, q.Reason, q.Disposition, q.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), fateOf(err, txnIDs), nil
-	value, err := proto.Marshal(q)
+	letter.TimeMs, letter.Reason, letter.Disposition, letter.Redrive = s.runner.Now().UnixMilli(), status.Convert(err).Message(), dispositionOf(err, txnIDs), nil
+	value, err := proto.Marshal(letter)
 	if err != nil { // cannot happen
 		s.runner.Logger.Error("cannot encode a dead letter; the source record is lost", "source", s.GetName(), "record", key, "error", err)
 		return
@@ -368,9 +368,9 @@ func (s *source) call(t *taken) {
 	// twice.
 	writer := sha256.Sum256([]byte(s.GetName() + "/" + key))
 	rec := record.Record{
-		Topic: s.names.DeadLetterTopic(s.runner.idempotencyHome()), Key: q.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
+		Topic: s.names.DeadLetterTopic(s.runner.deadLetterConcern()), Key: letter.GetKey(), Value: value, Writer: binary.BigEndian.Uint64(writer[:]) | 1, Sequence: 1,
 	}
-	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key, "reason", q.GetReason())
+	s.runner.Logger.Warn("writing a source record to the dead-letter topic", "source", s.GetName(), "record", key, "reason", letter.GetReason())
 	for {
 		if _, err = s.producer.Deliver(ctx, []record.Record{rec}).Wait(ctx); err == nil || ctx.Err() != nil {
 			return
@@ -385,13 +385,13 @@ func (s *source) call(t *taken) {
 
 // deadLetterConcern returns the Concern whose dead-letter topic also receives the records of
 // sources.
-func (r *Runner) idempotencyHome() string {
+func (r *Runner) deadLetterConcern() string {
 	return r.State().Current.GetConfig().GetIdempotencyCoordinator()
 }
 
 // dispositionOf classifies the effects of a failed request, which may have run several
 // transactions.
-func fateOf(err error, txnIDs string) rkcyv1.Disposition {
+func dispositionOf(err error, txnIDs string) rkcyv1.Disposition {
 	for _, d := range status.Convert(err).Details() {
 		info, ok := d.(*errdetails.ErrorInfo)
 		switch {
@@ -411,7 +411,7 @@ func fateOf(err error, txnIDs string) rkcyv1.Disposition {
 // extractRequest returns the request in a record's value. It unwraps a structured CloudEvent, and
 // strips a schema registry's header: a zero byte, the schema ID and, for protobuf, the index path
 // of the message.
-func requestIn(value []byte, headers []record.Header, asJSON bool) ([]byte, error) {
+func extractRequest(value []byte, headers []record.Header, asJSON bool) ([]byte, error) {
 	for _, h := range headers {
 		if strings.EqualFold(h.Key, "content-type") && strings.HasPrefix(string(h.Value), "application/cloudevents+json") {
 			var event struct{ Data json.RawMessage }

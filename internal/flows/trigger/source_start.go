@@ -32,15 +32,15 @@ func (r *Runner) Stalls() (stalls []*rkcyv1.Stall) {
 // start begins to read the assigned partitions. A partition without a safe position stays in
 // s.assigned and is reported as a stall.
 func (s *source) start(ctx context.Context) error {
-	if len(s.given) == 0 || time.Now().Before(s.retry) {
+	if len(s.assigned) == 0 || time.Now().Before(s.retry) {
 		return nil
 	}
-	s.retry = time.Now().Add(sourceCommit)
-	parts, refusals, err := s.locate(ctx)
+	s.retry = time.Now().Add(commitInterval)
+	parts, rejections, err := s.locate(ctx)
 	if err != nil {
 		return err
 	}
-	s.report(refusals)
+	s.report(rejections)
 	first := map[record.TopicPartition]kafka.Position{}
 	var guarded []int32
 	for tp, p := range parts {
@@ -68,7 +68,7 @@ func (s *source) start(ctx context.Context) error {
 			return err
 		}
 	}
-	s.given = slices.Collect(maps.Keys(refusals))
+	s.assigned = slices.Collect(maps.Keys(rejections))
 	if s.full {
 		return s.group.Pause(slices.Collect(maps.Keys(parts))...)
 	}
@@ -80,14 +80,14 @@ func (s *source) start(ctx context.Context) error {
 //
 // The redrive topic needs no guard. Its records carry their idempotency keys and the time of their
 // first attempt, so reading it again from the beginning repeats no effect.
-func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake, map[record.TopicPartition]error, error) {
-	committed, err := s.group.Committed(ctx, s.given)
+func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*partition, map[record.TopicPartition]error, error) {
+	committed, err := s.group.Committed(ctx, s.assigned)
 	if err != nil {
 		return nil, nil, err
 	}
 	guarded := maps.Clone(committed)
 	maps.DeleteFunc(guarded, func(tp record.TopicPartition, _ kafka.Position) bool { return tp.Topic != s.GetTopic() })
-	refusals, err := s.guard.Check(ctx, guarded)
+	rejections, err := s.guard.Check(ctx, guarded)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -95,12 +95,12 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake,
 	if err != nil {
 		return nil, nil, err
 	}
-	parts := map[record.TopicPartition]*intake{}
-	for _, tp := range s.given {
+	parts := map[record.TopicPartition]*partition{}
+	for _, tp := range s.assigned {
 		at := committed[tp]
-		p := &intake{committed: at, next: at.Offset}
+		p := &partition{committed: at, next: at.Offset}
 		switch {
-		case refusals[tp] != nil:
+		case rejections[tp] != nil:
 			continue
 		case tp.Topic != s.GetTopic():
 			p.next = max(at.Done(), lows[tp])
@@ -109,17 +109,17 @@ func (s *source) locate(ctx context.Context) (map[record.TopicPartition]*intake,
 		case p.next < 0:
 			p.next = lows[tp]
 		case p.next < lows[tp] || p.next > ends[tp]:
-			refusals[tp] = fmt.Errorf("group %s must continue at offset %d of %s[%d], but the log has only offsets %d to %d; %s",
+			rejections[tp] = fmt.Errorf("group %s must continue at offset %d of %s[%d], but the log has only offsets %d to %d; %s",
 				s.guard.Group, p.next, tp.Topic, tp.Partition, lows[tp], ends[tp], s.guard.Remedy())
 			continue
 		}
-		var begunMs int64
-		if _, err := fmt.Sscanf(at.Metadata, "%d %d", &p.until, &begunMs); err == nil {
-			p.begun = time.UnixMilli(begunMs)
+		var firstAttemptMs int64
+		if _, err := fmt.Sscanf(at.Metadata, "%d %d", &p.until, &firstAttemptMs); err == nil {
+			p.firstAttempt = time.UnixMilli(firstAttemptMs)
 		}
 		parts[tp] = p
 	}
-	return parts, refusals, nil
+	return parts, rejections, nil
 }
 
 // offsetRanges returns the first and the end offset of each partition in s.assigned.
@@ -129,15 +129,15 @@ func (s *source) offsetRanges(ctx context.Context) (lows, ends map[record.TopicP
 		return nil, nil, err
 	}
 	defer admin.Close()
-	if lows, err = admin.LowWatermarks(ctx, s.given); err == nil {
-		ends, err = admin.EndOffsets(ctx, s.given)
+	if lows, err = admin.LowWatermarks(ctx, s.assigned); err == nil {
+		ends, err = admin.EndOffsets(ctx, s.assigned)
 	}
 	return lows, ends, err
 }
 
 // report sets the stall of the source, or clears it if there are no rejections.
-func (s *source) report(refusals map[record.TopicPartition]error) {
-	if len(refusals) == 0 {
+func (s *source) report(rejections map[record.TopicPartition]error) {
+	if len(rejections) == 0 {
 		s.runner.stalls.Delete(s)
 		return
 	}
@@ -145,11 +145,11 @@ func (s *source) report(refusals map[record.TopicPartition]error) {
 		Source: s.GetName(), Reason: stallOffsetLost, SinceMs: time.Now().UnixMilli(),
 		Remedy: "see the runbook partition-stalled for how to find the correct offsets",
 	}
-	for tp := range refusals {
+	for tp := range rejections {
 		stall.Partitions = append(stall.Partitions, tp.Partition)
 	}
 	slices.Sort(stall.GetPartitions())
-	stall.Cause = refusals[record.TopicPartition{Topic: s.GetTopic(), Partition: stall.GetPartitions()[0]}].Error()
+	stall.Cause = rejections[record.TopicPartition{Topic: s.GetTopic(), Partition: stall.GetPartitions()[0]}].Error()
 	known, _ := s.runner.stalls.Load(s)
 	if last, ok := known.(*rkcyv1.Stall); ok {
 		stall.SinceMs = last.GetSinceMs()

@@ -26,18 +26,18 @@ import (
 // callOnce calls a method of this edge, and retries until the outcome is final. firstAttempt is
 // when any edge first used the request's idempotency key. Once the key may have expired, callOnce
 // gives up with an unknown outcome.
-func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, begun time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
+func (r *Runner) callOnce(ctx context.Context, caller auth.Principal, asJSON bool, firstAttempt time.Time, e *edgev1.Envelope) (txnIDs string, err error) {
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		// The last attempt must end within the window: by default, attempts take up to 1 h and start for 22 h.
 		window := topology.IdempotencyWindow(r.State().Current.GetConfig())
 		timeout := min(window/24, time.Hour)
 		e.Timeout = durationpb.New(timeout)
-		if r.Now().Sub(begun) > window-2*timeout {
+		if r.Now().Sub(firstAttempt) > window-2*timeout {
 			last := ""
 			if err != nil {
 				last = "; last error: " + status.Convert(err).Message()
 			}
-			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s", begun.UTC().Format(time.RFC3339), last).
+			return txnIDs, gateway.StatusOf(txn.Errorf(errcode.DeadlineExceeded, "the request was first submitted at %s and its idempotency key may have expired, so its outcome is unknown%s", firstAttempt.UTC().Format(time.RFC3339), last).
 				With(errdetail.Outcome, errdetail.OutcomeUnknown)).Err()
 		}
 		retryable := false

@@ -54,55 +54,55 @@ type Config struct {
 
 const (
 	// maxCalls limits the concurrent calls of Do in one Worker.
-	callsMost = 16
+	maxCalls = 16
 	// callTimeout bounds each call.
 	callTimeout = 30 * time.Second
 	// maxPending and maxPendingBytes limit the unhandled changes of a partition; at either limit
 	// the partition is paused. The list of pending changes must fit in the offset metadata.
-	openMost, openBytes = 400, 16 << 20
+	maxPending, maxPendingBytes = 400, 16 << 20
 	// maxPollRecords limits the records of one poll, by which maxPending can be exceeded.
-	pollMost = 100
+	maxPollRecords = 100
 	// minBackoff and maxBackoff bound the delay before a failed call is retried.
-	retryFirst, retryMost = 100 * time.Millisecond, time.Minute
+	minBackoff, maxBackoff = 100 * time.Millisecond, time.Minute
 	// commitInterval is the interval between offset commits.
-	tellInterval = 200 * time.Millisecond
+	commitInterval = 200 * time.Millisecond
 	// stopTimeout is how long running calls may continue after their partition is revoked.
 	stopTimeout = 5 * time.Second
 	// lookupTimeout bounds the requests that find where partitions start.
-	askTimeout = 10 * time.Second
+	lookupTimeout = 10 * time.Second
 )
 
 // Worker runs a change handler as a member of its consumer group. Several workers share the
 // partitions.
 type Worker struct {
-	cfg   Config
-	group *kafka.Group
-	admin *kafka.Admin
-	calls chan struct{} // semaphore for calls of Do
-	parts map[record.TopicPartition]*partition
-	told  time.Time
-	again time.Time // when to retry the partitions that could not be started
+	cfg        Config
+	group      *kafka.Group
+	admin      *kafka.Admin
+	calls      chan struct{} // semaphore for calls of Do
+	parts      map[record.TopicPartition]*partition
+	lastCommit time.Time
+	retryAt    time.Time // when to retry the partitions that could not be started
 
-	dealt   atomic.Uint64
+	handled atomic.Uint64
 	failing atomic.Pointer[string]
 	oldest  atomic.Pointer[time.Time]
 }
 
 // New returns a worker. Run starts it.
 func New(cfg Config) *Worker {
-	return &Worker{cfg: cfg, calls: make(chan struct{}, callsMost), parts: map[record.TopicPartition]*partition{}}
+	return &Worker{cfg: cfg, calls: make(chan struct{}, maxCalls), parts: map[record.TopicPartition]*partition{}}
 }
 
 // Status returns the number of handled changes, a description of the current failures or "", and
 // the log time of the oldest pending change. It is safe for concurrent use.
-func (w *Worker) Status() (dealt uint64, failing string, oldest time.Time) {
+func (w *Worker) Status() (handled uint64, failing string, oldest time.Time) {
 	if f := w.failing.Load(); f != nil {
 		failing = *f
 	}
 	if at := w.oldest.Load(); at != nil {
 		oldest = *at
 	}
-	return w.dealt.Load(), failing, oldest
+	return w.handled.Load(), failing, oldest
 }
 
 // Run handles changes until ctx is done, and then waits up to stopTimeout for running calls. It
@@ -119,7 +119,7 @@ func (w *Worker) Run(ctx context.Context) error {
 		return fmt.Errorf("change handler: %w", err)
 	}
 	for ctx.Err() == nil {
-		if err := w.turn(ctx); err != nil && ctx.Err() == nil {
+		if err := w.poll(ctx); err != nil && ctx.Err() == nil {
 			return errors.Join(fmt.Errorf("change handler: %w", err), w.group.Close())
 		}
 	}
@@ -128,7 +128,7 @@ func (w *Worker) Run(ctx context.Context) error {
 
 // Assigned implements kafka.Listener.
 func (w *Worker) Assigned(tps []record.TopicPartition) {
-	w.again = time.Time{}
+	w.retryAt = time.Time{}
 	for _, tp := range tps {
 		w.parts[tp] = newPartition(w, tp)
 	}
@@ -136,19 +136,19 @@ func (w *Worker) Assigned(tps []record.TopicPartition) {
 
 // Revoked implements kafka.Listener. Pending changes are left to the next owner.
 func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
-	var ending []*partition
+	var stopping []*partition
 	for _, tp := range tps {
 		if p := w.parts[tp]; p != nil {
-			p.endNew()
-			ending = append(ending, p)
+			p.stopLoops()
+			stopping = append(stopping, p)
 		}
 	}
 	deadline := time.Now().Add(stopTimeout)
-	for _, p := range ending {
-		p.end(time.Until(deadline))
+	for _, p := range stopping {
+		p.drain(time.Until(deadline))
 	}
 	if !lost {
-		w.tell(ending)
+		w.commit(stopping)
 	}
 	for _, tp := range tps {
 		delete(w.parts, tp)
@@ -157,8 +157,8 @@ func (w *Worker) Revoked(tps []record.TopicPartition, lost bool) {
 
 // poll starts new partitions, dispatches one batch of records, and commits offsets when they are
 // due.
-func (w *Worker) turn(ctx context.Context) error {
-	if time.Now().After(w.again) {
+func (w *Worker) poll(ctx context.Context) error {
+	if time.Now().After(w.retryAt) {
 		w.start(ctx)
 	}
 	var pause, resume []record.TopicPartition
@@ -177,19 +177,19 @@ func (w *Worker) turn(ctx context.Context) error {
 	if err := w.group.Resume(resume...); err != nil {
 		return err
 	}
-	records, err := w.group.Poll(ctx, pollMost, 50*time.Millisecond)
+	records, err := w.group.Poll(ctx, maxPollRecords, 50*time.Millisecond)
 	if err != nil {
 		return err
 	}
 	for _, r := range records {
 		if p := w.parts[record.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; p != nil && p.started {
-			p.take(r)
+			p.add(r)
 		}
 	}
-	if time.Since(w.told) > tellInterval {
-		w.tell(slices.Collect(maps.Values(w.parts)))
+	if time.Since(w.lastCommit) > commitInterval {
+		w.commit(slices.Collect(maps.Values(w.parts)))
 		w.report()
-		w.told = time.Now()
+		w.lastCommit = time.Now()
 	}
 	return nil
 }
@@ -205,18 +205,18 @@ func (w *Worker) start(ctx context.Context) {
 	if len(fresh) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	starts, err := w.cfg.begin(ctx, w.admin, w.group, fresh)
 	for tp, s := range starts {
 		if failed := w.startAt(w.parts[tp], s); failed != nil {
-			w.parts[tp].fault = failed.Error()
+			w.parts[tp].startErr = failed.Error()
 			err = errors.Join(err, failed)
 		}
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
 		w.cfg.Logger.Error("cannot start the partitions of a change handler; retrying", "group", w.cfg.Group, "error", err)
-		w.again = time.Now().Add(time.Second)
+		w.retryAt = time.Now().Add(time.Second)
 	}
 }
 
@@ -224,23 +224,23 @@ func (w *Worker) startAt(p *partition, s start) error {
 	if s.err != nil {
 		return s.err
 	}
-	p.begin(s.offset, s.note)
+	p.begin(s.offset, s.metadata)
 	if err := w.group.Start(p.tp, s.offset); err != nil {
 		return err
 	}
-	p.started, p.paused, p.fault = true, false, ""
+	p.started, p.paused, p.startErr = true, false, ""
 	return nil
 }
 
 // start is the position at which a partition starts, or the error that prevents it.
 type start struct {
-	offset int64
-	note   Note
-	err    error
+	offset   int64
+	metadata Metadata
+	err      error
 }
 
 func (s start) position() kafka.Position {
-	return kafka.Position{Offset: s.offset, Metadata: s.note.String()}
+	return kafka.Position{Offset: s.offset, Metadata: s.metadata.String()}
 }
 
 // locate returns the start of each partition, and commits it if the group has no position of its
@@ -250,15 +250,15 @@ func (c Config) locate(ctx context.Context, admin *kafka.Admin, group *kafka.Gro
 	if err != nil {
 		return nil, err
 	}
-	refusals, err := c.Guard.Check(ctx, committed)
+	rejections, err := c.Guard.Check(ctx, committed)
 	if err != nil {
 		return nil, err
 	}
 	starts, first := map[record.TopicPartition]start{}, map[record.TopicPartition]kafka.Position{}
 	for _, tp := range tps {
-		s, at := start{err: refusals[tp]}, committed[tp]
+		s, at := start{err: rejections[tp]}, committed[tp]
 		if s.err == nil {
-			at, s.note, s.err = c.place(ctx, admin, tp, at)
+			at, s.metadata, s.err = c.resolve(ctx, admin, tp, at)
 			s.offset = at.Offset
 		}
 		if s.err == nil && !committed[tp].IsGenuine() {
@@ -292,62 +292,62 @@ func (c Config) begin(ctx context.Context, admin *kafka.Admin, group *kafka.Grou
 
 // resolve completes a committed position. A new handler has none, and a position that an operator
 // has set has no metadata.
-func (c Config) place(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Note, error) {
+func (c Config) resolve(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, at kafka.Position) (kafka.Position, Metadata, error) {
 	lows, err := admin.LowWatermarks(ctx, []record.TopicPartition{tp})
 	if err != nil {
-		return at, Note{}, err
+		return at, Metadata{}, err
 	}
-	low, note := lows[tp], Note{}
+	low, metadata := lows[tp], Metadata{}
 	switch {
 	case at.Metadata != "":
-		note, err = ParseNote(at.Metadata)
+		metadata, err = ParseMetadata(at.Metadata)
 	case at.Offset >= 0:
-		at.Offset, note, err = c.numbered(ctx, admin, tp, at.Offset)
+		at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, at.Offset)
 	default:
 		since, err := admin.OffsetsSince(ctx, []record.TopicPartition{tp}, c.Since)
 		if err != nil {
-			return at, note, err
+			return at, metadata, err
 		}
 		from := low
 		if !c.All {
 			from = max(low, since[tp])
 		}
-		if at.Offset, note, err = c.numbered(ctx, admin, tp, from); err != nil {
-			return at, note, err
+		if at.Offset, metadata, err = c.startAtOffset(ctx, admin, tp, from); err != nil {
+			return at, metadata, err
 		}
 	}
 	if err == nil && at.Offset < low {
 		err = fmt.Errorf("changes are missing: %s has handled %s[%d] up to offset %d, but the log begins at %d; %s",
 			c.Group, tp.Topic, tp.Partition, at.Offset, low, c.Guard.Remedy())
 	}
-	return at, note, err
+	return at, metadata, err
 }
 
 // startAtOffset returns the position from which to handle the changes at offset and later. The log
 // can contain duplicates, so the position needs the sequence number of the preceding change.
-func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Note, error) {
+func (c Config) startAtOffset(ctx context.Context, admin *kafka.Admin, tp record.TopicPartition, offset int64) (int64, Metadata, error) {
 	if offset == 0 {
-		return 0, Note{}, nil
+		return 0, Metadata{}, nil
 	}
 	written, err := admin.GroupPositions(ctx, c.Primary, []record.TopicPartition{tp})
 	if err != nil {
-		return 0, Note{}, err
+		return 0, Metadata{}, err
 	}
 	known := written[tp].AppliedOffset()
 	if known.Next < offset { // read from the primary's position, and skip the changes before offset
-		return known.Next, Note{Number: known.Number, Next: offset}, nil
+		return known.Next, Metadata{Sequence: known.Number, Next: offset}, nil
 	}
 	// Work backwards from the primary's position, where the sequence number is known.
 	type run struct{ first, last uint64 }
 	var runs []run
 	reader, err := kafka.NewReader(c.Log)
 	if err != nil {
-		return 0, Note{}, err
+		return 0, Metadata{}, err
 	}
 	defer reader.Close()
 	ends, err := admin.EndOffsets(ctx, []record.TopicPartition{tp})
 	if err != nil {
-		return 0, Note{}, err
+		return 0, Metadata{}, err
 	}
 	// The applied offset may point into the middle of an aggregated record.
 	_, err = reader.ReadUntil(ctx, tp, offset, max(known.Next, min(known.Next+1, ends[tp])), func(r record.Record) error {
@@ -367,36 +367,36 @@ func (c Config) numbered(ctx context.Context, admin *kafka.Admin, tp record.Topi
 			number = r.first - 1
 		}
 	}
-	return offset, Note{Number: number}, err
+	return offset, Metadata{Sequence: number}, err
 }
 
 // idleMember is a group member that reads nothing.
-type keeper struct{ given []record.TopicPartition }
+type idleMember struct{ assigned []record.TopicPartition }
 
-func (k *keeper) Assigned(tps []record.TopicPartition)  { k.given = append(k.given, tps...) }
-func (k *keeper) Revoked([]record.TopicPartition, bool) { k.given = nil }
+func (k *idleMember) Assigned(tps []record.TopicPartition)  { k.assigned = append(k.assigned, tps...) }
+func (k *idleMember) Revoked([]record.TopicPartition, bool) { k.assigned = nil }
 
 // RenewOffsets briefly joins the group of a handler that no process runs and commits its offsets
 // again, because brokers expire the offsets of a group without members. A new handler gets its
 // first offsets.
-func Keep(ctx context.Context, c Config) error {
+func RenewOffsets(ctx context.Context, c Config) error {
 	admin, err := kafka.NewAdmin(c.Log)
 	if err != nil {
 		return err
 	}
 	defer admin.Close()
-	k := &keeper{}
+	k := &idleMember{}
 	group, err := kafka.NewGroup(c.Log, kafka.GroupConfig{Group: c.Group, Topics: []string{c.Topic}, SessionTimeout: c.SessionTimeout}, k)
 	if err != nil {
 		return err
 	}
-	for len(k.given) == 0 && ctx.Err() == nil && err == nil {
+	for len(k.assigned) == 0 && ctx.Err() == nil && err == nil {
 		_, err = group.Poll(ctx, 1, 100*time.Millisecond)
 	}
 	if err != nil {
 		return errors.Join(err, group.Close())
 	}
-	starts, err := c.locate(ctx, admin, group, k.given)
+	starts, err := c.locate(ctx, admin, group, k.assigned)
 	renewed := map[record.TopicPartition]kafka.Position{}
 	for tp, s := range starts {
 		if err = errors.Join(err, s.err); s.err == nil {
@@ -408,10 +408,10 @@ func Keep(ctx context.Context, c Config) error {
 }
 
 // commit commits the positions that have changed.
-func (w *Worker) tell(parts []*partition) {
+func (w *Worker) commit(parts []*partition) {
 	at := map[record.TopicPartition]kafka.Position{}
 	for _, p := range parts {
-		if now, ok := p.position(); ok && now != p.told {
+		if now, ok := p.position(); ok && now != p.committed {
 			at[p.tp] = now
 		}
 	}
@@ -420,7 +420,7 @@ func (w *Worker) tell(parts []*partition) {
 		return
 	}
 	for tp, now := range at {
-		w.parts[tp].told = now
+		w.parts[tp].committed = now
 	}
 }
 
@@ -432,8 +432,8 @@ func (w *Worker) report() {
 		if gap := p.gap(tp); gap != "" {
 			failures = append(failures, gap)
 		}
-		_, note, since := p.look()
-		if failure := note.Fault(); failure != "" {
+		_, metadata, since := p.snapshot()
+		if failure := metadata.Failure(); failure != "" {
 			failures = append(failures, failure)
 		}
 		if !since.IsZero() && (oldest.IsZero() || since.Before(oldest)) {

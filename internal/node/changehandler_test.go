@@ -56,7 +56,7 @@ func (m *mails) has(key string, gold int64) func() bool {
 
 // A change handler receives every change across pauses and repartitions, and its errors appear in
 // the status.
-func TestConsumer(t *testing.T) {
+func TestChangeHandlerSurvivesPauseAndRepartition(t *testing.T) {
 	t.Parallel()
 	w, m := newWorld(t), &mails{T: t, last: map[string]uint64{}, gold: map[string]int64{}, ids: map[string]bool{}, fault: errors.New("no such address")}
 	app := application()
@@ -171,7 +171,7 @@ func TestConsumer(t *testing.T) {
 
 // A published change handler gets offsets before any process runs it, and they keep its changes
 // from being deleted.
-func TestConsumerIsKept(t *testing.T) {
+func TestIdleChangeHandlerGetsOffsets(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	app := application()

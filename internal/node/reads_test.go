@@ -23,7 +23,7 @@ import (
 
 // After a trade, the client reads both characters: directly from the edge's own processor, and
 // through the log at an edge without peers.
-func TestReadService(t *testing.T) {
+func TestReadServiceSeesOwnWrites(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())
@@ -131,7 +131,7 @@ func TestReadServiceWithIdempotencyKey(t *testing.T) {
 	}
 }
 
-func TestReadServiceRefusals(t *testing.T) {
+func TestReadServiceRejectsInvalidRequests(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n, stop := w.start(t, node.AllRoles())

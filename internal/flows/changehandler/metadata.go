@@ -11,17 +11,17 @@ import (
 
 // Metadata is committed with a handler's offset, which is that of its first pending change: one
 // that has been read but not yet handled. The status command reads it too.
-type Note struct {
+type Metadata struct {
 	// Sequence is the sequence number of the change before the first pending one. The two may share
 	// an offset.
-	Number uint64 `json:"n"`
+	Sequence uint64 `json:"n"`
 	// Next is the offset after the last change that was read, if any are pending. Every change
 	// before Next that is not in Pending has been handled.
 	Next int64 `json:"next,omitempty"`
 	// Pending holds the sequence numbers of the pending changes, as varint deltas that start from
 	// Sequence.
-	Open []byte `json:"open,omitempty"`
-	last uint64
+	Pending []byte `json:"open,omitempty"`
+	last    uint64
 	// Failing is the number of instances whose change fails. Key, ID and Error describe the first.
 	Failing int    `json:"failing,omitempty"`
 	Key     string `json:"key,omitempty"`
@@ -31,13 +31,13 @@ type Note struct {
 
 const (
 	// maxMetadataBytes is the brokers' default limit for offset metadata.
-	noteMost = 4096
+	maxMetadataBytes = 4096
 	// maxTextBytes limits Key and Error.
-	noteText = 256
+	maxTextBytes = 256
 )
 
 // ParseMetadata parses the result of Metadata.String.
-func ParseNote(text string) (n Note, err error) {
+func ParseMetadata(text string) (n Metadata, err error) {
 	if err := json.Unmarshal([]byte(text), &n); err != nil {
 		return n, fmt.Errorf("invalid offset metadata %q of a change handler: %w", text, err)
 	}
@@ -45,10 +45,10 @@ func ParseNote(text string) (n Note, err error) {
 }
 
 // String encodes the metadata for an offset commit.
-func (n Note) String() string {
-	n.Key, n.Error = short(n.Key), short(n.Error)
+func (n Metadata) String() string {
+	n.Key, n.Error = truncate(n.Key), truncate(n.Error)
 	text, err := json.Marshal(n)
-	if len(text) > noteMost { // JSON escapes can expand the text
+	if len(text) > maxMetadataBytes { // JSON escapes can expand the text
 		n.Key, n.Error = "", ""
 		text, err = json.Marshal(n)
 	}
@@ -58,15 +58,15 @@ func (n Note) String() string {
 	return string(text)
 }
 
-func short(text string) string {
-	if len(text) > noteText {
-		return text[:noteText] + "…"
+func truncate(text string) string {
+	if len(text) > maxTextBytes {
+		return text[:maxTextBytes] + "…"
 	}
 	return text
 }
 
 // Failure describes the failing changes, or returns "" if there are none.
-func (n Note) Fault() string {
+func (n Metadata) Failure() string {
 	switch {
 	case n.Failing > 1:
 		return fmt.Sprintf("%d instances fail, such as %q, change %s: %s", n.Failing, n.Key, n.ID, n.Error)
@@ -77,14 +77,14 @@ func (n Note) Fault() string {
 }
 
 // add appends a pending change.
-func (n *Note) add(number uint64) {
-	n.Open = binary.AppendUvarint(n.Open, number-max(n.last, n.Number))
+func (n *Metadata) add(number uint64) {
+	n.Pending = binary.AppendUvarint(n.Pending, number-max(n.last, n.Sequence))
 	n.last = number
 }
 
 // sequences returns the sequence numbers of the pending changes.
-func (n Note) numbers() (out []uint64) {
-	for number, rest := n.Number, n.Open; len(rest) > 0; {
+func (n Metadata) sequences() (out []uint64) {
+	for number, rest := n.Sequence, n.Pending; len(rest) > 0; {
 		distance, size := binary.Uvarint(rest)
 		if size <= 0 {
 			break

@@ -161,12 +161,12 @@ func withoutOptions(file protoreflect.FileDescriptor) *descriptorpb.FileDescript
 			for _, o := range m.GetOneofDecl() {
 				o.Options = nil
 			}
-			enums(m.GetEnumType())
+			stripEnumOptions(m.GetEnumType())
 			messages(m.GetNestedType(), of.Get(i).Messages())
 		}
 	}
 	messages(f.GetMessageType(), file.Messages())
-	enums(f.GetEnumType())
+	stripEnumOptions(f.GetEnumType())
 	var needed []string
 	for _, path := range f.GetDependency() {
 		if used[path] {
@@ -177,7 +177,7 @@ func withoutOptions(file protoreflect.FileDescriptor) *descriptorpb.FileDescript
 	return f
 }
 
-func enums(list []*descriptorpb.EnumDescriptorProto) {
+func stripEnumOptions(list []*descriptorpb.EnumDescriptorProto) {
 	for _, e := range list {
 		e.Options = nil
 		for _, v := range e.GetValue() {

@@ -159,20 +159,20 @@ func (f *feed) set(key, fault string) {
 	f.fail[key] = fault
 }
 
-func (f *feed) position(group string) (int64, changehandler.Note) {
+func (f *feed) position(group string) (int64, changehandler.Metadata) {
 	f.Helper()
 	tp := record.TopicPartition{Topic: f.topic}
 	at, err := f.admin.GroupPositions(f.Context(), f.topic+"."+group, []record.TopicPartition{tp})
 	if err != nil {
 		f.Fatal(err)
 	}
-	note, _ := changehandler.ParseNote(at[tp].Metadata)
+	note, _ := changehandler.ParseMetadata(at[tp].Metadata)
 	return at[tp].Offset, note
 }
 
 // A failing instance blocks only its own changes. After a restart, handled changes are not
 // delivered again.
-func TestOneFails(t *testing.T) {
+func TestFailingInstanceBlocksOnlyItself(t *testing.T) {
 	f := newFeed(t)
 	cfg := f.config("mails")
 	f.set("b", "no such address")
@@ -181,7 +181,7 @@ func TestOneFails(t *testing.T) {
 	f.gets("a 1", "a 3", "c 5")
 	f.await("it is noted", func() bool {
 		_, note := f.position("mails")
-		return note.Next == 5 && note.Failing == 1 && strings.HasPrefix(note.Fault(), `instance "b" fails, change `) && strings.HasSuffix(note.Fault(), `: no such address`)
+		return note.Next == 5 && note.Failing == 1 && strings.HasPrefix(note.Failure(), `instance "b" fails, change `) && strings.HasSuffix(note.Failure(), `: no such address`)
 	})
 	if offset, _ := f.position("mails"); offset != 1 {
 		t.Errorf("the position is %d, and the change at 1 is needed", offset)
@@ -194,13 +194,13 @@ func TestOneFails(t *testing.T) {
 	f.gets("c 6", "a 7", "a 8")
 	f.set("b", "")
 	f.gets("b 2", "b 4")
-	f.await("all is dealt with", func() bool { offset, note := f.position("mails"); return offset == 11 && note.Fault() == "" })
+	f.await("all is dealt with", func() bool { offset, note := f.position("mails"); return offset == 11 && note.Failure() == "" })
 	stop()
 }
 
 // A new handler starts with the changes after its publication, or with all changes. It must find
 // the sequence number there, to recognize duplicates.
-func TestNew(t *testing.T) {
+func TestNewHandlerFindsItsStart(t *testing.T) {
 	f := newFeed(t)
 	f.write("a 1", "a 2", "a 1", "a 2", "a 3 copied")
 	time.Sleep(2 * time.Millisecond) // timestamps have millisecond resolution
@@ -219,11 +219,11 @@ func TestNew(t *testing.T) {
 	since := later.Since
 	later = f.config("later.2")
 	later.All, later.Since = false, since
-	if err := changehandler.Keep(t.Context(), later); err != nil {
+	if err := changehandler.RenewOffsets(t.Context(), later); err != nil {
 		t.Fatal(err)
 	}
-	if offset, note := f.position("later.2"); offset != 5 || note.Number != 3 {
-		t.Errorf("a handler that has not run yet starts at %d after change %d", offset, note.Number)
+	if offset, note := f.position("later.2"); offset != 5 || note.Sequence != 3 {
+		t.Errorf("a handler that has not run yet starts at %d after change %d", offset, note.Sequence)
 	}
 	_, stop = f.run(later)
 	f.gets("b 4")
@@ -236,7 +236,7 @@ func (assigned) Assigned([]record.TopicPartition)      {}
 func (assigned) Revoked([]record.TopicPartition, bool) {}
 
 // A panic counts as an error, and an undecodable record blocks its instance.
-func TestFaults(t *testing.T) {
+func TestPanicsAndInvalidRecordsAreFailures(t *testing.T) {
 	f := newFeed(t)
 	cfg := f.config("mails")
 	do, calls := cfg.Do, 0
@@ -263,13 +263,13 @@ func TestFaults(t *testing.T) {
 	f.gets("d 3")
 }
 
-func TestNote(t *testing.T) {
+func TestMetadataFitsBrokerLimit(t *testing.T) {
 	t.Parallel()
-	n := changehandler.Note{Number: 1 << 60, Next: 1 << 60, Open: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512), Error: strings.Repeat("<", 5000), ID: txn.NewID().String()}
+	n := changehandler.Metadata{Sequence: 1 << 60, Next: 1 << 60, Pending: make([]byte, 2000), Failing: 400, Key: strings.Repeat("\x01", 512), Error: strings.Repeat("<", 5000), ID: txn.NewID().String()}
 	if text := n.String(); len(text) > 4096 {
 		t.Errorf("%d bytes", len(text))
 	}
-	if _, err := changehandler.ParseNote("7"); err == nil {
+	if _, err := changehandler.ParseMetadata("7"); err == nil {
 		t.Error("a storage worker's metadata was parsed as a change handler's")
 	}
 }
@@ -291,7 +291,7 @@ func (f *feed) written(at record.AppliedOffset) {
 }
 
 // Of several changes that share an offset, only the pending ones are delivered again.
-func TestPacks(t *testing.T) {
+func TestAggregatedRecordRedeliversOnlyPendingChanges(t *testing.T) {
 	f := newFeed(t)
 	f.packs = true
 	f.write("a 1", "b 2", "c 3", "a 4", "b 5", "c 6")
