@@ -58,7 +58,7 @@ var push = slice{"push", "every package once", []call{
 	{packages: []string{"internal/kafka"}, flags: []string{"-short"}, kafka: true},
 	{packages: []string{"test/integration"}, choice: []string{"-run", "^TestServersCommandLine$"}, kafka: true},
 	// The simulation runs in one goroutine, so it needs no race detector.
-	{packages: []string{"internal/engine"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
+	{packages: []string{"internal/engine", "internal/processor"}, flags: []string{"-short"}, choice: []string{"-run", "^TestSimulation"}, env: lessGC},
 }}
 
 // short returns a call that tests packages with -short and without the race detector. It excludes
