@@ -159,8 +159,8 @@ type CallerUse struct {
 	InFlight int
 	// Requests is the number of requests admitted in about the last minute.
 	Requests int
-	// Refused is the number of requests that the caller's limit rejected in about the last minute.
-	Refused int
+	// Rejected is the number of requests that the caller's limit rejected in about the last minute.
+	Rejected int
 }
 
 // Callers returns up to n of the recently most active callers, busiest first.

@@ -109,7 +109,7 @@ func TestSagaTradeDebitsBeforeCrediting(t *testing.T) {
 func TestTradeRetryAfterLostResponseAppliesOnce(t *testing.T) {
 	r := tavern(t)
 	e := serve(t, r)
-	e.Inject(edgetest.Times(2, edgetest.LoseAnswer()))
+	e.Inject(edgetest.Times(2, edgetest.LoseResponse()))
 	game := rpgv1.NewRpgServiceClient(edgetest.Client(t, client.Config{Backoff: time.Millisecond}, e.Clients))
 	_, err := game.Trade(t.Context(), &rpgv1.TradeRequest{
 		Lhs: &rpgv1.TradeSide{CharacterId: "brock", Currency: &rpgv1.Currency{Gold: 4}}, Rhs: &rpgv1.TradeSide{CharacterId: "thora"},

@@ -30,13 +30,13 @@ func TestCharacterCommands(t *testing.T) {
 		Becomes(brock(6)).
 		Returns(&rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 4}, Items: items("sword")})
 	concerntest.Run(t, given, rpgv1.CharacterDebitFunds("brock", &rpgv1.Funds{Currency: &rpgv1.Currency{Gold: 11}})).
-		Refused(errcode.FailedPrecondition, "10 gold, not 11").About("currency.gold")
+		Rejected(errcode.FailedPrecondition, "10 gold, not 11").About("currency.gold")
 	concerntest.Run(t, given, rpgv1.CharacterFund("brock", &rpgv1.Funds{Items: items("sword")})).
-		Refused(errcode.AlreadyExists, "sword").About("items")
+		Rejected(errcode.AlreadyExists, "sword").About("items")
 	concerntest.Run(t, given, rpgv1.CharacterUpdate(&rpgv1.Character{Id: "brock"}, "fullname")).
-		Refused(errcode.InvalidArgument).About("fullname")
+		Rejected(errcode.InvalidArgument).About("fullname")
 	concerntest.Run(t, characters, rpgv1.CharacterFund("brock", &rpgv1.Funds{})).
-		Refused(errcode.NotFound)
+		Rejected(errcode.NotFound)
 }
 
 func TestPlayerCommands(t *testing.T) {
@@ -53,11 +53,11 @@ func TestPlayerCommands(t *testing.T) {
 	concerntest.Run(t, players, rpgv1.PlayerCreate(loud)).Becomes(loud).Takes("player_username", "anna01")
 
 	busy := given.WithChild(rpgv1.CharacterConcern, "brock", &rpgv1.Character{Id: "brock", Fullname: "Brock"})
-	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Refused(errcode.FailedPrecondition, "has 1 character")
+	concerntest.Run(t, busy, rpgv1.PlayerDelete("anna")).Rejected(errcode.FailedPrecondition, "has 1 character")
 	concerntest.Run(t, busy, rpgv1.PlayerShow("anna", &emptypb.Empty{})).Unchanged().
 		Returns(&rpgv1.PlayerView{Id: "anna", Username: "anna01", Characters: []*rpgv1.CharacterSummary{{Id: "brock", Fullname: "Brock"}}})
 	one := busy.WithConfig(limits, &rpgv1.Limits{Id: logic.DefaultLimits, MaxCharactersPerPlayer: 1})
 	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "thora"})).
-		Refused(errcode.FailedPrecondition, "max_characters_per_player is 1").About("player_id")
+		Rejected(errcode.FailedPrecondition, "max_characters_per_player is 1").About("player_id")
 	concerntest.Run(t, one, rpgv1.PlayerAddCharacter("anna", &rpgv1.CharacterRef{Id: "brock"})).Unchanged()
 }

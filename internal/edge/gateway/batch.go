@@ -45,7 +45,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 		defer cancel()
 	}
 	run := &batchRun{calls: c, origin: o, items: b.GetItems(), stop: b.GetMode() == edgev1.BatchRequest_ORDERED_STOP_ON_ERROR}
-	run.answers = make([]*edgev1.Response, len(run.items))
+	run.responses = make([]*edgev1.Response, len(run.items))
 	from := connectionOf(ctx)
 	if o.peer != nil {
 		from = o.peer.String()
@@ -63,7 +63,7 @@ func (c *calls) runBatch(ctx context.Context, o origin, b *edgev1.BatchRequest, 
 	}
 	run.work(ctx)
 	helpers.Wait()
-	return &edgev1.BatchResponse{RequestId: b.GetRequestId(), Results: run.answers}, nil
+	return &edgev1.BatchResponse{RequestId: b.GetRequestId(), Results: run.responses}, nil
 }
 
 // checkBatch validates a batch and returns the number of items that may run concurrently.
@@ -100,11 +100,11 @@ func (c *calls) checkBatch(b *edgev1.BatchRequest) (int, *status.Status) {
 
 // batchRun is a batch in progress. One or more workers take its items in order.
 type batchRun struct {
-	calls   *calls
-	origin  origin
-	items   []*edgev1.Envelope
-	answers []*edgev1.Response
-	stop    bool // stop after the first failure; implies a single worker
+	calls     *calls
+	origin    origin
+	items     []*edgev1.Envelope
+	responses []*edgev1.Response
+	stop      bool // stop after the first failure; implies a single worker
 
 	next  atomic.Int64
 	bytes atomic.Int64 // total size of the responses so far
@@ -123,13 +123,13 @@ func (r *batchRun) work(ctx context.Context) {
 			st = failure
 		}
 		if st != nil {
-			r.answers[i] = failed(item.GetRequestId(), st)
+			r.responses[i] = failed(item.GetRequestId(), st)
 			continue
 		}
-		answer := r.calls.dispatch(ctx, r.origin, item)
-		r.answers[i] = answer
-		r.bytes.Add(int64(proto.Size(answer)))
-		if r.stop && answer.GetError() != nil {
+		response := r.calls.dispatch(ctx, r.origin, item)
+		r.responses[i] = response
+		r.bytes.Add(int64(proto.Size(response)))
+		if r.stop && response.GetError() != nil {
 			failure = newStatus(codes.Aborted, errreason.NotRun, nil, "not started because item %d of the batch failed; nothing was done", i)
 		}
 	}
@@ -217,11 +217,11 @@ func (g *httpHandler) serveBatch(w http.ResponseWriter, r *http.Request, in rece
 		fail(w, st)
 		return
 	}
-	answer, err := codec.Marshal(out)
+	response, err := codec.Marshal(out)
 	if err != nil {
 		g.cfg.Logger.ErrorContext(ctx, "cannot encode batch response", "error", err)
 		fail(w, newStatus(codes.Internal, "", nil, "internal error"))
 		return
 	}
-	writeBody(w, http.StatusOK, contentType, answer)
+	writeBody(w, http.StatusOK, contentType, response)
 }

@@ -31,12 +31,12 @@ func (s *Gateway) Call(ctx context.Context, caller auth.Principal, asJSON bool, 
 	if asJSON {
 		o.codec = frame.JSON
 	}
-	answer := c.dispatch(ctx, o, e)
-	txnIDs = answer.GetHeaders()[strings.ToLower(returnedHeaders[TxnIDKey])]
-	if answer.GetError() == nil {
+	response := c.dispatch(ctx, o, e)
+	txnIDs = response.GetHeaders()[strings.ToLower(returnedHeaders[TxnIDKey])]
+	if response.GetError() == nil {
 		return txnIDs, false, nil
 	}
-	st := status.FromProto(answer.GetError())
+	st := status.FromProto(response.GetError())
 	return txnIDs, repeatable(st), st.Err()
 }
 

@@ -36,11 +36,11 @@ const (
 type callers struct {
 	now func() time.Time
 
-	mu      sync.Mutex
-	limits  map[string]*platformv1.CallerLimit
-	known   map[string]*caller
-	sweepAt int               // size of known at which idle callers are evicted
-	refused map[string]uint64 // rejected requests, by limit name
+	mu       sync.Mutex
+	limits   map[string]*platformv1.CallerLimit
+	known    map[string]*caller
+	sweepAt  int               // size of known at which idle callers are evicted
+	rejected map[string]uint64 // rejected requests, by limit name
 }
 
 type caller struct {
@@ -48,7 +48,7 @@ type caller struct {
 	bucket *rate.Limiter           // nil if the rate is unlimited
 	slots  map[*pool]int
 	// requests and refused count admitted and rejected requests over about the last minute.
-	requests, refused decayingCounter
+	requests, rejected decayingCounter
 }
 
 // pool is a fixed number of slots that all callers share: for requests in flight, WebSockets or
@@ -74,7 +74,7 @@ func (r *decayingCounter) count(now time.Time) float64 {
 func (r *decayingCounter) add(n int, now time.Time) { r.n, r.at = r.count(now)+float64(n), now }
 
 func newCallers(now func() time.Time, limits []*platformv1.CallerLimit) *callers {
-	c := &callers{now: now, known: map[string]*caller{}, sweepAt: fewCallers, refused: map[string]uint64{}}
+	c := &callers{now: now, known: map[string]*caller{}, sweepAt: fewCallers, rejected: map[string]uint64{}}
 	c.limit(limits)
 	return c
 }
@@ -154,8 +154,8 @@ func (c *callers) enter(p *pool, name string) (*caller, *status.Status) {
 		p.shed++
 		return own, p.full
 	case st != nil:
-		own.refused.add(1, now)
-		c.refused[own.limit.GetCaller()]++
+		own.rejected.add(1, now)
+		c.rejected[own.limit.GetCaller()]++
 		return own, st
 	}
 	own.spend(1, now)
@@ -216,16 +216,16 @@ func (o *caller) aboveShare(p *pool) bool {
 
 // admissionError returns an error status if the caller is over its share of p or over its rate.
 func (o *caller) admissionError(p *pool, now time.Time) *status.Status {
-	refuse := func(wait time.Duration, kind, format string, args ...any) *status.Status {
+	reject := func(wait time.Duration, kind, format string, args ...any) *status.Status {
 		entry := o.limit.GetCaller()
 		return retriableIn(wait, newStatus(codes.ResourceExhausted, errreason.CallerLimit, map[string]string{"limit": entry, "kind": kind},
 			"%s; nothing was done, try again later. The limit is set by entry %q of edge.callers in the platform file", fmt.Sprintf(format, args...), entry))
 	}
 	if o.aboveShare(p) {
-		return refuse(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.slots[p], p.max, p.what)
+		return reject(retryDelay, "share", "the edge is nearly full and the caller has reached its share, with %d of %d %s", o.slots[p], p.max, p.what)
 	}
 	if wait := o.wait(now); wait > 0 {
-		return refuse(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())
+		return reject(wait, "rate", "the caller sends more than %d requests per second", o.limit.GetRate())
 	}
 	return nil
 }
@@ -261,7 +261,7 @@ type CallerUse struct {
 	Limit    string
 	InFlight int
 	Requests int
-	Refused  int
+	Rejected int
 }
 
 // Callers returns up to n of the recently most active callers, busiest first.
@@ -274,14 +274,14 @@ func (s *Gateway) Callers(n int) []CallerUse {
 	for name, own := range c.known {
 		u := CallerUse{
 			Caller: name, Limit: own.limit.GetCaller(), InFlight: own.slots[s.calls.limit.pool],
-			Requests: int(math.Round(own.requests.count(now))), Refused: int(math.Round(own.refused.count(now))),
+			Requests: int(math.Round(own.requests.count(now))), Rejected: int(math.Round(own.rejected.count(now))),
 		}
-		if u.InFlight+u.Requests+u.Refused > 0 {
+		if u.InFlight+u.Requests+u.Rejected > 0 {
 			out = append(out, u)
 		}
 	}
 	slices.SortFunc(out, func(a, b CallerUse) int {
-		if by := b.Requests + b.Refused + b.InFlight - a.Requests - a.Refused - a.InFlight; by != 0 {
+		if by := b.Requests + b.Rejected + b.InFlight - a.Requests - a.Rejected - a.InFlight; by != 0 {
 			return by
 		}
 		return strings.Compare(a.Caller, b.Caller)

@@ -67,8 +67,8 @@ func TestShares(t *testing.T) {
 	b := s.want("key:b", 200, 10, errreason.CallerLimit)
 	s.want("tenant:c", 10, 10, "")
 	s.want("key:ops", 200, 5, errreason.Overloaded)
-	if s.requests.shed != 1 || s.refused["*"] != 3 || s.refused["key:ops"] != 0 {
-		t.Errorf("%d shed, %v refused", s.requests.shed, s.refused)
+	if s.requests.shed != 1 || s.rejected["*"] != 3 || s.rejected["key:ops"] != 0 {
+		t.Errorf("%d shed, %v rejected", s.requests.shed, s.rejected)
 	}
 	s.empty(b)
 	s.want("key:a", 1, 0, errreason.CallerLimit)

@@ -169,7 +169,7 @@ func (c *conn) begin(ctx context.Context, id string, run func(context.Context) *
 	c.requests.Go(func() {
 		defer s.limit.callers.leave(s.limit.pool, own)
 		defer cancel()
-		c.answer(id, run(ctx))
+		c.respond(id, run(ctx))
 	})
 }
 
@@ -219,8 +219,8 @@ func (c *conn) reject(id string, st *status.Status) {
 	c.send(errorFrame(id, st), c.releaseToken)
 }
 
-// answer queues the response to a request and removes the request from pending.
-func (c *conn) answer(id string, f *edgev1.ServerFrame) {
+// respond queues the response to a request and removes the request from pending.
+func (c *conn) respond(id string, f *edgev1.ServerFrame) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.pending, id)

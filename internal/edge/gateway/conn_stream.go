@@ -50,11 +50,11 @@ func (c *conn) stream(ctx context.Context, e *edgev1.Envelope, m *method) {
 			localStream: newLocalStream(ctx, c.origin, md, m, func(v any) error { return decodeBody(c.origin.codec, m, e.GetBody(), v) }),
 			conn:        c, id: id, free: make(chan struct{}, 1),
 		}
-		answer := &edgev1.Response{RequestId: id}
+		response := &edgev1.Response{RequestId: id}
 		if err := m.inProcess(m.impl, s); err != nil {
-			answer = failed(id, status.Convert(err))
+			response = failed(id, status.Convert(err))
 		}
-		c.finished(id, &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Response{Response: answer}})
+		c.finished(id, &edgev1.ServerFrame{Kind: &edgev1.ServerFrame_Response{Response: response}})
 	})
 }
 

@@ -60,20 +60,20 @@ func metadataOf(h http.Header, all bool) metadata.MD {
 
 // dispatch runs the request in an envelope and always returns a response. The caller must hold a
 // request slot.
-func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (answer *edgev1.Response) {
+func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (response *edgev1.Response) {
 	ctx = c.access.begin(ctx)
 	start, name, call := time.Now(), "/"+strings.TrimPrefix(e.GetMethod(), "/"), (*localStream)(nil)
 	defer func() {
 		if p := recover(); p != nil { // from encoding; an interceptor recovers the method's panics
-			answer = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
+			response = failed(e.GetRequestId(), c.errorMapper.panicked(ctx, name, p))
 		}
 		traceID := ""
 		if call != nil {
-			answer.Headers = call.envelopeHeaders()
-			traceID = traceIDIn(answer.GetHeaders()[txnctx.HeaderTraceparent])
+			response.Headers = call.envelopeHeaders()
+			traceID = traceIDIn(response.GetHeaders()[txnctx.HeaderTraceparent])
 		}
-		entryOf(ctx).setBytes(proto.Size(answer))
-		c.access.call(ctx, o.protocol, name, status.FromProto(answer.GetError()), start, traceID)
+		entryOf(ctx).setBytes(proto.Size(response))
+		c.access.call(ctx, o.protocol, name, status.FromProto(response.GetError()), start, traceID)
 	}()
 	if o.peer != nil {
 		ctx = peer.NewContext(ctx, &peer.Peer{Addr: o.peer})
@@ -91,7 +91,7 @@ func (c *calls) dispatch(ctx context.Context, o origin, e *edgev1.Envelope) (ans
 	if pending := call.pending(); pending != nil {
 		return &edgev1.Response{RequestId: e.GetRequestId(), Outcome: &edgev1.Response_Pending{Pending: pending}}
 	}
-	body, err := encodeBody(o.codec, call.answer)
+	body, err := encodeBody(o.codec, call.response)
 	if err != nil {
 		c.cfg.Logger.ErrorContext(ctx, "cannot encode response", "method", name, "error", err)
 		return failed(e.GetRequestId(), newStatus(codes.Internal, "", nil, "internal error"))

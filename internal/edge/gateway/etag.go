@@ -34,10 +34,10 @@ type tags struct {
 // makeTag returns an entity tag: the version in quotes, such as "3". For a read it appends a hash
 // of the response, as in "3-5a0c…", because the response may include other data that changes while
 // the instance's version stays the same.
-func makeTag(version uint64, read bool, answer proto.Message) (string, error) {
+func makeTag(version uint64, read bool, response proto.Message) (string, error) {
 	text := strconv.FormatUint(version, 10)
 	if read {
-		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(answer)
+		raw, err := proto.MarshalOptions{Deterministic: true}.Marshal(response)
 		if err != nil {
 			return "", err
 		}
@@ -174,13 +174,13 @@ func (o *requestOptions) remember(b *txn.Builder, r *txn.Result) {
 }
 
 // tag sets the ETag header. It returns a "not modified" error if a read matches If-None-Match.
-func (o *requestOptions) tag(ctx context.Context, answer proto.Message) error {
+func (o *requestOptions) tag(ctx context.Context, response proto.Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.version == 0 {
 		return nil
 	}
-	tag, err := makeTag(o.version, o.read, answer)
+	tag, err := makeTag(o.version, o.read, response)
 	if err != nil {
 		return err
 	}

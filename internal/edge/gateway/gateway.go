@@ -166,8 +166,8 @@ func (s *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.web.Serv
 // only once.
 func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.Listener) error {
 	// Requests outlive ctx. They are canceled only when the drain times out.
-	work, cut := context.WithCancel(context.WithoutCancel(ctx))
-	defer cut()
+	work, abort := context.WithCancel(context.WithoutCancel(ctx))
+	defer abort()
 	s.sockets.work = work
 	at, ok := httpListener.Addr().(*net.TCPAddr)
 	s.sockets.origins.local = ok && at.IP.IsLoopback() && s.calls.cfg.Authenticator == nil
@@ -206,7 +206,7 @@ func (s *Gateway) Serve(ctx context.Context, httpListener, grpcListener net.List
 	case <-failure.Done():
 		delay = 0
 	}
-	drained := s.drain(web, delay, cut)
+	drained := s.drain(web, delay, abort)
 	return errors.Join(group.Wait(), drained)
 }
 
@@ -224,9 +224,9 @@ func (s *Gateway) Close() {
 	s.grpc.Stop()
 }
 
-// drain stops the HTTP and gRPC servers. It calls cut to cancel the requests that remain after
+// drain stops the HTTP and gRPC servers. It calls abort to cancel the requests that remain after
 // DrainTimeout.
-func (s *Gateway) drain(web *http.Server, delay time.Duration, cut context.CancelFunc) error {
+func (s *Gateway) drain(web *http.Server, delay time.Duration, abort context.CancelFunc) error {
 	s.mu.Lock()
 	s.serving, s.stopping = false, true
 	s.health.Shutdown()
@@ -257,7 +257,7 @@ func (s *Gateway) drain(web *http.Server, delay time.Duration, cut context.Cance
 		if n := s.calls.limit.count(); n > 0 { // otherwise only idle connections remain
 			cutOff = fmt.Errorf("%d requests did not finish within the drain time-out of %v and were cut off", n, s.calls.cfg.DrainTimeout)
 		}
-		cut()
+		abort()
 		giveUp()
 		cutOff = errors.Join(cutOff, web.Close())
 		s.grpc.Stop() // unblocks GracefulStop, unless a handler ignores its context
@@ -316,6 +316,6 @@ func (s *Gateway) Status() Status {
 	defer l.callers.mu.Unlock()
 	return Status{
 		InFlight: inFlight, WebSockets: s.sockets.pool.taken, Watches: s.calls.watches.pool.taken,
-		Shed: l.pool.shed, Limited: maps.Clone(l.callers.refused),
+		Shed: l.pool.shed, Limited: maps.Clone(l.callers.rejected),
 	}
 }

@@ -81,12 +81,12 @@ func (c *calls) unary(m *method) grpc.StreamHandler {
 		if err != nil {
 			return err
 		}
-		answer, ok := out.(proto.Message)
-		if !ok || !answer.ProtoReflect().IsValid() {
+		response, ok := out.(proto.Message)
+		if !ok || !response.ProtoReflect().IsValid() {
 			return errors.New("the method returned neither a response nor an error")
 		}
 		if e := entryOf(ctx); e != nil {
-			e.setBytes(proto.Size(answer))
+			e.setBytes(proto.Size(response))
 		}
 		return stream.SendMsg(out)
 	}

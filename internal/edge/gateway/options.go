@@ -118,8 +118,8 @@ func (c *calls) requestOptions(ctx context.Context, in any, info *grpc.UnaryServ
 	if err != nil {
 		return nil, err
 	}
-	if answer, ok := out.(proto.Message); ok && answer.ProtoReflect().IsValid() {
-		err = o.tag(ctx, answer)
+	if response, ok := out.(proto.Message); ok && response.ProtoReflect().IsValid() {
+		err = o.tag(ctx, response)
 	}
 	return out, err
 }

@@ -190,11 +190,11 @@ func (g *httpHandler) serveMethod(w http.ResponseWriter, r *http.Request, m *met
 		fail(w, st)
 		return
 	}
-	code, answer := http.StatusOK, call.answer
+	code, response := http.StatusOK, call.response
 	if pending := call.pending(); pending != nil {
-		code, answer = http.StatusAccepted, pending
+		code, response = http.StatusAccepted, pending
 	}
-	body, err := marshalJSON(answer)
+	body, err := marshalJSON(response)
 	if err == nil && code == http.StatusOK {
 		body, err = rule.AnswerBody(body)
 	}

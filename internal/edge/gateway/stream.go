@@ -68,10 +68,10 @@ func (s *remoteStream) receive(r *request) error {
 // concurrent use.
 type localStream struct {
 	*headerStream
-	ctx    context.Context //nolint:containedctx // returned by Context
-	decode func(any) error // decodes the request
-	read   bool
-	answer proto.Message
+	ctx      context.Context //nolint:containedctx // returned by Context
+	decode   func(any) error // decodes the request
+	read     bool
+	response proto.Message
 }
 
 // newLocalStream returns an in-process call of m with the incoming metadata md.
@@ -107,7 +107,7 @@ func (s *localStream) SendMsg(v any) error {
 	if !ok {
 		return errNoMessage
 	}
-	s.answer = m
+	s.response = m
 	return nil
 }
 

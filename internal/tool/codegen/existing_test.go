@@ -163,13 +163,13 @@ func TestColumnsRejectValuesThatDoNotFit(t *testing.T) {
 	} {
 		bad := order()
 		c.change(bad)
-		concerntest.Run(t, orders, existing.OrderCreate(bad)).Refused(errcode.InvalidArgument, c.why)
+		concerntest.Run(t, orders, existing.OrderCreate(bad)).Rejected(errcode.InvalidArgument, c.why)
 	}
 	key := order()
 	key.Id = "01"
-	concerntest.Run(t, orders, existing.OrderCreate(key)).Refused(errcode.InvalidArgument, "column id of type bigint: a key must be in PostgreSQL's output format: 1")
+	concerntest.Run(t, orders, existing.OrderCreate(key)).Rejected(errcode.InvalidArgument, "column id of type bigint: a key must be in PostgreSQL's output format: 1")
 	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: seatKey})).Becomes(&existing.Seat{Id: seatKey})
-	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Refused(errcode.InvalidArgument, "the key has 2 parts; want 5 parts")
+	concerntest.Run(t, seats, existing.SeatCreate(&existing.Seat{Id: "a/b"})).Rejected(errcode.InvalidArgument, "the key has 2 parts; want 5 parts")
 }
 
 // Foreign keys and multi-column UNIQUE constraints are enforced.

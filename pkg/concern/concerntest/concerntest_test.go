@@ -61,12 +61,12 @@ func alice(balance int64) *account.Account { return &account.Account{Id: "alice"
 func TestRun(t *testing.T) {
 	given := accounts.Given(alice(10))
 	concerntest.Run(t, given, account.AccountDebit("alice", amount(3))).Becomes(alice(7)).Returns(alice(7)).Ok()
-	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Refused(errcode.FailedPrecondition, "alice", "too little").About("balance")
+	concerntest.Run(t, given, account.AccountDebit("alice", amount(11))).Rejected(errcode.FailedPrecondition, "alice", "too little").About("balance")
 	concerntest.Run(t, given, account.AccountRead("alice")).Returns(alice(10)).Unchanged()
 	concerntest.Run(t, given, account.AccountDelete("alice")).Gone()
-	concerntest.Run(t, given, account.AccountCreate(alice(1))).Refused(errcode.AlreadyExists)
-	concerntest.Run(t, given, account.AccountCredit("alice", amount(13))).Refused(errcode.Internal, "panicked")
-	concerntest.Run(t, accounts, account.AccountDebit("alice", amount(0))).Refused(errcode.NotFound)
+	concerntest.Run(t, given, account.AccountCreate(alice(1))).Rejected(errcode.AlreadyExists)
+	concerntest.Run(t, given, account.AccountCredit("alice", amount(13))).Rejected(errcode.Internal, "panicked")
+	concerntest.Run(t, accounts, account.AccountDebit("alice", amount(0))).Rejected(errcode.NotFound)
 	concerntest.Run(t, accounts, account.AccountCreate(alice(1))).Becomes(alice(1))
 }
 
@@ -150,8 +150,8 @@ func TestAssertionsReportMismatches(t *testing.T) {
 		"gone":            func(t testing.TB) { concerntest.Run(t, given, debit).Gone() },
 		"unchanged":       func(t testing.TB) { concerntest.Run(t, given, debit).Unchanged() },
 		"refused":         func(t testing.TB) { concerntest.Run(t, given, tooMuch).Becomes(alice(0)) },
-		"not refused":     func(t testing.TB) { concerntest.Run(t, given, debit).Refused(errcode.FailedPrecondition) },
-		"other code":      func(t testing.TB) { concerntest.Run(t, given, tooMuch).Refused(errcode.NotFound, "no word") },
+		"not refused":     func(t testing.TB) { concerntest.Run(t, given, debit).Rejected(errcode.FailedPrecondition) },
+		"other code":      func(t testing.TB) { concerntest.Run(t, given, tooMuch).Rejected(errcode.NotFound, "no word") },
 		"other field":     func(t testing.TB) { concerntest.Run(t, given, tooMuch).About("value") },
 		"not taken": func(t testing.TB) {
 			concerntest.Run(t, companies, relation.CompanyCreate(&relation.Company{Id: "c"})).Takes("firm_name", "x")
@@ -292,12 +292,12 @@ func TestExternalCallIsRetried(t *testing.T) {
 	refuse := 5
 	supplier := concerntest.Of(saga.NewStock(stocks{&refuse})).Given(&saga.Stock{Id: "a", Pieces: 5})
 	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Returns(&saga.Reservation{Code: "7 in call 6"}).Unchanged()
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 101})).Refused(errcode.FailedPrecondition, "too many")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 101})).Rejected(errcode.FailedPrecondition, "too many")
 	if refuse != 0 {
 		t.Error("a rejected step was compensated")
 	}
 	refuse = 1000
-	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Refused(errcode.Unavailable, "given up after 1m30s", "the line is busy")
+	concerntest.Run(t, supplier, saga.StockBuy("a", &saga.Order{Pieces: 7})).Rejected(errcode.Unavailable, "given up after 1m30s", "the line is busy")
 	if refuse >= 0 {
 		t.Error("a purchase with an unknown outcome was not compensated")
 	}
@@ -470,11 +470,11 @@ func TestPublishes(t *testing.T) {
 	given := concerntest.Of(event.NewBill(bills{show: true})).Given(bill)
 	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 7})).Publishes(&event.BillPaid{BillId: "b", Cents: 7})
 	concerntest.Run(t, given, event.BillDelete("b")).Publishes()
-	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Refused(errcode.Internal, "golden.event.Payment", "(rkcy.v1.event)")
-	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Refused(errcode.Internal, "Show is read-only and cannot publish golden.event.BillPaid")
+	concerntest.Run(t, given, event.BillPay("b", &event.Payment{Cents: 13})).Rejected(errcode.Internal, "golden.event.Payment", "(rkcy.v1.event)")
+	concerntest.Run(t, given, event.BillShow("b", &event.Payment{})).Rejected(errcode.Internal, "Show is read-only and cannot publish golden.event.BillPaid")
 	d := event.NewBill(bills{})
 	d.Topics = []string{"others"}
-	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Refused(errcode.Internal, "shop.bills")
+	concerntest.Run(t, concerntest.Of(d).Given(bill), event.BillPay("b", &event.Payment{})).Rejected(errcode.Internal, "shop.bills")
 	// A transaction publishes the events of all its visits.
 	r := concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{event.NewBill(bills{})}})
 	r.Put(bill, &event.Bill{Id: "c"})

@@ -10,7 +10,7 @@
 //		concerntest.Run(t, alice, accountv1.AccountDebit("alice", &accountv1.Amount{Value: 3})).
 //			Becomes(&accountv1.Account{Id: "alice", Balance: 7})
 //		concerntest.Run(t, alice, accountv1.AccountDebit("alice", &accountv1.Amount{Value: 11})).
-//			Refused(errcode.FailedPrecondition, "alice has 10, not 11")
+//			Rejected(errcode.FailedPrecondition, "alice has 10, not 11")
 //	}
 //
 // Use a Runner to test transactions that span instances and Concerns, and the edge services that

@@ -26,7 +26,7 @@ func ExampleRun() {
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 3})).
 		Becomes(&account.Account{Id: "alice", Balance: 7})
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 11})).
-		Refused(errcode.FailedPrecondition, "too little")
+		Rejected(errcode.FailedPrecondition, "too little")
 
 	// This one fails:
 	concerntest.Run(t, alice, account.AccountDebit("alice", &account.Amount{Value: 3})).

@@ -217,9 +217,9 @@ func (o *Outcome[R]) Publishes(want ...proto.Message) *Outcome[R] {
 	return o
 }
 
-// Refused asserts that the command failed with code, that the error message contains each of words,
+// Rejected asserts that the command failed with code, that the error message contains each of words,
 // and that nothing changed.
-func (o *Outcome[R]) Refused(code errcode.Code, words ...string) *Outcome[R] {
+func (o *Outcome[R]) Rejected(code errcode.Code, words ...string) *Outcome[R] {
 	o.t.Helper()
 	if o.Err == nil {
 		o.t.Errorf("%s was not refused, want %v\n  given\n%s  afterwards\n%s", o.what, code, indent(Text(o.given)), indent(Text(o.Instance)))

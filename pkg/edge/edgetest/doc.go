@@ -15,7 +15,7 @@
 // processors and storage. A Platform can also start complete edge nodes, which offer the same
 // Clients.
 //
-//	                  ┌── Disconnect     ┌── Inject: Refuse, LoseAnswer, Hold
+//	                  ┌── Disconnect     ┌── Inject: Reject, LoseResponse, Block
 //	test ► GRPC, HTTP, WebSocket ► edge ─┴► Runner: concerntest, platformtest, your own
 //
 // The package imports edge, its client, and txn. It must not depend on a particular runner.

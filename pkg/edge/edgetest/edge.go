@@ -49,8 +49,8 @@ func Start(t testing.TB, cfg Config) *Edge {
 	case err := <-e.done:
 		e.ended = true
 		t.Fatalf("the edge ended before it was ready: %v", err)
-	case <-time.After(cfg.Patience):
-		t.Fatalf("the edge is not ready after %v", cfg.Patience)
+	case <-time.After(cfg.Timeout):
+		t.Fatalf("the edge is not ready after %v", cfg.Timeout)
 	}
 	e.Clients = Connect(t, server.HTTPAddr(), server.GRPCAddr())
 	return e
@@ -69,8 +69,8 @@ func (e *Edge) Stop() {
 		if err != nil {
 			e.t.Error(err)
 		}
-	case <-time.After(e.cfg.Patience):
-		e.t.Errorf("the edge has not ended after %v", e.cfg.Patience)
+	case <-time.After(e.cfg.Timeout):
+		e.t.Errorf("the edge has not ended after %v", e.cfg.Timeout)
 	}
 }
 
@@ -91,14 +91,14 @@ type Config struct {
 	Runner txn.Runner
 	// Edge configures the server. By default it listens on free ports and logs to the test.
 	Edge edge.Config
-	// Patience is the timeout for starting and for stopping the edge. Default 1 min.
-	Patience time.Duration
+	// Timeout is the timeout for starting and for stopping the edge. Default 1 min.
+	Timeout time.Duration
 }
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
 func (c Config) WithDefaults() Config {
-	if c.Patience == 0 {
-		c.Patience = time.Minute
+	if c.Timeout == 0 {
+		c.Timeout = time.Minute
 	}
 	return c
 }
@@ -115,8 +115,8 @@ func (c Config) Validate() error {
 	if c.Edge.TLS != (edge.TLSConfig{}) {
 		errs = append(errs, errors.New("the test clients do not support TLS; leave it unset"))
 	}
-	if c.Patience < 0 {
-		errs = append(errs, errors.New("the patience is negative"))
+	if c.Timeout < 0 {
+		errs = append(errs, errors.New("Timeout must not be negative"))
 	}
 	return errors.Join(errs...)
 }

@@ -142,7 +142,7 @@ func TestRateLimitAppliesToEveryProtocol(t *testing.T) {
 // The client receives UNAVAILABLE, and the request has no effect.
 func TestAway(t *testing.T) {
 	e, r := start(t, edge.Config{})
-	remove := e.Inject(edgetest.Away())
+	remove := e.Inject(edgetest.Unavailable())
 	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
 		_, err := fund(within(t), conn, 1)
 		wantCode(t, err, codes.Unavailable)
@@ -157,9 +157,9 @@ func TestAway(t *testing.T) {
 }
 
 // After a lost response, a retry with the same key returns the result without repeating the effect.
-func TestLoseAnswer(t *testing.T) {
+func TestLoseResponse(t *testing.T) {
 	e, r := start(t, edge.Config{})
-	e.Inject(edgetest.Times(1, edgetest.LoseAnswer()))
+	e.Inject(edgetest.Times(1, edgetest.LoseResponse()))
 	_, err := fund(within(t), e.HTTP(), 1)
 	wantCode(t, err, codes.Unavailable)
 	if got := goldIn(r); got != 11 {
@@ -167,7 +167,7 @@ func TestLoseAnswer(t *testing.T) {
 	}
 	c := edgetest.Client(t, client.Config{Backoff: time.Millisecond}, e.Clients)
 	before := goldIn(r)
-	e.Inject(edgetest.Times(2, edgetest.LoseAnswer()))
+	e.Inject(edgetest.Times(2, edgetest.LoseResponse()))
 	got, err := fund(within(t), c, 5)
 	if err != nil || got.GetCurrency().GetGold() != before+5 || goldIn(r) != before+5 {
 		t.Errorf("%v, %v; brock has %d gold and had %d", got, err, goldIn(r), before)
@@ -191,7 +191,7 @@ func TestFaultsInOrder(t *testing.T) {
 		t.Fatal(err)
 	}
 	remove()
-	e.Inject(edgetest.Refuse(txn.Errorf(errcode.ResourceExhausted, "no more")))
+	e.Inject(edgetest.Reject(txn.Errorf(errcode.ResourceExhausted, "no more")))
 	_, err := fund(within(t), e.GRPC(), 1)
 	wantCode(t, err, codes.ResourceExhausted)
 	if got := strings.Join(order, " "); got != "first second third first third" || goldIn(r) != 11 {
@@ -203,7 +203,7 @@ func TestFaultsInOrder(t *testing.T) {
 func TestHold(t *testing.T) {
 	e, r := start(t, edge.Config{})
 	until, reached := make(chan struct{}), make(chan struct{})
-	remove := e.Inject(edgetest.Hold(until, nil))
+	remove := e.Inject(edgetest.Block(until, nil))
 	e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -212,7 +212,7 @@ func TestHold(t *testing.T) {
 	})
 	remove()
 	before := goldIn(r)
-	e.Inject(edgetest.Hold(until, reached))
+	e.Inject(edgetest.Block(until, reached))
 	done := make(chan error, 1)
 	go func() { _, err := fund(within(t), e.GRPC(), 1); done <- err }()
 	<-reached
@@ -276,7 +276,7 @@ func TestRespondAsync(t *testing.T) {
 		}
 	}
 	ask(http.StatusAccepted, "respond-async")
-	remove := e.Inject(edgetest.LoseAnswer())
+	remove := e.Inject(edgetest.LoseResponse())
 	ask(http.StatusServiceUnavailable, "")
 	remove()
 	e.Inject(edgetest.Times(0, nil))
@@ -359,7 +359,7 @@ func TestConfig(t *testing.T) {
 		"nothing":    {edgetest.Config{Runner: runner}, "no services"},
 		"TLS":        {edgetest.Config{Services: rpgedge.Services, Runner: runner, Edge: edge.Config{TLS: edge.TLSConfig{CertFile: "x"}}}, "TLS"},
 		"the edge's": {edgetest.Config{Services: rpgedge.Services, Runner: runner, Edge: edge.Config{MaxInFlight: -1}}, "MaxInFlight"},
-		"negative":   {edgetest.Config{Services: rpgedge.Services, Runner: runner, Patience: -1}, "negative"},
+		"negative":   {edgetest.Config{Services: rpgedge.Services, Runner: runner, Timeout: -1}, "negative"},
 		"enough":     {edgetest.Config{Services: rpgedge.Services, Runner: runner}, ""},
 	} {
 		err := c.cfg.Validate()

@@ -22,7 +22,7 @@ func ExampleStart() {
 			Services: rpgedge.Services,
 			Runner:   concerntest.NewRunner(t, concerntest.Config{Concerns: []concern.Definition{rpgv1.NewPlayer(logic.Player{})}}),
 		})
-		e.Inject(edgetest.Away())
+		e.Inject(edgetest.Unavailable())
 		e.Each(t, func(t *testing.T, conn grpc.ClientConnInterface) {
 			_, err := rpgv1.NewRpgServiceClient(conn).ReadPlayer(t.Context(), &rpgv1.ReadPlayerRequest{Id: "anna"})
 			if status.Code(err) != codes.Unavailable {

@@ -20,20 +20,20 @@ type Fault func(ctx context.Context, b *txn.Builder, run Next) (*txn.Result, err
 // contains only its ID.
 type Next func(context.Context) (*txn.Result, error)
 
-// Refuse returns a fault that fails with err, without submitting the transaction.
-func Refuse(err error) Fault {
+// Reject returns a fault that fails with err, without submitting the transaction.
+func Reject(err error) Fault {
 	return func(context.Context, *txn.Builder, Next) (*txn.Result, error) { return nil, err }
 }
 
-// Away returns a fault that simulates unavailable brokers: nothing is submitted, and the caller may
+// Unavailable returns a fault that simulates unavailable brokers: nothing is submitted, and the caller may
 // retry.
-func Away() Fault {
-	return Refuse(txn.Errorf(errcode.Unavailable, "injected fault: the platform is unavailable; nothing was submitted"))
+func Unavailable() Fault {
+	return Reject(txn.Errorf(errcode.Unavailable, "injected fault: the platform is unavailable; nothing was submitted"))
 }
 
-// LoseAnswer returns a fault that runs the transaction but reports an unknown outcome, as if the
+// LoseResponse returns a fault that runs the transaction but reports an unknown outcome, as if the
 // edge had stopped before the response arrived.
-func LoseAnswer() Fault {
+func LoseResponse() Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		result, err := run(ctx)
 		if err != nil {
@@ -44,9 +44,9 @@ func LoseAnswer() Fault {
 	}
 }
 
-// Hold returns a fault that blocks each transaction until the channel until is closed or the
+// Block returns a fault that blocks each transaction until the channel until is closed or the
 // request's context ends. If reached is not nil, it receives a value as each transaction arrives.
-func Hold(until <-chan struct{}, reached chan<- struct{}) Fault {
+func Block(until <-chan struct{}, reached chan<- struct{}) Fault {
 	return func(ctx context.Context, _ *txn.Builder, run Next) (*txn.Result, error) {
 		if reached != nil {
 			select {

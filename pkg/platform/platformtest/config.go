@@ -32,8 +32,8 @@ type Config struct {
 	// SessionTimeout is the time after which a silent processor's partitions are reassigned.
 	// Default 2 s.
 	SessionTimeout time.Duration
-	// Patience is the timeout for every method that waits. Default 1 min.
-	Patience time.Duration
+	// Timeout is the timeout for every method that waits. Default 1 min.
+	Timeout time.Duration
 }
 
 // WithDefaults returns a copy of c with zero fields set to their defaults.
@@ -44,8 +44,8 @@ func (c Config) WithDefaults() Config {
 	if c.SessionTimeout == 0 {
 		c.SessionTimeout = 2 * time.Second
 	}
-	if c.Patience == 0 {
-		c.Patience = time.Minute
+	if c.Timeout == 0 {
+		c.Timeout = time.Minute
 	}
 	return c
 }
@@ -53,8 +53,8 @@ func (c Config) WithDefaults() Config {
 // Validate returns an error that lists every problem with c.
 func (c Config) Validate() error {
 	errs := []error{c.Application.Validate()}
-	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Patience < 0 {
-		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Patience may be negative"))
+	if c.Partitions < 0 || c.Processors < 0 || c.SessionTimeout < 0 || c.Timeout < 0 {
+		errs = append(errs, errors.New("none of Partitions, Processors, SessionTimeout and Timeout may be negative"))
 	}
 	if c.DSN != "" && c.Application.Migrations == nil {
 		errs = append(errs, errors.New("DSN is set, but the application has no migrations to create its tables"))

@@ -94,7 +94,7 @@ func Start(t testing.TB, cfg Config) *Platform {
 	}
 	t.Cleanup(broker.Close)
 	p.stream = kafka.Config{Bootstrap: broker.Bootstrap(), ClientID: "test", Logger: p.logger}
-	ctx, cancel := context.WithTimeout(t.Context(), cfg.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), cfg.Timeout)
 	defer cancel()
 	if err := p.publish(ctx, broker.Bootstrap()); err != nil {
 		t.Fatal(err)
@@ -186,7 +186,7 @@ func (p *Platform) Send(topic, key string, value []byte) {
 		}
 		p.t.Cleanup(p.others.Close)
 	}
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	partition := record.PartitionFor([]byte(key), int32(p.cfg.Partitions)) //nolint:gosec // a small count
 	if err := p.others.Send(ctx, topic, partition, []byte(key), value); err != nil {
@@ -208,7 +208,7 @@ func (p *Platform) configure(ctx context.Context, d configset.Definition, set []
 // Configure replaces the instances of a config Concern. Processors apply the change asynchronously.
 func (p *Platform) Configure(name string, instances ...proto.Message) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	for _, d := range p.cfg.Application.ConfigConcerns {
 		if d.Name == name {
@@ -284,10 +284,10 @@ func (o output) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// await polls done until it returns an empty reason, and fails the test after Config.Patience.
+// await polls done until it returns an empty reason, and fails the test after Config.Timeout.
 func (p *Platform) await(what string, done func(ctx context.Context) (why string, err error)) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -305,7 +305,7 @@ func (p *Platform) await(what string, done func(ctx context.Context) (why string
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			p.t.Fatalf("%s: still waiting after %v: %s", what, p.cfg.Patience, errors.Join(errors.New(last), err))
+			p.t.Fatalf("%s: still waiting after %v: %s", what, p.cfg.Timeout, errors.Join(errors.New(last), err))
 		}
 	}
 }

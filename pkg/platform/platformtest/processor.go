@@ -28,7 +28,7 @@ func (p *Platform) start(client string, roles node.Roles, app node.Application) 
 	cfg.Kafka.Extra = map[string]string{"client.id": client}
 	settings := node.Config{
 		Application: app, Platform: cfg, Roles: roles, SessionTimeout: p.cfg.SessionTimeout,
-		SendTimeout: sendTimeout, StartTimeout: p.cfg.Patience,
+		SendTimeout: sendTimeout, StartTimeout: p.cfg.Timeout,
 		OpenTarget: p.openTarget, Logger: p.logger.With("node", client),
 	}
 	if p.cfg.Clock != nil {
@@ -53,8 +53,8 @@ func (m *member) await() {
 	case err := <-m.done:
 		m.ended = true
 		m.p.t.Fatalf("%s ended before it was ready: %v", m.client, err)
-	case <-time.After(m.p.cfg.Patience):
-		m.p.t.Fatalf("%s is not ready after %v", m.client, m.p.cfg.Patience)
+	case <-time.After(m.p.cfg.Timeout):
+		m.p.t.Fatalf("%s is not ready after %v", m.client, m.p.cfg.Timeout)
 	}
 }
 
@@ -71,8 +71,8 @@ func (m *member) stop() {
 		if err != nil && !m.killed {
 			m.p.t.Errorf("%s: %v", m.client, err)
 		}
-	case <-time.After(m.p.cfg.Patience):
-		m.p.t.Errorf("%s has not ended after %v", m.client, m.p.cfg.Patience)
+	case <-time.After(m.p.cfg.Timeout):
+		m.p.t.Errorf("%s has not ended after %v", m.client, m.p.cfg.Timeout)
 	}
 }
 

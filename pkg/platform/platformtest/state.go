@@ -142,7 +142,7 @@ func (p *Platform) scheduled(ctx context.Context) (words []string, err error) {
 // Waiting returns the transactions that hold a lock, or are waiting for a lock or a timer.
 func (p *Platform) Waiting() []*adminv1.WaitingTransaction {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	out, err := p.admin.ListTransactions(ctx, &adminv1.ListTransactionsRequest{PageSize: 1000})
 	if err != nil {
@@ -179,7 +179,7 @@ func (p *Platform) Stored(name string) map[string]proto.Message {
 	if p.memory != nil {
 		keys = slices.Collect(maps.Keys(p.memory.Rows(name)))
 	}
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	found, err := p.db.Load(ctx, name, keys)
 	if err != nil {
@@ -197,7 +197,7 @@ func (p *Platform) feed(name string) map[string]*rkcyv1.Instance {
 		p.t.Fatal(err)
 	}
 	defer reader.Close()
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	out := map[string]*rkcyv1.Instance{}
 	var newest order.Newest
@@ -287,7 +287,7 @@ func (p *Platform) Events(topic string) (out []proto.Message) {
 		p.t.Fatal(err)
 	}
 	defer reader.Close()
-	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Patience)
+	ctx, cancel := context.WithTimeout(p.t.Context(), p.cfg.Timeout)
 	defer cancel()
 	for _, t := range p.router.Config().GetEventTopics() {
 		for n := range t.GetPartitions() {
