@@ -58,7 +58,7 @@ func TestHistoryFindsTradeByPlayerName(t *testing.T) {
 		}
 		return false;
 	})()`)
-	p.shows("siegfried stands for", own, "Trade", "hero-03")
+	p.shows("siegfried matches", own, "Trade", "hero-03")
 	p.picture("history")
 	p.key("j")
 	p.press(kb.Enter)

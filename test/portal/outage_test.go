@@ -59,7 +59,7 @@ func TestStatusIsMarkedStaleDuringOutage(t *testing.T) {
 		p.shows(text)
 		p.refuse("/v1/platform/status")
 		p.key("r")
-		p.shows("As of ", "It cannot be read now: the brokers are away", text)
+		p.shows("As of ", "Cannot refresh: the brokers are away", text)
 		p.accessible(hash)
 		p.key("r")
 		p.await("it asks again", "refused > 1")

@@ -83,7 +83,7 @@ func TestPages(t *testing.T) {
 		return location.hash.endsWith('desc') && document.querySelectorAll('tbody tr').length >= 5;
 	})()`)
 	p.visit("#/instances?concern=character&filter=currency.golt > 1")
-	p.shows("This list is not possible", `did you mean "gold"`)
+	p.shows("Invalid list query", `did you mean "gold"`)
 	eval[string](p, `(() => {
 		const filter = document.querySelector('[name=filter]');
 		filter.value = 'id = "`+heroes[2]+`"';
@@ -97,7 +97,7 @@ func TestPages(t *testing.T) {
 	p.shows("Committed", "In the databases")
 
 	p.visit("#/instances")
-	p.shows("Touched lately", heroes[2])
+	p.shows("Recently used", heroes[2])
 	p.accessible("instances")
 	p.picture("instances")
 	p.key("/")
@@ -108,11 +108,11 @@ func TestPages(t *testing.T) {
 	p.accessible("instance")
 	p.picture("instance")
 	p.visit("#/instances/character/nobody")
-	p.shows("It is not there", `"nobody" does not exist`)
+	p.shows("Not found", `"nobody" does not exist`)
 
 	p.visit("#/concerns")
 	p.shows("player_username", "4 partitions", "address:127.0.0.1", "Members", "alive")
-	p.await("all partitions have an owner", "document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('nobody')")
+	p.await("all partitions have an owner", "document.querySelectorAll('tbody tr').length >= 8 && !document.querySelector('main').innerText.includes('no owner')")
 	p.accessible("Concerns")
 	p.picture("concerns")
 	p.visit("#/storage")
@@ -121,7 +121,7 @@ func TestPages(t *testing.T) {
 	p.picture("storage")
 
 	p.visit("#/flows")
-	p.shows("salary", "waiting", "It has not run yet")
+	p.shows("salary", "waiting", "No runs yet")
 	p.button("main", "Run now")
 	p.press("it is late")
 	p.press(kb.Enter)
@@ -145,20 +145,20 @@ func TestPages(t *testing.T) {
 	p.accessible("error")
 
 	p.visit("#/platform")
-	p.shows("idempotency keys", "As published", "for ever")
+	p.shows("idempotency keys", "As published", "forever")
 	p.accessible("platform")
 	p.picture("platform")
 	p.visit("#/platform/change")
 	p.shows("A new platform file")
 	eval[string](p, "document.querySelector('textarea').value = 'name: other'; ''")
-	p.button("main", "Show what it would do")
-	p.shows("It would be refused")
+	p.button("main", "Preview changes")
+	p.shows("The file would be rejected")
 	file := fmt.Sprintf("name: %s\nenvironment: %s\nconcerns:\n  - {name: player, partitions: 2}\n  - {name: character, partitions: 4, retention: {process: 48h}}\n"+
 		"storage: {targets: [{name: main, role: primary}]}\n"+
 		"schedules: [{name: salary, cron: %q, method: rpg.v1.RpgService/FundCharacter}]\n", w.cfg.GetName(), w.cfg.GetEnvironment(), w.cfg.GetSchedules()[0].GetCron())
 	eval[string](p, "document.querySelector('textarea').value = "+quote(file)+"; ''")
-	p.button("main", "Show what it would do")
-	p.shows("What would be done")
+	p.button("main", "Preview changes")
+	p.shows("Planned actions")
 	p.accessible("a change")
 	p.picture("platform-change")
 	p.button("main", "Publish")
@@ -175,7 +175,7 @@ func TestPages(t *testing.T) {
 	p.picture("platform-audit")
 
 	p.visit("#/messages?since=")
-	p.button("main", "Look at the last hour") // nothing is being written right now
+	p.button("main", "Show the last hour") // nothing is being written right now
 	p.await("records are shown", "document.querySelectorAll('.vrow b').length > 3")
 	if _, err := w.game.CreatePlayer(t.Context(), &rpgv1.CreatePlayerRequest{Player: &rpgv1.Player{Id: "late", Username: "late"}}); err != nil {
 		t.Fatal(err)
@@ -204,16 +204,16 @@ func TestPages(t *testing.T) {
 	p.scheme("light")
 	p.visit("#/platform")
 	p.button("main", "Purge")
-	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('Nothing is older')")
+	p.await("nothing is old yet", "document.querySelector('dialog .callout')?.innerText.includes('No records are old enough')")
 	p.accessible("a purge")
 	eval[string](p, "(() => { const s = document.querySelector('dialog select'); s.add(new Option('1 ms', '1')); s.value = '1'; s.dispatchEvent(new Event('change')); })(); ''")
-	p.await("it is shown what would be deleted", "document.querySelector('dialog .callout.warn')?.innerText.includes('error')")
+	p.await("it is shown what would be deleted", "document.querySelector('dialog .callout.warn')?.innerText.includes('dead-letter')")
 	eval[string](p, "document.querySelector('dialog #reason').focus(); ''")
 	p.press("they were looked at")
 	p.press(kb.Enter)
 	p.await("it is deleted", "!document.querySelector('dialog') && document.getElementById('toasts').innerText.includes('shortened')")
 	p.visit("#/dead-letters")
-	p.shows("Nothing was quarantined")
+	p.shows("No dead letters")
 	p.visit("#/platform/audit")
 	p.shows("purge", "they were looked at")
 }
@@ -399,7 +399,7 @@ func TestRoles(t *testing.T) {
 	for _, query := range []string{"state=aborted", "age=n600000"} {
 		p.visit("#/transactions?" + query)
 		p.button("main", "Cancel many")
-		p.await("it is not with "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not with this filter') && !document.querySelector('dialog #reason')")
+		p.await("it is not with "+query, "document.querySelector('dialog .callout')?.innerText.includes('Not possible with this filter') && !document.querySelector('dialog #reason')")
 		p.press(kb.Escape)
 	}
 	// Cancelling a single transaction also requires a reason.

@@ -1,16 +1,16 @@
-// Calls the API of the host that the page came from, and no other.
+// API client. It only calls the origin that served the page.
 
 const tokenKey = 'token';
 
 export class ApiError extends Error {
   constructor(status, body) {
-    super(body?.message || `the server answered ${status}`);
+    super(body?.message || `the server returned status ${status}`);
     this.status = status;
     this.code = body?.code;
   }
 }
 
-// token is kept for this tab, until it is closed.
+// token returns the credential, which is stored for the lifetime of this tab.
 export function token() { try { return sessionStorage.getItem(tokenKey) ?? ''; } catch { return memory; } }
 let memory = '';
 export function setToken(value) {
@@ -39,7 +39,7 @@ async function send(method, path, { query, body, signal, timeout } = {}) {
     res = await fetch(address(path, query), { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), credentials: 'omit', redirect: 'error' });
   } catch (err) {
     if (err.name === 'AbortError') throw err;
-    throw new ApiError(0, { message: 'The portal cannot be reached. It may have stopped, or the network is away.' });
+    throw new ApiError(0, { message: 'The portal cannot be reached. It may have stopped, or the network is down.' });
   }
   if (res.ok) return res;
   let failed = {};
@@ -51,7 +51,7 @@ async function send(method, path, { query, body, signal, timeout } = {}) {
 export async function get(path, query, options) { return (await send('GET', path, { query, ...options })).json(); }
 export async function post(path, body, options) { return (await send('POST', path, { body: body ?? {}, ...options })).json(); }
 
-// stream gives each message of an answer that goes on, until it ends.
+// stream calls each for every message of a streaming response, until the stream ends.
 export async function stream(path, query, { signal, each }) {
   const res = await send('GET', path, { query, signal, timeout: '24H' });
   const reader = res.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -70,5 +70,5 @@ export async function stream(path, query, { signal, each }) {
   }
 }
 
-// id makes a path segment of anything.
+// segment escapes a value for use as a URL path segment.
 export const segment = encodeURIComponent;

@@ -1,4 +1,4 @@
-// Asks before anything is done, and for the reason.
+// Modal dialogs, including the confirmation that asks for an audit reason.
 import { h, put, icon } from './dom.js';
 import { field, toast } from './ui.js';
 
@@ -18,16 +18,16 @@ export function dialog(title, body, foot, { wide } = {}) {
   return el;
 }
 
-// confirm asks once more. run gets the reason, and returns what to say when it is
-// done; while it works the dialog stays, and says why it failed.
+// confirm asks for confirmation. run receives the reason and returns a success message. The dialog
+// stays open while run is pending, and shows its error if it fails.
 export function confirm({ title, text, action, tone = 'primary', reason = true, body, run }) {
-  const why = h('input', { type: 'text', id: 'reason', autocomplete: 'off', maxlength: '1000', placeholder: 'Goes into the audit log' });
+  const why = h('input', { type: 'text', id: 'reason', autocomplete: 'off', maxlength: '1000', placeholder: 'Recorded in the audit log' });
   const problem = h('div', { class: 'problem', role: 'alert' });
   const go = h('button', { type: 'submit', class: tone }, action);
   const form = h('form', {
     method: 'dialog', onsubmit: async (e) => {
       e.preventDefault();
-      if (reason && !why.value.trim()) { put(problem, 'A reason is needed; it goes into the audit log.'); why.focus(); return; }
+      if (reason && !why.value.trim()) { put(problem, 'Enter a reason for the audit log.'); why.focus(); return; }
       go.disabled = true;
       go.setAttribute('aria-busy', 'true');
       put(problem);

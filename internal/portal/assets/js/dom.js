@@ -1,4 +1,4 @@
-// Makes elements. Text stays text: nothing here takes markup.
+// DOM helpers. Strings always become text nodes and are never parsed as markup.
 
 export function h(tag, props, ...children) {
   return fill(document.createElement(tag), props, children);

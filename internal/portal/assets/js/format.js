@@ -1,6 +1,6 @@
-// Numbers, times and names as people read them.
+// Formatting of numbers, times and IDs.
 
-let skew = 0; // the server's clock less ours
+let skew = 0; // server time minus local time
 export function setClock(serverMs) { skew = Number(serverMs) - Date.now(); }
 export const now = () => Date.now() + skew;
 
@@ -35,8 +35,8 @@ export const clock = (ms) => clocks.format(new Date(Number(ms)));
 export const stamp = (ms) => `${days.format(new Date(Number(ms)))} ${clocks.format(new Date(Number(ms))).slice(0, 8)}`;
 export const full = (ms) => `${days.format(new Date(Number(ms)))} ${clock(ms)}`;
 
-// shortId keeps the end of an id: the beginning is the time, alike for all of a
-// moment.
+// shortId keeps the end of an ID, because the start is a timestamp that concurrent transactions
+// share.
 export const shortId = (id) => (id && id.length > 13 && /^[0-9a-f-]+$/.test(id) ? `…${id.slice(-12)}` : id ?? '');
 export const code = (error) => (error?.code ?? '').replace(/^CODE_/, '');
 

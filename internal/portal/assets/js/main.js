@@ -1,4 +1,4 @@
-// The frame around the pages: navigation, keyboard, theme, signing in.
+// The application shell: navigation, keyboard shortcuts, theme and sign-in.
 import { h, put, icon } from './dom.js';
 import { setToken, token } from './api.js';
 import * as session from './session.js';
@@ -24,7 +24,7 @@ const app = document.getElementById('app');
 let current = null; // { keys, leave }
 let main, links = {};
 
-// route takes #/page/part/…?query apart.
+// route parses a location of the form #/page/part/…?query.
 function route() {
   const [path, query] = (location.hash.replace(/^#\/?/, '') || 'transactions').split('?');
   const parts = path.split('/').map(decodeURIComponent);
@@ -56,7 +56,7 @@ async function show() {
 }
 
 // Theme: the system's, unless one was chosen.
-const themes = [['system', 'As the system', 'system'], ['light', 'Light', 'sun'], ['dark', 'Dark', 'moon']];
+const themes = [['system', 'System default', 'system'], ['light', 'Light', 'sun'], ['dark', 'Dark', 'moon']];
 const theme = () => document.documentElement.dataset.theme ?? 'system';
 function setTheme(name) {
   if (name === 'system') delete document.documentElement.dataset.theme; else document.documentElement.dataset.theme = name;
@@ -78,7 +78,7 @@ function frame() {
       h('a', { class: 'brand', href: '#/transactions' }, h('img', { src: '/assets/icon.svg', alt: '', width: '26', height: '26' }), h('span', null, h('b', null, p.application), h('small', null, p.platform === p.application ? p.environment : `${p.platform} · ${p.environment}`))),
       h('nav', { 'aria-label': 'Pages' }, nav.map(([name, text, key]) => (links[name] = h('a', { href: `#/${name}`, title: text }, icon(name === 'dead-letters' ? 'warning' : name, 18), h('span', null, text), h('kbd', { 'aria-hidden': 'true' }, key))))),
       h('div', { class: 'spring' }),
-      h('div', { class: 'who', title: p.user }, icon('key', 15), h('span', null, p.role ? [h('b', null, p.user.replace(/^[a-z]+:/, '')), h('small', null, p.role)] : [h('b', null, 'Everybody'), h('small', null, 'no authentication')]),
+      h('div', { class: 'who', title: p.user }, icon('key', 15), h('span', null, p.role ? [h('b', null, p.user.replace(/^[a-z]+:/, '')), h('small', null, p.role)] : [h('b', null, 'Anonymous'), h('small', null, 'no authentication')]),
         token() ? h('button', { type: 'button', class: 'ghost tiny', title: 'Sign out', 'aria-label': 'Sign out', onclick: () => { setToken(''); location.reload(); } }, icon('cross', 14)) : null),
       h('div', { class: 'foot' }, themeBar, h('div', { class: 'spring' }), h('button', { type: 'button', class: 'ghost tiny', title: 'Keyboard (?)', 'aria-label': 'Keyboard', onclick: help }, icon('help', 16)))),
     main);
@@ -93,7 +93,7 @@ function signIn(message) {
       setToken(input.value.trim());
       try { await session.load(); start(); } catch (err) { setToken(''); put(problem, err.message); input.select(); }
     },
-  }, h('img', { src: '/assets/icon.svg', alt: '', width: '44', height: '44' }), h('h1', null, 'Sign in'), h('p', { class: 'muted' }, 'With an API key or a token (JWT). It is kept for this tab only.'),
+  }, h('img', { src: '/assets/icon.svg', alt: '', width: '44', height: '44' }), h('h1', null, 'Sign in'), h('p', { class: 'muted' }, 'Enter an API key or a token (JWT). It is stored for this tab only.'),
   h('label', { class: 'field' }, h('span', null, 'Key or token'), input), problem, h('button', { class: 'primary', type: 'submit' }, 'Sign in'));
   current?.leave?.();
   current = null;
@@ -103,13 +103,13 @@ function signIn(message) {
 
 function help() {
   const rows = [
-    ['j  k', 'next, previous row'], ['Enter', 'open the row'], ['Esc', 'back, or close what is open'], ['/', 'search'], ['r', 'read again'],
-    ['g, then a letter', nav.map(([, text, key]) => `${key} ${text}`).join(' · ')], ['Space', 'on Transactions and Messages: stop and go on'], ['d', 'light or dark'], ['?', 'this help'],
+    ['j  k', 'next, previous row'], ['Enter', 'open the row'], ['Esc', 'go back, or close the dialog'], ['/', 'search'], ['r', 'refresh'],
+    ['g, then a letter', nav.map(([, text, key]) => `${key} ${text}`).join(' · ')], ['Space', 'on Transactions and Messages: pause or resume'], ['d', 'light or dark'], ['?', 'this help'],
   ];
   dialog('Keyboard', h('dl', { class: 'keys' }, rows.map(([k, text]) => h('div', null, h('dt', null, k.split('  ').map((x) => h('kbd', null, x))), h('dd', null, text)))));
 }
 
-// search goes to the search of this page; seeking asks for that of the next one.
+// search focuses the page's search box. seeking requests the same for the next page shown.
 let seeking = false;
 function search() {
   const box = main.querySelector('[data-search]');
@@ -152,7 +152,7 @@ function start() {
 
 addEventListener('hashchange', () => { if (session.portal && main) show(); });
 addEventListener('keydown', key);
-addEventListener('signin', () => { if (session.portal) { setToken(''); signIn('What you signed in with is not valid any more.'); } });
+addEventListener('signin', () => { if (session.portal) { setToken(''); signIn('Your key or token is no longer valid.'); } });
 
 async function begin() {
   put(app, h('div', { class: 'begin' }, loading(3)));

@@ -1,5 +1,5 @@
-// Does something again and again while the page is seen; once it says true, only when now
-// is called.
+// poll calls run every ms milliseconds while the page is visible. After run returns true, it is
+// called again only through now().
 export function poll(ms, run) {
   let stopped = false, timer = 0, controller = new AbortController();
   const turn = async () => {

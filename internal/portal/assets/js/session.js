@@ -1,5 +1,4 @@
-// Who uses the portal, and what they may do. The server decides again; here it is
-// only shown.
+// The current user and role. This only controls the display; the server enforces roles.
 import { get } from './api.js';
 import { setClock } from './format.js';
 import { h } from './dom.js';
@@ -14,7 +13,7 @@ export async function load() {
 }
 export const may = (role) => !portal?.role || order.indexOf(portal.role) >= order.indexOf(role);
 
-// act is a button that does something; it cannot be used by who may not.
+// act returns an action button, which is disabled if the user lacks the role or why is set.
 export function act(label, role, onclick, { tone = '', icon, small, why } = {}) {
   const allowed = may(role) && !why;
   const b = h('button', {

@@ -1,4 +1,4 @@
-// Parts that pages are made of.
+// Shared UI components.
 import { h, s, put, icon } from './dom.js';
 import { ago, clock, code, full, num, shortId } from './format.js';
 
@@ -19,7 +19,7 @@ export function when(ms) {
 }
 export const at = (ms) => h('time', { class: 'mono', datetime: new Date(Number(ms)).toISOString(), title: full(ms) }, clock(ms));
 
-// ident shows an id, and copies it.
+// ident shows an ID with a copy button.
 export function ident(id, { short = false, href } = {}) {
   const text = short ? shortId(id) : id;
   return h('span', { class: 'ident' }, href ? h('a', { href, class: 'mono', title: id }, text) : h('span', { class: 'mono', title: id }, text), copyButton(id));
@@ -30,7 +30,7 @@ export function copyButton(text, label = 'Copy') {
     type: 'button', class: 'ghost tiny', 'aria-label': `${label} ${text.length < 60 ? text : ''}`.trim(), title: label,
     onclick: async (e) => {
       e.preventDefault(); e.stopPropagation();
-      try { await navigator.clipboard.writeText(text); put(b, icon('check', 14)); toast('Copied'); } catch { toast('The browser does not allow to copy', 'bad'); }
+      try { await navigator.clipboard.writeText(text); put(b, icon('check', 14)); toast('Copied'); } catch { toast('The browser denied clipboard access', 'bad'); }
       setTimeout(() => put(b, icon('copy', 14)), 1200);
     },
   }, icon('copy', 14));
@@ -51,7 +51,7 @@ export function empty(iconName, title, text, ...more) {
 export function failure(err, retry) {
   const away = err.status === 0 || err.status === 503;
   return h('div', { class: 'empty bad', role: 'alert' }, icon('warning', 30),
-    h('h3', null, away ? 'Nothing can be read at the moment' : err.status === 404 ? 'It is not there' : err.status === 403 ? 'You may not see this' : 'That did not work'),
+    h('h3', null, away ? 'Temporarily unavailable' : err.status === 404 ? 'Not found' : err.status === 403 ? 'Permission denied' : 'Request failed'),
     h('p', null, err.message), retry ? h('button', { type: 'button', onclick: retry }, icon('retry'), 'Try again') : null);
 }
 
@@ -64,11 +64,11 @@ export function callout(tone, title, ...body) {
     h('div', null, h('strong', null, title), body.length ? h('div', null, body) : null));
 }
 
-// stale says above what is shown that it is of some time ago, since it cannot be read now;
-// without an error, nothing.
+// stale shows a warning that the content dates from at, because refreshing it failed with err.
+// Without err, it removes the warning.
 export function stale(place, err, at) {
   place.querySelector(':scope > .stale')?.remove();
-  if (err) place.prepend(h('div', { class: 'stale' }, callout('warn', `As of ${clock(at).slice(0, 8)}`, `It cannot be read now: ${err.message}`)));
+  if (err) place.prepend(h('div', { class: 'stale' }, callout('warn', `As of ${clock(at).slice(0, 8)}`, `Cannot refresh: ${err.message}`)));
 }
 
 export function errorCallout(error, title = code(error).replaceAll('_', ' ').toLowerCase()) {
@@ -105,9 +105,9 @@ export function select(label, options, value, onchange) {
   return el;
 }
 
-// spark draws a series as a small curve, with what it says in words.
+// spark draws a sparkline of a series, with a text alternative.
 export function spark(values, { bucketMs = 5000, width = 120, height = 26, tone = 'accent', label = 'per second', max } = {}) {
-  const list = (values ?? []).slice(0, -1).map((v) => Number(v) * 1000 / Number(bucketMs)); // the last one is not over
+  const list = (values ?? []).slice(0, -1).map((v) => Number(v) * 1000 / Number(bucketMs)); // the last bucket is incomplete
   if (!list.length) list.push(0, 0); // nothing was counted yet
   const top = Math.max(max ?? 0, ...list, 0.001);
   const x = (i) => (i * width) / Math.max(1, list.length - 1);
@@ -121,7 +121,7 @@ export function spark(values, { bucketMs = 5000, width = 120, height = 26, tone 
 }
 export const rate = (v) => `${v >= 100 || v === 0 ? num(Math.round(v)) : v.toFixed(1)}/s`;
 
-// tree shows decoded data; what is long can be folded.
+// tree shows decoded data as a collapsible tree.
 export function tree(value, depth = 0) {
   if (value === null || value === undefined) return h('span', { class: 'j-null' }, 'nothing');
   if (Array.isArray(value)) {
@@ -150,7 +150,7 @@ function leaves(value, path = '', out = new Map()) {
   return out;
 }
 
-// diff shows what became of each field; what stayed is there on request.
+// diff shows the changed fields, and the unchanged ones on request.
 export function diff(before, after, { labels = ['before', 'after'], unknown = false, quiet = false } = {}) {
   const a = leaves(before), b = leaves(after);
   const names = [...new Set([...a.keys(), ...b.keys()])].sort();
@@ -175,7 +175,7 @@ export function tabs(label, list, current, href) {
   return h('nav', { class: 'tabs', 'aria-label': label }, list.map(([id, text]) => h('a', { href: href(id), 'aria-current': id === current ? 'page' : null }, text)));
 }
 
-// shortKey keeps what tells keys apart.
+// shortKey keeps the end of a long key, which is the part that differs.
 export const shortKey = (key) => (key.length > 20 ? `…${key.slice(-12)}` : key);
 export const instanceHref = (concern, key) => `#/instances/${encodeURIComponent(concern)}/${encodeURIComponent(key)}`;
 export const instanceLink = (concern, key, { short } = {}) => h('a', { href: instanceHref(concern, key), class: 'inst', title: `${concern} ${key}` }, h('small', null, concern), h('span', { class: 'mono' }, short ? shortKey(key) : key));

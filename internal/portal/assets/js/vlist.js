@@ -1,8 +1,8 @@
-// A list of any length, of which only what is seen is in the document.
+// A virtual list: only the visible rows are in the DOM.
 import { h, put } from './dom.js';
 
 const overscan = 8;
-const headHeight = 35; // of the row of headers, which stays on top
+const headHeight = 35; // height of the sticky header row
 
 export class VirtualList {
   // options: height of a row, label, render(item, index) → children of a row,
@@ -71,7 +71,7 @@ export class VirtualList {
     }
   }
 
-  // refresh draws every row again, since what they are drawn from has changed.
+  // refresh redraws every row after the underlying data has changed.
   refresh() {
     for (const row of this.rows.values()) row.item = {};
     this.later();

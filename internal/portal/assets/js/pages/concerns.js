@@ -1,4 +1,4 @@
-// Concerns and their partitions: who has them, their lag, how much they do.
+// Concerns and their partitions: owners, lag and throughput.
 import { h, put, icon } from '../dom.js';
 import { get, post } from '../api.js';
 import { num, plural, sum } from '../format.js';
@@ -13,7 +13,7 @@ export function pauser(scope, paused, after, small = true) {
   const what = scopeText(scope);
   return act(paused ? 'Resume…' : 'Pause…', 'operator', () => confirm({
     title: paused ? `Resume ${what}?` : `Pause ${what}?`, action: paused ? 'Resume' : 'Pause', tone: paused ? 'primary' : 'danger',
-    text: paused ? 'The work goes on where it was.' : scope.target ? 'Nothing more is written to it. Changes stay in the feed until it goes on.' : scope.schedule ? 'Times that come are left out until it goes on.' : scope.source ? 'Its records stay on their topic until it goes on.' : 'Its visits wait in the log, what is held stays held. Edges accept until half of what may be in flight is taken.',
+    text: paused ? 'Processing continues where it stopped.' : scope.target ? 'It receives no changes until it is resumed. They stay in the change feed.' : scope.schedule ? 'Runs are skipped until it is resumed.' : scope.source ? 'Its records stay in their topic until it is resumed.' : 'Its visits wait in the log, and its locks stay in place. Edges accept requests until half of their in-flight limit is used.',
     run: async (reason) => { await post(`/v1/platform:${paused ? 'resume' : 'pause'}`, { scope, reason }); after(); return `${what} is ${paused ? 'resumed' : 'paused'}`; },
   }), { small, icon: icon(paused ? 'play' : 'pause', 14) });
 }
@@ -27,8 +27,8 @@ export function problems(list) {
 
 export const lagText = (n, exact) => h('span', { class: Number(n) ? 'lag' : 'muted' }, `${exact ? '' : 'up to '}${num(n)}`);
 
-// pollStatus draws status and throughput into body, again and again. While they cannot be
-// read, what was read last stays, and it is said of when that is.
+// pollStatus periodically draws the status and throughput into body. If a refresh fails, the last
+// result stays visible, marked as stale.
 export function pollStatus(body, draw) {
   let at = 0;
   const turn = poll(4000, async (signal) => {
@@ -47,7 +47,7 @@ export function pollStatus(body, draw) {
 export function concerns(root) {
   const body = h('div', null, loading());
   const sub = h('span', null, '');
-  put(root, pageHead('Concerns', sub, h('button', { type: 'button', onclick: () => turn.now() }, icon('retry'), 'Read again')), body);
+  put(root, pageHead('Concerns', sub, h('button', { type: 'button', onclick: () => turn.now() }, icon('retry'), 'Refresh')), body);
   const turn = pollStatus(body, draw);
   function draw(s, t, callers) {
     const rates = new Map(t.partitions.map((p) => [`${p.concern}/${p.partition}`, p]));
@@ -56,8 +56,8 @@ export function concerns(root) {
     put(body, problems(s.problems), pauses(s.pauses),
       h('div', { class: 'tiles' },
         tile('Committed', spark(t.committed, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'good' })), tile('Aborted', spark(t.aborted, { bucketMs: t.bucket_ms, width: 180, height: 40, tone: 'bad' })),
-        tile('To do', h('b', { class: 'big' }, num(sum(s.concerns.flatMap((c) => c.partitions.map((p) => p.lag)))))),
-        tile('Hold or wait', waiting.length ? waiting.map(([k, n]) => h('span', { class: 'count-line' }, badge(k), num(n))) : h('b', { class: 'big' }, '0')),
+        tile('Lag', h('b', { class: 'big' }, num(sum(s.concerns.flatMap((c) => c.partitions.map((p) => p.lag)))))),
+        tile('Locks and waiters', waiting.length ? waiting.map(([k, n]) => h('span', { class: 'count-line' }, badge(k), num(n))) : h('b', { class: 'big' }, '0')),
         tile('Oldest open', s.oldest_open ? h('a', { href: `#/transactions/${s.oldest_open.txn_id}` }, when(s.oldest_open.submitted_ms)) : h('span', { class: 'muted' }, 'none'))),
       s.concerns.map((c) => {
         const whole = s.pauses.some((p) => p.scope.concern === c.name && p.scope.partition == null);
@@ -65,18 +65,18 @@ export function concerns(root) {
         const top = Math.max(0, ...c.partitions.flatMap((p) => (rates.get(`${c.name}/${p.partition}`)?.processed ?? []).map((v) => (v * 1000) / t.bucket_ms)));
         return card([c.name, whole ? badge('paused') : null, h('span', { class: 'muted small' }, `${plural(c.partitions.length, 'partition')} · generation ${c.generation}`)],
           { flush: true, actions: [spark(all, { bucketMs: t.bucket_ms, label: `records per second of ${c.name}` }), pauser({ concern: c.name }, whole, () => turn.now())] },
-          c.partitions.length ? table(`Partitions of ${c.name}`, [{ text: '#', class: 'num' }, 'Owner', { text: 'To do', class: 'num' }, { text: 'Position', class: 'num' }, { text: 'End', class: 'num' }, 'Throughput', ''],
+          c.partitions.length ? table(`Partitions of ${c.name}`, [{ text: '#', class: 'num' }, 'Owner', { text: 'Lag', class: 'num' }, { text: 'Position', class: 'num' }, { text: 'End', class: 'num' }, 'Throughput', ''],
             c.partitions.map((p) => {
               const own = s.pauses.some((x) => x.scope.concern === c.name && x.scope.partition === p.partition);
-              return h('tr', null, h('td', { class: 'num mono' }, p.partition), h('td', null, p.owner ? h('span', { class: 'mono' }, p.owner) : badge('nobody', p.paused ? 'warn' : 'bad')), h('td', { class: 'num mono' }, lagText(p.lag, p.exact)),
+              return h('tr', null, h('td', { class: 'num mono' }, p.partition), h('td', null, p.owner ? h('span', { class: 'mono' }, p.owner) : badge('no owner', p.paused ? 'warn' : 'bad')), h('td', { class: 'num mono' }, lagText(p.lag, p.exact)),
                 h('td', { class: 'num mono muted' }, Number(p.committed) < 0 ? '—' : num(p.committed)), h('td', { class: 'num mono muted' }, num(p.end)),
                 h('td', null, spark(rates.get(`${c.name}/${p.partition}`)?.processed ?? t.committed.map(() => 0), { bucketMs: t.bucket_ms, max: top, label: 'records per second' })),
                 h('td', { class: 'end' }, p.paused && !own && !whole ? badge('paused') : null, own ? badge('paused') : null, pauser({ concern: c.name, partition: p.partition }, own, () => turn.now())));
-            })) : empty('concerns', 'Its topics are not as they were published'));
+            })) : empty('concerns', 'Its topics do not match the published configuration'));
       }),
-      card(['Callers', h('span', { class: 'muted small' }, 'who uses the edges, in about the last minute')], { flush: true }, callers.length ? table('Callers', ['Caller', { text: 'Requests', class: 'num' }, { text: 'Rejected', class: 'num' }, { text: 'In flight', class: 'num' }, 'Limit', 'Edge'],
+      card(['Callers', h('span', { class: 'muted small' }, 'requests to the edges in the last minute')], { flush: true }, callers.length ? table('Callers', ['Caller', { text: 'Requests', class: 'num' }, { text: 'Rejected', class: 'num' }, { text: 'In flight', class: 'num' }, 'Limit', 'Edge'],
         callers.map((c) => h('tr', null, h('td', { class: 'mono' }, c.caller), h('td', { class: 'num mono' }, num(c.requests)), h('td', { class: 'num mono' }, c.rejected ? badge(num(c.rejected), 'warn') : '0'), h('td', { class: 'num mono' }, num(c.in_flight)),
-          h('td', null, c.limit ? chip(c.limit, 'Its entry of edge.callers in the platform file') : h('span', { class: 'muted' }, 'none')), h('td', { class: 'mono muted small' }, c.edge)))) : empty('concerns', 'Nobody has called an edge lately')),
+          h('td', null, c.limit ? chip(c.limit, 'The matching entry of edge.callers in the platform file') : h('span', { class: 'muted' }, 'none')), h('td', { class: 'mono muted small' }, c.edge)))) : empty('concerns', 'No recent callers')),
       card('Members', { flush: true }, table('Members', ['Roles', 'Process', 'Host', { text: 'Version', class: 'num' }, { text: 'Started', class: 'num' }, ''],
         s.members.map((m) => h('tr', null, h('td', null, m.roles.map((r) => chip(r))), h('td', { class: 'mono' }, m.client, h('div', { class: 'muted small' }, m.id)), h('td', { class: 'mono' }, m.host), h('td', { class: 'num mono' }, m.version, Number(m.version) < Number(s.version) ? badge('old', 'warn') : null), h('td', { class: 'num muted' }, when(m.started_ms)), h('td', { class: 'end' }, badge(m.alive ? 'alive' : 'gone', m.alive ? 'good' : '')))))));
   }

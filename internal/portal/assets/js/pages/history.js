@@ -1,4 +1,4 @@
-// What has ended, however long ago: a search, a page at a time.
+// Paged search of ended transactions.
 import { h, put, icon } from '../dom.js';
 import { get } from '../api.js';
 import { code, duration, full, plural, stamp } from '../format.js';
@@ -17,12 +17,12 @@ export function history(root, r) {
   const controller = new AbortController();
   let at = -1;
 
-  put(root, pageHead('History', 'Every transaction that has ended, the latest first.'),
+  put(root, pageHead('History', 'Ended transactions, newest first.'),
     h('form', { class: 'filters search-form', role: 'search', onsubmit: (e) => { e.preventDefault(); const q = new URLSearchParams(names.filter((n) => wish[n]).map((n) => [n, wish[n]])); const to = `#/history${q.size ? `?${q}` : ''}`; if (location.hash === to) search(); else location.hash = to; } },
       box('key', 'Name, key or id', { type: 'search', 'data-search': true, class: 'wide' }), box('text', 'About', { type: 'search', placeholder: 'sword' }), choice('hours', 'Ended', ages),
-      box('until', 'Before', { type: 'datetime-local' }), choice('state', 'Outcome', states), box('error', 'Words of the error', { type: 'search' }),
+      box('until', 'Before', { type: 'datetime-local' }), choice('state', 'Outcome', states), box('error', 'Words in the error', { type: 'search' }),
       choice('concern', 'Concern', [['', 'Any Concern'], ...portal.concerns.map((c) => [c, c])]), box('request', 'Request', { type: 'search', placeholder: 'Trade' }), box('command', 'Command', { type: 'search' }),
-      box('caller', 'Asked by', { type: 'search' }), box('longer', 'Took longer than, ms', { type: 'number', min: 0 }), h('button', { type: 'submit', class: 'primary' }, icon('search'), 'Search')),
+      box('caller', 'Caller', { type: 'search' }), box('longer', 'Took longer than, ms', { type: 'number', min: 0 }), h('button', { type: 'submit', class: 'primary' }, icon('search'), 'Search')),
     found);
 
   const query = () => ({
@@ -36,9 +36,9 @@ export function history(root, r) {
       const res = await get('/v1/platform/transactions:search', { ...query(), page_token: token }, { signal: controller.signal });
       const all = [...before, ...res.transactions];
       const other = res.instances.filter((i) => i.key !== wish.key);
-      put(found, other.length ? h('p', { class: 'muted' }, `${wish.key} stands for `, other.map((i, n) => [n ? ', ' : '', instanceLink(i.concern, i.key)])) : null,
-        all.length ? h('section', { class: 'card flush' }, table('Transactions that have ended', ['Ended', 'Outcome', 'Request', 'Instances', 'Asked by', { text: 'Took', class: 'num' }, 'Transaction'], all.map(row)))
-          : empty('search', 'Nothing matches', 'No transaction that has ended is like that.'),
+      put(found, other.length ? h('p', { class: 'muted' }, `${wish.key} matches `, other.map((i, n) => [n ? ', ' : '', instanceLink(i.concern, i.key)])) : null,
+        all.length ? h('section', { class: 'card flush' }, table('Transactions that have ended', ['Ended', 'Outcome', 'Request', 'Instances', 'Caller', { text: 'Took', class: 'num' }, 'Transaction'], all.map(row)))
+          : empty('search', 'Nothing matches', 'No ended transaction matches the search.'),
         res.next_page_token ? h('button', { type: 'button', class: 'more', onclick: () => search(res.next_page_token, all) }, 'Show more') : all.length ? h('p', { class: 'muted small' }, plural(all.length, 'transaction')) : null);
     } catch (err) { if (err.name !== 'AbortError') put(found, failure(err, () => search())); }
   }

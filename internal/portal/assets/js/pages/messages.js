@@ -8,7 +8,7 @@ import { VirtualList } from '../vlist.js';
 import { tones } from './transaction.js';
 
 const kinds = ['process', 'state', 'storage', 'dead-letter', 'response'];
-const since = [['', 'From now on'], ['60000', 'The last minute'], ['600000', 'The last 10 min'], ['3600000', 'The last hour'], ['all', 'All there is']];
+const since = [['', 'From now on'], ['60000', 'The last minute'], ['600000', 'The last 10 min'], ['3600000', 'The last hour'], ['all', 'Everything']];
 const most = 5000;
 
 export function messages(root, r) {
@@ -21,7 +21,7 @@ export function messages(root, r) {
     head: [{ text: 'Time' }, { text: 'Topic' }, { text: 'What' }, { text: 'Key' }, { text: '' }],
     render: (e) => [h('div', { role: 'cell', class: 'mono muted' }, clock(e.time_ms)), h('div', { role: 'cell', class: 'mono place' }, h('i', { class: `dot ${tones[e.kind] ?? ''}`, 'aria-hidden': 'true' }), `${e.kind} ${e.concern || 'platform'}[${e.partition}]@${e.offset}`), h('div', { role: 'cell' }, h('b', null, e.what)), h('div', { role: 'cell', class: 'mono clip' }, e.key), h('div', { role: 'cell', class: 'muted clip' }, e.text)],
     open: (e) => { chosen = e; drawDetail(); }, chosen: (e) => { chosen = e; drawDetail(); },
-    empty: () => (failed ? failure(failed, begin) : !opened ? empty('messages', 'Connecting…') : empty('messages', 'Nothing was written', 'Records appear here as they are committed.', earlier())),
+    empty: () => (failed ? failure(failed, begin) : !opened ? empty('messages', 'Connecting…') : empty('messages', 'No records', 'Records appear here as they are committed.', earlier())),
   });
   const status = h('span', { role: 'status' }, 'Connecting…');
   const toggle = h('button', { type: 'button', onclick: flip, title: 'Space' });
@@ -35,9 +35,9 @@ export function messages(root, r) {
     h('div', { class: 'split' }, h('div', { class: 'listbox' }, list.el), detail));
   drawKinds(); drawToggle(); drawDetail();
 
-  // earlier offers more than the last moments, where they have nothing.
+  // earlier offers a longer period if a short one has no records.
   function earlier() {
-    return ['', '60000', '600000'].includes(filter.since) ? h('button', { type: 'button', onclick: () => { times.value = filter.since = '3600000'; begin(); } }, 'Look at the last hour') : null;
+    return ['', '60000', '600000'].includes(filter.since) ? h('button', { type: 'button', onclick: () => { times.value = filter.since = '3600000'; begin(); } }, 'Show the last hour') : null;
   }
 
   function drawKinds() {
@@ -68,7 +68,7 @@ export function messages(root, r) {
     const before = list.total;
     list.set(records.length, new Map(records.map((e, i) => [i, e])));
     if (kept && records.length > before) list.scroller.scrollTop = kept + (records.length - before) * 32;
-    status.textContent = failed ? failed.message : `${plural(records.length, 'record')}${dropped ? `, ${num(dropped)} older ones were left out` : ''}${pending.length ? ` · ${num(pending.length)} wait` : ''}`;
+    status.textContent = failed ? failed.message : `${plural(records.length, 'record')}${dropped ? `, ${num(dropped)} older ones dropped` : ''}${pending.length ? ` · ${num(pending.length)} buffered` : ''}`;
   }
 
   async function begin() {
@@ -96,7 +96,7 @@ export function messages(root, r) {
       await new Promise((done) => { setTimeout(done, 2000); });
       if (own.signal.aborted) return;
       failed = null;
-      query.since_ms = String(last ? last + 1 : Math.round(now())); // where it was
+      query.since_ms = String(last ? last + 1 : Math.round(now())); // resume after the last record
     }
   }
   timer = setInterval(take, 250);

@@ -1,4 +1,4 @@
-// The platform file, what became of it over time, and what operators did.
+// The published configuration, its history and the audit log.
 import { h, put, icon } from '../dom.js';
 import { get, post } from '../api.js';
 import { duration, num, plural } from '../format.js';
@@ -7,12 +7,12 @@ import { confirm } from '../dialog.js';
 import { act } from '../session.js';
 
 const list = [['configuration', 'Configuration'], ['history', 'History'], ['change', 'Change'], ['audit', 'Audit log']];
-const keep = (ms) => (Number(ms) < 0 ? 'for ever' : Number(ms) ? duration(ms) : '—');
+const keep = (ms) => (Number(ms) < 0 ? 'forever' : Number(ms) ? duration(ms) : '—');
 
 export function platform(root, r) {
   const tab = list.some(([t]) => t === r.parts[0]) ? r.parts[0] : 'configuration';
   const body = h('div', null, loading());
-  put(root, pageHead('Platform', 'What is published, and what every process goes by.'), tabs('Platform', list, tab, (t) => `#/platform/${t}`), body);
+  put(root, pageHead('Platform', 'The published configuration, which every process uses.'), tabs('Platform', list, tab, (t) => `#/platform/${t}`), body);
   const show = { configuration, history, change, audit }[tab];
   const load = () => show(body, r, load).catch((err) => put(body, failure(err, load)));
   load();
@@ -23,35 +23,35 @@ async function configuration(body) {
   const v = await get('/v1/platform');
   const c = v.config;
   put(body, facts(['Version', badge(v.version, 'info')], ['Published', when(v.time_ms)], ['By', v.author], v.reason ? ['Reason', v.reason] : null, ['Environment', c.environment], ['Edge slots', num(c.edge_slots)], ['Replication', `${c.replication_factor}, ${c.min_insync_replicas} in sync`], ['Storage targets', c.storage_targets.map((t) => chip(t))]),
-    card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', { text: 'Partitions', class: 'num' }, { text: 'Generation', class: 'num' }, 'Process records are kept', 'Changes', 'Dead letters'],
-      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions remember idempotency keys')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
+    card('Concerns', { flush: true, actions: act('Purge…', 'operator', purge, { small: true }) }, table('Concerns', ['Concern', { text: 'Partitions', class: 'num' }, { text: 'Generation', class: 'num' }, 'Process retention', 'Storage retention', 'Dead-letter retention'],
+      c.concerns.map((k) => h('tr', null, h('td', null, h('b', null, k.name), k.name === c.idempotency_coordinator ? [' ', chip('idempotency keys', 'Its partitions store the idempotency records')] : null), h('td', { class: 'num mono' }, k.partitions), h('td', { class: 'num mono' }, k.generation), h('td', null, keep(k.process_retention_ms)), h('td', null, keep(k.storage_retention_ms)), h('td', null, keep(k.dead_letter_retention_ms)))))),
     card('As published', { actions: copyButton(JSON.stringify(v, null, 2), 'Copy as JSON') }, tree(c)));
 }
 
-const older = [['0', 'what is published'], ['604800000', 'a week, dead letters'], ['86400000', 'a day, dead letters'], ['3600000', 'an hour, dead letters']];
+const older = [['0', 'the published retention'], ['604800000', 'a week, dead letters'], ['86400000', 'a day, dead letters'], ['3600000', 'an hour, dead letters']];
 
-// purge deletes what is older than it has to be, and shows before what that is.
+// purge previews and then deletes expired records.
 function purge() {
   const plan = h('div');
   let age = '0', asked = 0;
-  // Quarantined records alone may go before their time.
+  // Only dead letters can be deleted before they expire.
   const what = () => ({ older_than_ms: age, kinds: age === '0' ? [] : ['dead-letter'] });
   const records = (p) => Number(p.to) - Number(p.from);
   const look = async () => {
     const own = ++asked;
-    put(plan, 'Looking what would be deleted…');
+    put(plan, 'Running a preview…');
     try {
       const res = await post('/v1/platform:purge', { ...what(), dry_run: true });
       const list = res.partitions.filter((p) => records(p) > 0);
       if (own !== asked) return;
       put(plan, list.length ? callout('warn', `Records of ${plural(list.length, 'partition')}`, h('ul', { class: 'ids mono' }, list.slice(0, 12).map((p) => h('li', null, `${p.topic}[${p.partition}] up to offset ${p.to}: at most ${num(records(p))}`)), list.length > 12 ? h('li', null, `and ${list.length - 12} more`) : null))
-        : callout('', 'Nothing is older'));
-    } catch (err) { if (own === asked) put(plan, callout('bad', 'It cannot be told what would be deleted', err.message)); }
+        : callout('', 'No records are old enough'));
+    } catch (err) { if (own === asked) put(plan, callout('bad', 'The preview failed', err.message)); }
   };
   confirm({
-    title: 'Purge old records?', action: 'Purge', tone: 'danger', text: 'Process, response and quarantined records that are older are deleted now. What was not processed stays.',
+    title: 'Purge old records?', action: 'Purge', tone: 'danger', text: 'Older process records, responses and dead letters are deleted now. Unprocessed records are kept.',
     body: [field('Older than', select('Older than', older, age, (v) => { age = v; look(); })), plan],
-    run: async (reason) => { const res = await post('/v1/platform:purge', { ...what(), reason }); return `${plural(res.partitions.filter((p) => records(p) > 0).length, 'partition')} shortened`; },
+    run: async (reason) => { const res = await post('/v1/platform:purge', { ...what(), reason }); return `${plural(res.partitions.filter((p) => records(p) > 0).length, 'partition')} purged`; },
   });
   look();
 }
@@ -75,10 +75,11 @@ async function history(body, r, load) {
     h('ol', { class: 'changes' }, res.versions.map(({ version: v, changes }) => h('li', null,
       h('div', { class: 'visit-head' }, badge(`version ${v.version}`, v.version === current ? 'good' : 'info'), Number(v.rollback_to) ? chip(`back to ${v.rollback_to}`) : null, h('b', null, v.author), h('span', { class: 'muted' }, v.reason), h('div', { class: 'spring' }), h('span', { class: 'muted small' }, when(v.time_ms)),
         v.version === current ? null : act('Roll back…', 'admin', () => rollback(v.version, current, load), { small: true })),
-      changes.length ? h('ul', { class: 'plain' }, changes.map((c) => h('li', null, c))) : h('p', { class: 'muted small' }, Number(v.version) === 1 ? 'The first one.' : 'What came before it is not known any more.')))));
+      changes.length ? h('ul', { class: 'plain' }, changes.map((c) => h('li', null, c))) : h('p', { class: 'muted small' }, Number(v.version) === 1 ? 'The first version.' : 'The previous version is no longer available.')))));
   if (versions.length > 1) compare();
 }
-// named makes lists of things with names comparable.
+// named turns arrays of named objects into objects keyed by name, so that diff can match their
+// elements.
 function named(v) {
   if (Array.isArray(v)) return v.every((x) => x && typeof x === 'object' && 'name' in x) ? Object.fromEntries(v.map((x) => [x.name, named(x)])) : v.map(named);
   if (v && typeof v === 'object') return Object.fromEntries(Object.entries(v).map(([k, x]) => [k, named(x)]));
@@ -88,12 +89,12 @@ function named(v) {
 const actions = (res) => (res.actions.length ? h('ul', { class: 'plain' }, res.actions.map((a) => h('li', null, a))) : h('p', { class: 'muted' }, 'Nothing would change.'));
 
 function rollback(version, current, after) {
-  const plan = h('div', null, 'Looking what that would do…');
+  const plan = h('div', null, 'Running a preview…');
   confirm({
     title: `Publish version ${version} again?`, action: 'Roll back', tone: 'danger', text: 'Its configuration becomes a new version.', body: plan,
     run: async (reason) => { const res = await post('/v1/platform:rollback', { version, expected_version: current, reason, ack_timeout_ms: '5000' }); after(); return said(res); },
   });
-  post('/v1/platform:rollback', { version, dry_run: true }).then((res) => put(plan, actions(res))).catch((err) => put(plan, callout('bad', 'It cannot be done', err.message)));
+  post('/v1/platform:rollback', { version, dry_run: true }).then((res) => put(plan, actions(res))).catch((err) => put(plan, callout('bad', 'The rollback would be rejected', err.message)));
 }
 const said = (res) => `Version ${res.version} is published${res.missing.length ? `; ${plural(res.missing.length, 'member')} did not acknowledge` : ''}`;
 
@@ -101,26 +102,26 @@ async function change(body, r, load) {
   const current = await get('/v1/platform');
   const result = h('div');
   const file = h('textarea', { rows: '18', spellcheck: 'false', class: 'mono', 'aria-label': 'Platform file', 'data-search': true, placeholder: 'name: …\nconcerns:\n  - name: …' });
-  const pick = h('input', { type: 'file', 'aria-label': 'Take a file', accept: '.yaml,.yml,.json', onchange: async () => { if (pick.files[0]) file.value = await pick.files[0].text(); } });
+  const pick = h('input', { type: 'file', 'aria-label': 'Choose a file', accept: '.yaml,.yml,.json', onchange: async () => { if (pick.files[0]) file.value = await pick.files[0].text(); } });
   const dry = h('button', {
     type: 'button', class: 'primary', onclick: async () => {
       put(result, loading(2));
       try {
         const res = await post('/v1/platform:update', { file: file.value, dry_run: true, expected_version: current.version });
-        put(result, card('What would be done', { actions: res.actions.length ? act('Publish…', 'admin', publish, { tone: 'danger' }) : null }, actions(res)));
-      } catch (err) { put(result, callout('bad', 'It would be refused', h('pre', null, err.message))); }
+        put(result, card('Planned actions', { actions: res.actions.length ? act('Publish…', 'admin', publish, { tone: 'danger' }) : null }, actions(res)));
+      } catch (err) { put(result, callout('bad', 'The file would be rejected', h('pre', null, err.message))); }
     },
-  }, 'Show what it would do');
+  }, 'Preview changes');
   const publish = () => confirm({
-    title: 'Publish this platform file?', action: 'Publish', tone: 'danger', text: 'Every process goes by it from then on.',
+    title: 'Publish this platform file?', action: 'Publish', tone: 'danger', text: 'Every process will switch to it.',
     run: async (reason) => { const res = await post('/v1/platform:update', { file: file.value, expected_version: current.version, reason, ack_timeout_ms: '5000' }); load(); return said(res); },
   });
-  put(body, card('A new platform file', {}, h('p', { class: 'muted' }, `Version ${current.version} is published. Passwords do not belong here: what is published names storage targets only.`), pick, file, h('div', { class: 'actions' }, act('Show what it would do', 'admin', () => dry.click(), { tone: 'primary' }))), result);
+  put(body, card('A new platform file', {}, h('p', { class: 'muted' }, `Version ${current.version} is published. Leave out passwords: only the names of storage targets are published.`), pick, file, h('div', { class: 'actions' }, act('Preview changes', 'admin', () => dry.click(), { tone: 'primary' }))), result);
 }
 
 async function audit(body) {
   const res = await get('/v1/platform/audit', { page_size: 500 });
   put(body, res.entries.length ? card(null, { flush: true }, table('Audit log', ['When', 'Who', 'Action', 'On', 'Reason', 'Outcome'],
     res.entries.map((e) => h('tr', null, h('td', { class: 'nowrap muted' }, when(e.time_ms)), h('td', { class: 'mono' }, e.author), h('td', null, badge(e.action, ['pause', 'fence', 'purge', 'cancel', 'rollback'].includes(e.action) ? 'warn' : 'info')), h('td', null, e.subject), h('td', null, e.reason || '—'), h('td', { class: 'muted small' }, e.outcome || '—')))))
-    : empty('inbox', 'Nobody did anything yet'));
+    : empty('inbox', 'The audit log is empty'));
 }

@@ -1,4 +1,4 @@
-// One transaction: its steps, what they changed, and every record that it left.
+// One transaction: its steps, changes and log records.
 import { h, put, icon } from '../dom.js';
 import { get, post, segment } from '../api.js';
 import { duration, full, plural } from '../format.js';
@@ -27,15 +27,15 @@ export function transaction(root, r) {
     stale(root);
     const now = JSON.stringify(t);
     if (now !== drawn) { drawn = now; draw(t); }
-    // What comes after the end comes soon: the changes are read once more.
+    // Changes reach the log shortly after the response, so keep polling for 5 s.
     if (over.includes(t.state) && (t.state === 'unknown' || Date.now() - Number(t.ended_ms) > 5000)) turn.stop();
   });
 
   function draw(t) {
     put(root, back(), head(t), t.summary ? h('p', { class: 'summary' }, t.summary) : null, t.error && Object.keys(t.error).length ? errorCallout(t.error) : null,
-      t.truncated ? callout('warn', 'It has more records than are remembered', 'The first ones are shown.') : null,
+      t.truncated ? callout('warn', 'Too many records', 'Only the first ones are shown.') : null,
       t.state === 'unknown' && !t.records.length
-        ? empty('search', 'The log has nothing of this transaction', `Its id says that it was submitted ${full(t.submitted_ms)}. What it was is kept as long as the process topics are.`)
+        ? empty('search', 'Transaction not found', `According to its id, it was submitted at ${full(t.submitted_ms)}. Its records may have expired.`)
         : [visits(t), timeline(t, open)]);
     mark();
   }
@@ -48,22 +48,22 @@ export function transaction(root, r) {
       pageHead([badge(t.state), commands], ident(t.txn_id),
         over.includes(t.state) ? null : act('Cancel…', 'operator', () => cancel(t), { tone: 'danger', icon: icon('cross') }),
         t.state === 'stuck' ? act('Try again…', 'operator', () => retry(t), { icon: icon('retry') }) : null),
-      facts(t.request ? ['Request', t.request] : null, t.caller ? ['Asked by', h('a', { href: `#/history?${new URLSearchParams({ caller: t.caller })}` }, t.caller)] : null, ['Submitted', when(t.submitted_ms)], took ? ['Took', took] : over.includes(t.state) ? null : ['Runs for', duration(Date.now() - t.submitted_ms)], ['Attempts', String(t.attempts || 0)],
+      facts(t.request ? ['Request', t.request] : null, t.caller ? ['Caller', h('a', { href: `#/history?${new URLSearchParams({ caller: t.caller })}` }, t.caller)] : null, ['Submitted', when(t.submitted_ms)], took ? ['Took', took] : over.includes(t.state) ? null : ['Running for', duration(Date.now() - t.submitted_ms)], ['Attempts', String(t.attempts || 0)],
         ['Isolation', t.saga ? 'saga' : 'isolated'], Number(t.not_before_ms) ? ['Not before', full(t.not_before_ms)] : null, !over.includes(t.state) && Number(t.deadline_ms) ? ['Deadline', when(t.deadline_ms)] : null,
         t.idempotency_key ? ['Idempotency key', h('span', { class: 'mono' }, t.idempotency_key)] : null,
-        t.original_txn_id ? ['Answered as', h('a', { href: `#/transactions/${t.original_txn_id}`, class: 'mono' }, t.original_txn_id)] : null, trace ? ['Trace', trace] : null));
+        t.original_txn_id ? ['Retry of', h('a', { href: `#/transactions/${t.original_txn_id}`, class: 'mono' }, t.original_txn_id)] : null, trace ? ['Trace', trace] : null));
   }
 
   function cancel(t) {
     confirm({
       title: 'Cancel this transaction?', action: 'Cancel it', tone: 'danger',
-      text: 'It is refused, and what it holds is let go. If it commits first, it stays committed.',
+      text: 'It is aborted and its locks are released. If it commits first, it stays committed.',
       run: async (reason) => { const s = await post(`/v1/transactions/${segment(t.txn_id)}:cancel`, { reason }); turn.now(); return `It is ${s.state.replace('STATE_', '').toLowerCase()}`; },
     });
   }
   function retry(t) {
     confirm({
-      title: 'Try again?', action: 'Try again', text: 'The compensation that was refused runs once more, and those before it after that.',
+      title: 'Try again?', action: 'Try again', text: 'The failed compensation runs again, followed by the remaining ones.',
       run: async (reason) => { const s = await post(`/v1/transactions/${segment(t.txn_id)}:retry`, { reason }); turn.now(); return `It is ${s.state.replace('STATE_', '').toLowerCase()}`; },
     });
   }
@@ -92,7 +92,7 @@ function visits(t) {
         h('ol', { class: 'steps' }, steps.map(([st, i]) => h('li', null, h('div', { class: 'step-head' }, h('b', null, st.command), chip(st.access), st.added ? chip('added by the processor', 'To keep a value unique') : null, st.outcome ? badge(st.outcome, outcomes[st.outcome] ?? '') : null, h('span', { class: 'muted small' }, `step ${i + 1}`)),
           h('div', { class: 'io' }, io('in', st.payload), st.result !== null ? io('out', st.result) : null)))),
         changed ? h('div', { class: 'change' }, h('h4', null, 'The instance', h('span', { class: 'muted' }, ' before and after')), diff(body(changed.before), body(changed.after), { unknown: changed.before_unknown }),
-          changed.before_unknown ? h('p', { class: 'muted small' }, 'What it was before is not in the part of the change feed that was read.') : null) : null);
+          changed.before_unknown ? h('p', { class: 'muted small' }, 'The previous version was not found in the change feed.') : null) : null);
     }));
 }
 const body = (v) => (v && typeof v === 'object' && 'value' in v ? { ...v.value, ...(v.related ? { related: v.related } : {}) } : v);

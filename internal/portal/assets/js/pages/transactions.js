@@ -1,4 +1,4 @@
-// The list of transactions, as they come.
+// The live list of transactions.
 import { h, put, icon } from '../dom.js';
 import { get, post } from '../api.js';
 import { clock, code, duration, num, plural, full } from '../format.js';
@@ -11,7 +11,7 @@ import { VirtualList } from '../vlist.js';
 const pageSize = 100;
 const titles = { running: 'Running', waiting: 'Waiting', delayed: 'Delayed', stuck: 'Stuck', committed: 'Committed', aborted: 'Aborted' };
 const ages = [['', 'Any age'], ['o1000', 'Older than 1 s'], ['o10000', 'Older than 10 s'], ['o60000', 'Older than 1 min'], ['o600000', 'Older than 10 min'], ['n60000', 'In the last minute'], ['n600000', 'In the last 10 min']];
-const live = { on: true, selected: '' }; // kept while one looks at a transaction
+const live = { on: true, selected: '' }; // preserved while a transaction is open
 
 export function transactions(root, r) {
   const filter = { states: r.query.getAll('state'), concern: r.query.get('concern') ?? '', key: r.query.get('key') ?? '', age: r.query.get('age') ?? '', error: r.query.get('error') ?? '' };
@@ -29,8 +29,8 @@ export function transactions(root, r) {
     chosen: (t) => { live.selected = t.txn_id; },
     need,
     empty: () => (failed ? failure(failed, refresh) : !known || loading && total === 0 ? h('div', { class: 'loading' }, Array.from({ length: 8 }, () => h('div', { class: 'skeleton' })))
-      : isFiltered() ? empty('search', 'Nothing matches', 'No transaction of the last hour is like that.', h('button', { type: 'button', onclick: clear }, 'Clear the filter'), h('button', { type: 'button', onclick: past }, 'Search the history'))
-        : empty('inbox', 'No transactions yet', 'Whatever is submitted appears here at once.')),
+      : isFiltered() ? empty('search', 'Nothing matches', 'No transaction in the last hour matches the filter.', h('button', { type: 'button', onclick: clear }, 'Clear the filter'), h('button', { type: 'button', onclick: past }, 'Search the history'))
+        : empty('inbox', 'No transactions yet', 'New transactions appear here as they are submitted.')),
   });
   list.selected = live.selected;
 
@@ -38,7 +38,7 @@ export function transactions(root, r) {
   const pill = h('button', { type: 'button', class: 'newer', hidden: true, onclick: () => { list.scroller.scrollTop = 0; anchor = ''; turn.now(); } });
   const status = h('span', { class: 'muted small', role: 'status' });
   const toggle = h('button', { type: 'button', onclick: flip, title: 'Space' });
-  const stuck = act('Try stuck ones again…', 'operator', retryMany, { icon: icon('retry') });
+  const stuck = act('Retry stuck sagas…', 'operator', retryMany, { icon: icon('retry') });
   stuck.hidden = true;
   const committed = h('div', { class: 'stat' }), aborted = h('div', { class: 'stat' });
   const search = h('input', { type: 'search', 'data-search': true, placeholder: 'Key or id', 'aria-label': 'Key of an instance, or beginning of an id', value: filter.key, oninput: debounce((e) => change('key', e.target.value.trim())), onkeydown: (e) => { if (e.key === 'Enter') past(); } });
@@ -52,7 +52,7 @@ export function transactions(root, r) {
     h('div', { class: 'listbox' }, pill, list.el));
 
   function isFiltered() { return filter.states.length || filter.concern || filter.key || filter.age || filter.error; }
-  // past searches what has ended earlier, too.
+  // past repeats the search in the history.
   function past() { const q = new URLSearchParams(['concern', 'key', 'error'].filter((n) => filter[n]).map((n) => [n, n === 'key' ? search.value.trim() : filter[n]])); if (search.value.trim()) q.set('key', search.value.trim()); location.hash = `#/history?${q}`; }
   function clear() { Object.assign(filter, { states: [], concern: '', key: '', age: '', error: '' }); search.value = errorBox.value = ''; location.hash = '#/transactions'; }
   function change(name, value) {
@@ -79,7 +79,7 @@ export function transactions(root, r) {
     return out;
   }
 
-  // need loads what is about to be seen and is not there yet.
+  // need loads the missing pages for the rows that are about to be shown.
   function need(from, to) {
     for (let p = Math.floor(from / pageSize); p <= Math.floor(Math.max(from, to - 1) / pageSize); p++) {
       if (loadedPages.has(p) || wanted.has(p) || p * pageSize >= total) continue;
@@ -101,14 +101,14 @@ export function transactions(root, r) {
       if (list.top || !anchor) {
         const res = await get('/v1/activity/transactions', { ...query(), page_size: pageSize }, { signal });
         if (own !== generation) return;
-        generation++; wanted.clear(); // what was asked for before has moved
+        generation++; wanted.clear(); // pending page requests now have stale positions
         loadedPages = new Map([[0, res.transactions]]);
         anchor = res.newest; total = Number(res.total);
         done(res);
         pill.hidden = true;
         list.set(total, items());
       } else {
-        // What is being read stays where it is; what is seen of it is read again.
+        // The user has scrolled down: keep the rows in place, and refresh the visible page.
         const [from] = list.range();
         const p = Math.floor(from / pageSize);
         const [newest, page] = await Promise.all([
@@ -151,12 +151,12 @@ export function transactions(root, r) {
     } catch { /* the list says what is wrong */ }
   }
 
-  // many cancels, or tries again, all that the filter names, once it has shown them.
+  // many previews and then cancels or retries all transactions that match the filter.
   function many({ path, states, title, action, tone, text, never, done: said }) {
     const chosen = filter.states.flatMap((s) => states[s] ?? []);
     const wrong = filter.states.length && !chosen.length ? never
-      : filter.age.startsWith('n') ? 'The filter is for new ones, and those cannot be told from older ones here. Choose another age.' : null;
-    if (wrong) { dialog(title, callout('warn', 'Not with this filter', wrong)); return; }
+      : filter.age.startsWith('n') ? 'Bulk actions support only "older than" filters. Choose another age.' : null;
+    if (wrong) { dialog(title, callout('warn', 'Not possible with this filter', wrong)); return; }
     const what = { states: chosen, concern: filter.concern, key: filter.key, older_than_ms: filter.age.startsWith('o') ? filter.age.slice(1) : '0', error: filter.error };
     const found = h('div', null, 'Looking…');
     confirm({
@@ -171,21 +171,21 @@ export function transactions(root, r) {
     post(path, { filter: what, dry_run: true }).then((res) => {
       const ids = [...new Set(res.items.map((i) => i.txn_id))];
       put(found, ids.length ? callout('warn', `${plural(ids.length, 'transaction')}${res.more ? ' and more' : ''}`, h('ul', { class: 'ids mono' }, ids.slice(0, 8).map((id) => h('li', null, id)), ids.length > 8 ? h('li', null, `and ${ids.length - 8} more`) : null))
-        : callout('', 'There is none at the moment'));
-    }).catch((err) => put(found, callout('bad', 'They cannot be listed', err.message)));
+        : callout('', 'No transactions match'));
+    }).catch((err) => put(found, callout('bad', 'The preview failed', err.message)));
   }
   function cancelMany() {
     many({
       path: '/v1/platform/transactions:cancel', states: { running: ['prepared'], waiting: ['waiting', 'restarting'], delayed: ['delayed'] },
-      title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Every transaction that holds or waits${which}. One that commits first stays committed.`,
-      never: 'What has ended, or is stuck, cannot be cancelled. Choose running, parked or timed ones, or all.', done: 'cancelled',
+      title: 'Cancel transactions', action: 'Cancel them', tone: 'danger', text: (which) => `Cancels every transaction that holds a lock or is waiting${which}. A transaction that commits first stays committed.`,
+      never: 'Ended and stuck transactions cannot be cancelled. Choose Running, Waiting, Delayed or All.', done: 'cancelled',
     });
   }
   function retryMany() {
     many({
       path: '/v1/platform/transactions:retry', states: { stuck: ['stuck'] },
-      title: 'Try stuck sagas again', action: 'Try again', tone: 'primary', text: (which) => `Every stuck saga${which}: the compensation that was refused runs once more, and those before it after that. Mend the cause first.`,
-      never: 'Only stuck ones can be tried again. Choose those, or all.', done: 'undone',
+      title: 'Retry stuck sagas', action: 'Try again', tone: 'primary', text: (which) => `Retries every stuck saga${which}. The failed compensation runs again, followed by the remaining ones. Fix the cause first.`,
+      never: 'Only stuck sagas can be retried. Choose Stuck or All.', done: 'undone',
     });
   }
   function describe(f) { return [f.concern && ` on ${f.concern}`, f.key && ` with key ${f.key}`, f.older_than_ms !== '0' && ` for longer than ${duration(f.older_than_ms)}`].filter(Boolean).join(''); }
@@ -203,7 +203,7 @@ function cells(t) {
   for (const s of t.steps) concerns.set(s.concern, (concerns.get(s.concern) ?? new Set()).add(s.key));
   return [
     h('div', { role: 'cell' }, badge(t.state)),
-    h('div', { role: 'cell', class: 'commands' }, h('span', null, commands || '…'), t.saga ? h('span', { class: 'chip' }, 'saga') : null, t.attempts > 1 ? h('span', { class: 'chip', title: `It began ${t.attempts} times` }, `×${t.attempts}`) : null,
+    h('div', { role: 'cell', class: 'commands' }, h('span', null, commands || '…'), t.saga ? h('span', { class: 'chip' }, 'saga') : null, t.attempts > 1 ? h('span', { class: 'chip', title: `${t.attempts} attempts` }, `×${t.attempts}`) : null,
       t.error ? h('span', { class: 'err', title: `${code(t.error)}: ${t.error.message}` }, t.error.message) : null),
     h('div', { role: 'cell', class: 'keys', title: [...concerns].map(([c, keys]) => `${c} ${[...keys].join(', ')}`).join('; ') },
       [...concerns].map(([c, keys]) => h('span', { class: 'inst' }, h('small', null, c), h('span', { class: 'mono' }, [...keys].map(shortKey).join(' '))))),
